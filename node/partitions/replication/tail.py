@@ -13,6 +13,8 @@ from penstock.storage import LogBatch
 
 BATCH_OVERHEAD_BYTES = 400
 """Memory that a batch takes in addition to its payload."""
+PLACE_BYTES = 100
+"""The part of it for the batch's place in the order of eviction, which stays until its turn if the batch goes first."""
 COMPACT_AT = 256
 """Number of evicted entries at the head of a tail's list after which the list may be shortened."""
 _EVICTED = cast("LogBatch", None)
@@ -36,10 +38,11 @@ class TailBudget:
             if not oldest.evict(base):
                 return
             self._order.popleft()
+            self._used -= PLACE_BYTES
 
     def removed(self, size: int) -> None:
         """Account for a batch that left its tail."""
-        self._used -= size
+        self._used -= size - PLACE_BYTES
 
 
 class Tail:

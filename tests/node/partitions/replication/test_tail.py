@@ -1,5 +1,7 @@
 """The newest batches of a partition in memory, and what compaction takes out of them."""
 
+import tracemalloc
+
 from penstock.node.partitions.replication.tail import Tail, TailBudget
 from tests.storage.support import batch
 
@@ -31,3 +33,21 @@ def test_the_memory_of_a_batch_is_free_as_soon_as_it_is_evicted() -> None:
         tail.on_durable(at + 1)
     assert freed == [1_000] * (20 - 7), "as many are left as fit into the budget"
     assert tail.start_offset == 13
+
+
+def test_batches_that_compaction_has_taken_out_cost_no_more_memory_than_the_budget() -> None:
+    limit_bytes = 100_000
+    tail, written = Tail(TailBudget(limit_bytes), 0), batch(0)
+    tracemalloc.start()
+    try:
+        for at in range(20_000):  # as in a cluster in which only groups commit their offsets
+            tail.add_batch(written._replace(base_offset=at, last_offset=at))
+            tail.on_durable(at + 1)
+            tail.drop_below(at)
+        taken = tracemalloc.take_snapshot().filter_traces(
+            [tracemalloc.Filter(inclusive=True, filename_pattern="*/tail.py")]
+        )
+    finally:
+        tracemalloc.stop()
+    assert sum(trace.size for trace in taken.traces) < limit_bytes
+    assert tail.read(at, at + 1, 1), "the newest batch is still there"
