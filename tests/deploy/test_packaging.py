@@ -15,7 +15,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from penstock.client.local.ports import free_ports, port_in_use
+from tests.ports import base_port
 
 ROOT = Path(__file__).parents[2]
 LINKS = {link.name: link.resolve() for link in (ROOT / "penstock").iterdir() if link.is_symlink()}
@@ -153,8 +153,7 @@ def test_the_wheel_alone_starts_a_cluster(wheel: Path, tmp_path: Path) -> None:
         return done.stdout.decode()
 
     try:
-        port = next(port for port in free_ports(20) if not port_in_use(port + 1) and not port_in_use(port + 2))
-        made = json.loads(dev("up", "--nodes", "1", "--base-port", str(port), "--format", "json"))
+        made = json.loads(dev("up", "--nodes", "1", "--base-port", str(base_port()), "--format", "json"))
         assert made["serving"]  # it may have stopped serving since: the machine is busy
     finally:
         dev("reset", "--yes")

@@ -12,7 +12,7 @@ import pytest
 from penstock.client.cli import dev, settings
 from penstock.client.local.cluster import DevCluster, DevClusterError, remove
 from penstock.client.local.plan import make_plan
-from penstock.client.local.ports import free_ports
+from tests import ports
 from tests.forks import program
 
 Run = Callable[..., subprocess.CompletedProcess[bytes]]
@@ -32,17 +32,7 @@ def penstock(tmp_path: Path) -> Iterator[Run]:
 
 
 def base_port(nodes: int = 1) -> str:
-    """A port with free ones behind it: each node takes three."""
-    return next(str(port) for port in free_ports(50) if all(_free(port + more) for more in range(1, 3 * nodes)))
-
-
-def _free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
+    return str(ports.base_port(nodes))
 
 
 def test_a_user_without_a_home_has_no_dev_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,9 +106,9 @@ def test_a_secure_cluster(penstock: Run, tmp_path: Path) -> None:
 
 def test_a_taken_port_is_told_and_another_base_port_helps(penstock: Run, tmp_path: Path) -> None:
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
+        port = ports.base_port()
+        taken.bind(("127.0.0.1", port))
         taken.listen()
-        port = taken.getsockname()[1]
         up = penstock("dev", "up", "--nodes", "1", "--base-port", str(port))
         assert up.returncode == 1
         assert f"port {port}".encode() in up.stderr
