@@ -32,6 +32,7 @@ from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Com
 from penstock.node.partitions.replicas import TICK_MS, Replicas, ReplicationDependencies, ReplicationOptions
 from penstock.node.parts.access import Access
 from penstock.node.parts.groups import Groups, GroupsDependencies
+from penstock.node.parts.health import NodeHealth, Watched
 from penstock.node.parts.node_parts import NodeParts
 from penstock.node.parts.platform import Platform
 from penstock.node.parts.transactions import Transactions, TransactionsDependencies
@@ -337,6 +338,7 @@ class Broker:
     async def _start_listeners(self, stack: contextlib.AsyncExitStack) -> None:
         self._health = Health()
         self._access = self._open_access(stack)
+        self._node_health = self._watch()
         parts = NodeParts(
             config=self.config,
             platform=self._platform,
@@ -362,6 +364,7 @@ class Broker:
             quotas=self._quotas,
             channel_to=self._peers.to,
             health=self._health,
+            node_health=self._node_health,
             store_usage=self._store_usage,
             is_serving=lambda: self._session.serving,
             has_served=lambda: self._first_served_s is not None,
@@ -375,6 +378,22 @@ class Broker:
             await start_listeners(parts, stack)
         except ListenError as error:
             raise StartError(str(error)) from error
+
+    def _watch(self) -> NodeHealth:
+        watched = Watched(
+            config=self.config,
+            platform=self._platform,
+            writer=self._writer,
+            clock=self.clock_trust,
+            certificates=[security.files for security in (self._tls, self._peer_tls) if security is not None],
+            view=self._view,
+            controller=lambda: self._raft.leader,
+            counters=self._replicas.counters,
+            stuck_transactions=self._transactions.problems,
+            channel_to=self._peers.to,
+            has_served=lambda: self._first_served_s is not None,
+        )
+        return NodeHealth(watched)
 
     def _open_access(self, stack: contextlib.AsyncExitStack) -> Access:
         try:
@@ -460,7 +479,8 @@ class Broker:
             self._groups.coordinators.tick(now_ms)
             self._transactions.tick(now_ms)
             self._check_store()
-            self._check_clocks(now_ms)
+            self.clock_trust.observe(wall_ms(), now_ms)
+            self._node_health.tick(now_ms)
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""
@@ -471,17 +491,6 @@ class Broker:
         if state is not self._reported_state:
             self._reported_state = state
             self._session.tell()
-
-    def _check_clocks(self, now_ms: int) -> None:
-        if not self.clock_trust.observe(wall_ms(), now_ms):
-            return
-        if self.clock_trust.trusted:
-            _log.info("the wall clock agrees with the other nodes' clocks; retention by time is active")
-        else:
-            _log.warning(
-                "the wall clock has jumped or differs from the other nodes' clocks; retention by time is paused. "
-                "Check this machine's time synchronization"
-            )
 
     async def _expire(self) -> None:
         while True:

@@ -4,6 +4,7 @@ One thread counts; another may read at any time, and then sees a moment's differ
 """
 
 from bisect import bisect_left
+from typing import NamedTuple
 
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Upper bounds of the buckets. The last bucket has none."""
@@ -23,3 +24,12 @@ class Durations:
         """Count a duration."""
         self.counts[bisect_left(BOUNDS_S, duration_s)] += 1
         self.total_s += duration_s
+
+
+class SlowCommits(NamedTuple):
+    """The commits of a store that were slow, since it was opened."""
+
+    commits: int = 0
+    total_s: float = 0.0
+    waiting_s: float = 0.0
+    """For how long the present commit has lasted, if it is slow already. It is not among the others yet."""

@@ -13,13 +13,14 @@ from collections.abc import Callable
 
 from penstock.storage.backlog import Backlog
 from penstock.storage.commit import Committer
-from penstock.storage.durations import Durations
+from penstock.storage.durations import Durations, SlowCommits
 from penstock.storage.writes import Outcome, Write
 
 _log = logging.getLogger(__name__)
 
 ROOM_INTERVAL_S = 1.0
 """How often the store's free space is measured, even if nothing is written."""
+SLOW_S = 0.25
 
 
 class Writer:
@@ -39,6 +40,10 @@ class Writer:
         """
         self.commits = Durations()
         """How long commits take, with their fsync at durability `commit`. Any thread may read it."""
+        self.slow_s = SLOW_S
+        """From this duration on a commit is slow."""
+        self._pace: tuple[SlowCommits, float | None] = (SlowCommits(), None)
+        """The slow commits so far, and when the present commit or fsync began. One value, for other threads."""
         self._committer = committer
         self._on_commit = on_commit
         self._on_fatal = on_fatal
@@ -68,6 +73,24 @@ class Writer:
             self._thread.join()
         return self._is_durable
 
+    def slow_commits(self) -> SlowCommits:
+        """Return what tells a slow disk. Any thread may call this."""
+        slow, began = self._pace
+        waiting_s = 0.0 if began is None else time.monotonic() - began
+        return slow._replace(waiting_s=waiting_s) if waiting_s >= self.slow_s else slow
+
+    def _begin(self) -> float:
+        """A commit or an fsync begins. Return the time."""
+        began = time.monotonic()
+        self._pace = (self._pace[0], began)
+        return began
+
+    def _ended(self, began: float) -> float:
+        """It has ended. Return how long it took."""
+        slow, took_s = self._pace[0], time.monotonic() - began
+        self._pace = (slow if took_s < self.slow_s else SlowCommits(slow.commits + 1, slow.total_s + took_s), None)
+        return took_s
+
     def _run(self) -> None:
         try:
             more = True
@@ -75,17 +98,18 @@ class Writer:
             self._committer.update_room()
             while (writes := self._next(idle_wait=not more)) is not None:
                 if writes:
-                    began = time.monotonic()
+                    began = self._begin()
                     outcomes = self._committer.commit(writes)
-                    self.commits.add(time.monotonic() - began)
+                    self.commits.add(self._ended(began))
                     self._on_commit(outcomes)
                 more = self._committer.sweep()
                 if time.monotonic() - updated >= ROOM_INTERVAL_S:
                     self._committer.update_room()
                     updated = time.monotonic()
                 if self._sync_interval_s and time.monotonic() - synced >= self._sync_interval_s:
+                    began = self._begin()
                     self._committer.sync()
-                    synced = time.monotonic()
+                    synced = began + self._ended(began)
             self._committer.sync()  # at every durability level, because the mark of a clean stop promises it
             self._is_durable = True
         except BaseException as error:  # noqa: BLE001  nothing may be written after an unexpected error

@@ -209,10 +209,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
             cluster_service_pb2.GetHealthRequest(min_metadata_version=self._version),
             cluster_service_pb2.GetHealthResponse,
         )
-        problems, warnings = (
-            tuple(HealthProblem(one.reason, one.message, dict(one.metadata)) for one in found)
-            for found in (answer.problems, answer.warnings)
-        )
+        problems, warnings = (tuple(map(HealthProblem.of, found)) for found in (answer.problems, answer.warnings))
         return HealthReport(answer.healthy, problems, answer.metadata_version, warnings)
 
     async def broker_usage(self) -> list[BrokerUsage]:

@@ -2,8 +2,10 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Self
 
 from penstock.protocol.errors import PenstockError
+from penstock.v1 import cluster_service_pb2
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,10 +148,19 @@ class HealthProblem:
     """A problem of the cluster."""
 
     reason: str
-    """OFFLINE_PARTITION, UNDER_MIN_ISR, UNDER_REPLICATED, BROKER_FENCED, VOTER_NOT_ADMITTED,
-    NO_CONTROLLER."""
+    """Such as OFFLINE_PARTITION. docs/operations/monitoring.md lists all."""
     message: str
     metadata: Mapping[str, str]
+    age_ms: int | None = None
+    """For how long it has lasted. None: unknown."""
+    is_older: bool = False
+    """It was there when the node that answered began to look, so it may be older."""
+
+    @classmethod
+    def of(cls, message: cluster_service_pb2.HealthProblem) -> Self:
+        """Read a node's message."""
+        age_ms = message.age_ms if message.HasField("age_ms") else None
+        return cls(message.reason, message.message, dict(message.metadata), age_ms, message.is_older)
 
 
 @dataclass(frozen=True, slots=True)

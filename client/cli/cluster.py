@@ -1,5 +1,6 @@
 """`penstock cluster`: the cluster's state, health and nodes."""
 
+from collections.abc import Iterable
 from typing import Annotated, Any
 
 import typer
@@ -15,7 +16,7 @@ from penstock.client import (
 )
 from penstock.client.cli.coordinators import Coordinators
 from penstock.client.cli.health_advice import advice_for, advice_lines
-from penstock.client.cli.health_text import health_rows
+from penstock.client.cli.health_text import health_table
 from penstock.client.cli.majority import NoController, with_advice, without_controller
 from penstock.client.cli.moving import Wait, carry_out
 from penstock.client.cli.output import EXIT_OK, EXIT_UNHEALTHY, Table, ask, show
@@ -61,9 +62,9 @@ def status(settings: Settings) -> int:
 def health(settings: Settings) -> int:
     """Check that every partition has a leader and is fully replicated. Exit code 10 if not.
 
-    Partitions with the same problem share a line; --format json lists each. For each kind of problem it says what it
-    means for clients, and what helps. Without a controller it also says which
-    nodes do not answer, what still works, and what to do first.
+    It also warns of slow disks, overload, wrong clocks and certificates that end. Partitions with the same problem
+    share a line; --format json lists each. For each problem it says how long it has lasted, what it means for clients,
+    and what helps. Without a controller it also says which nodes do not answer, what still works, and what to do first.
 
     \b
     Example: penstock cluster health && echo all well
@@ -74,19 +75,19 @@ def health(settings: Settings) -> int:
             report = await admin.health()
         except RequestTimeoutError as error:
             raise with_advice(error) from None
-        each = settings.format is Format.TSV  # for programs
-        rows = [(one.reason, one.message) for one in report.problems] if each else health_rows(report.problems)
-        verdict = "healthy" if report.healthy else f"unhealthy: {len(rows)} problem{'s' * (len(rows) != 1)}"
+        table_of = _each if settings.format is Format.TSV else health_table
+        found = table_of(report.problems)
+        count = len(found.rows)
+        verdict = "healthy" if report.healthy else f"unhealthy: {count} problem{'s' * (count != 1)}"
         document = _health_document(report)
-        parts: list[Table | str] = [verdict, *([Table(("reason", "message"), rows)] if rows else [])]
+        parts: list[Table | str] = [verdict, *([found] if count else [])]
         if report.warnings:
-            rows = [(warning.reason, warning.message) for warning in report.warnings]
-            parts += ["", "warnings:", Table(("reason", "message"), rows)]
+            parts += ["", "warnings:", table_of(report.warnings)]
         parts += advice_lines([*report.problems, *report.warnings])
         if any(problem.reason == "NO_CONTROLLER" for problem in report.problems):
-            found = await _without_controller(admin)
-            document["without_controller"] = found._asdict()
-            parts += ["", *found.lines()]
+            missing = await _without_controller(admin)
+            document["without_controller"] = missing._asdict()
+            parts += ["", *missing.lines()]
         show(settings, document, *parts)
         return EXIT_OK if report.healthy else EXIT_UNHEALTHY
 
@@ -202,10 +203,16 @@ def _health_document(report: HealthReport) -> dict[str, Any]:
     }
 
 
+def _each(problems: Iterable[HealthProblem]) -> Table:
+    """For programs: a row for each partition."""
+    return Table(("reason", "message"), [(one.reason, one.message) for one in problems])
+
+
 def _problem_document(problem: HealthProblem) -> dict[str, Any]:
     advice = advice_for(problem)
     told = {} if advice is None else advice._asdict()
-    return {"reason": problem.reason, "message": problem.message, "metadata": dict(problem.metadata), **told}
+    age = {"age_ms": problem.age_ms, "is_older": problem.is_older}
+    return {"reason": problem.reason, "message": problem.message, "metadata": dict(problem.metadata), **age, **told}
 
 
 def _cluster_document(cluster: ClusterDescription) -> dict[str, Any]:

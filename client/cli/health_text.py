@@ -1,44 +1,24 @@
-"""The problems of a cluster's health, as lines for people. Pure.
-
-One dead node may be a problem of thousands of partitions. Those that have the same problem share a line.
-"""
+"""The problems of a cluster's health, as a table for people. Pure."""
 
 from collections.abc import Iterable, Sequence
 
 from penstock.client import HealthProblem
-
-NAMED_TOPICS = 3
-"""So many topics of a line are named."""
-_PLURALS = {"has ": "have ", "is ": "are ", "refuses ": "refuse "}
+from penstock.client.cli.output import Table
+from penstock.client.cli.times import duration_text
+from penstock.protocol.health_lines import health_lines
 
 
 def health_rows(problems: Iterable[HealthProblem]) -> Sequence[tuple[str, str]]:
     """Return reason and text of each line, in the order of the problems."""
-    lines: dict[tuple[str, str], list[HealthProblem]] = {}
-    for problem in problems:
-        subject, text = _divided(problem)
-        lines.setdefault((problem.reason, text if subject else problem.message), []).append(problem)
-    return [
-        (reason, alike[0].message if len(alike) == 1 else f"{_partitions(alike)} {_of_many(text)}")
-        for (reason, text), alike in lines.items()
-    ]
+    return [(line.reason, line.text) for line in health_lines(problems)]
 
 
-def _divided(problem: HealthProblem) -> tuple[str, str]:
-    """Divide the message of a partition's problem into the partition and what is said of it."""
-    topic, partition = problem.metadata.get("topic"), problem.metadata.get("partition")
-    subject = f"partition {partition} of {topic!r} "
-    return (subject, problem.message.removeprefix(subject)) if problem.message.startswith(subject) else ("", "")
+def health_table(problems: Iterable[HealthProblem]) -> Table:
+    """Return the lines, each with the time for which the oldest of its problems has lasted."""
+    rows = [(line.reason, _age(line.problems), line.text) for line in health_lines(problems)]
+    return Table(("reason", "for", "message"), rows)
 
 
-def _partitions(problems: Sequence[HealthProblem]) -> str:
-    topics = list(dict.fromkeys(problem.metadata["topic"] for problem in problems))
-    named, more = ", ".join(map(repr, topics[:NAMED_TOPICS])), len(topics) - NAMED_TOPICS
-    return f"{len(problems)} partitions of {named}{f' and {more} more topics' if more > 0 else ''}"
-
-
-def _of_many(text: str) -> str:
-    for one, many in _PLURALS.items():
-        if text.startswith(one):
-            return many + text.removeprefix(one)
-    return text
+def _age(problems: Sequence[HealthProblem]) -> str | None:
+    oldest = max(problems, key=lambda problem: problem.age_ms or 0)
+    return None if oldest.age_ms is None else f"{'> ' * oldest.is_older}{duration_text(oldest.age_ms)}"

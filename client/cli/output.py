@@ -13,6 +13,7 @@ from rich.cells import cell_len
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.acl_text import hint
 from penstock.client.cli.settings import Format, Settings
+from penstock.protocol.printable import printable as printable
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -94,13 +95,6 @@ def table_lines(table: Table) -> list[str]:
 def _padded(text: str, width: int, *, to_the_right: bool) -> str:
     room = " " * (width - cell_len(text))
     return room + text if to_the_right else text + room
-
-
-def printable(text: str) -> str:
-    """Escape control characters. Names of groups and clients are free text, and must not control the terminal."""
-    if text.isprintable():
-        return text
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
 
 
 def _text(cell: Cell, absent: str) -> str:

@@ -51,6 +51,25 @@ groups:
         annotations:
           summary: "The store of {{ $labels.instance }} is nearly full"
           description: "Limit the retention of topics, or add disk space, before appends are refused."
+      - alert: PenstockNodeSlow
+        expr: penstock_health_problems{reason=~"DISK_SLOW|BROKER_OVERLOADED"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is slow: {{ $labels.reason }}"
+          description: "Its clients wait. `penstock cluster health` has the figures, and what helps."
+      - alert: PenstockCertificateEnded
+        expr: penstock_certificate_end_time_seconds < time()
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.file }} of {{ $labels.instance }} has ended"
+          description: "New connections fail. Replace the file; the node need not start again."
+      - alert: PenstockNeedsAttention
+        expr: penstock_health_problem_seconds{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER"} > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had {{ $labels.reason }} for more than an hour"
+          description: "`penstock cluster health` says what it means, and what helps."
       - alert: PenstockProduceSlow
         expr: histogram_quantile(0.99, sum by (job, le) (rate(penstock_produce_latency_seconds_bucket[5m]))) > 1
         for: 10m

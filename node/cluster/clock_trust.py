@@ -27,11 +27,18 @@ class ClockTrust:
         """Wall time minus monotonic time after the clock was set, and the monotonic time at which that was noticed."""
         self._cluster: int | None = None
         """What most nodes' clocks say, minus monotonic time."""
+        self.ahead_ms = 0
+        """How far this clock is ahead of those, if that is more than the tolerance. Negative: behind."""
 
     @property
     def trusted(self) -> bool:
         """The result of the last `observe`."""
         return self._trusted
+
+    @property
+    def has_jumped(self) -> bool:
+        """Whether the clock was set, and has not run correctly for long enough since."""
+        return self._stepped is not None
 
     def on_cluster_time(self, cluster_ms: int, monotonic_ms: int) -> None:
         """The controller reports what most nodes' clocks said at this monotonic time. 0: it does not know."""
@@ -44,6 +51,7 @@ class ClockTrust:
         if self._began_ms is None:
             self._began_ms, self._baseline = monotonic_ms, offset
         agrees = self._agrees_with_others(offset, monotonic_ms - self._began_ms)
+        self.ahead_ms = 0 if agrees or self._cluster is None else offset - self._cluster
         self._follow(offset, monotonic_ms, agrees=agrees)
         former, self._trusted = self._trusted, agrees and self._stepped is None
         return former != self._trusted

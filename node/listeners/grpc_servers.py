@@ -7,7 +7,7 @@ import contextlib
 
 import grpc
 
-from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, faults_pb2_grpc, forward_pb2_grpc, raft_pb2_grpc
+from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_pb2_grpc, raft_pb2_grpc
 from penstock.node.cluster.applied import AppliedService
 from penstock.node.cluster.controller import ControllerService
 from penstock.node.cluster.restoring import MetadataRestorer
@@ -19,7 +19,6 @@ from penstock.node.schemas.registrar import Registrar
 from penstock.node.services.backup_service import BackupService
 from penstock.node.services.cluster_service import ClusterService
 from penstock.node.services.consumer_service import ConsumerService
-from penstock.node.services.coordinator_health import CoordinatorFaults
 from penstock.node.services.peer_check import peer_checks
 from penstock.node.services.producer_service import ProducerService
 from penstock.node.services.publish import ForwardService
@@ -46,7 +45,6 @@ class GrpcServers:
         self.peer = parts.platform.server(peer_checks(parts.config.peer_tls))
         self.client = parts.platform.server(interceptors)
         reader = MetadataReader(parts.view, parts.has_served)
-        self._faults = CoordinatorFaults(parts.config.node_id, parts.view, parts.replicas.counters, parts.channel_to)
         groups, passed_on = parts.groups.handlers(reader)
         self._add_peer_services(passed_on)
         self.cluster_service = self._new_cluster_service(reader)
@@ -62,7 +60,7 @@ class GrpcServers:
         raft_pb2_grpc.add_RaftServiceServicer_to_server(parts.raft.servicer(), peer)
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(ControllerService(parts.controller), peer)
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(ForwardService(parts.publisher, parts.reads), peer)
-        faults_pb2_grpc.add_FaultsServiceServicer_to_server(self._faults, peer)
+        parts.node_health.add_services(peer)
         applied_pb2_grpc.add_AppliedServiceServicer_to_server(AppliedService(parts.view, parts.locator.leads), peer)
         peer.add_generic_rpc_handlers((parts.replicas.handler(), parts.consumer.peer_handler(), groups))
 
@@ -81,8 +79,7 @@ class GrpcServers:
             client=parts.controller_client,
             quotas=parts.quotas,
         )
-        service.other_problems = parts.transactions.problems
-        service.other_warnings = self._faults.warnings
+        service.health = parts.node_health.cluster.report
         return service
 
     def _check_not_stopping(self) -> None:

@@ -10,11 +10,13 @@ from penstock.node.listeners.metrics.cluster import ClusterMetrics, Place
 from penstock.node.listeners.metrics.coordination import groups, transactions
 from penstock.node.listeners.metrics.exporter import Exporter, Probes
 from penstock.node.listeners.metrics.group_lags import GroupLags
+from penstock.node.listeners.metrics.health import certificates, health
 from penstock.node.listeners.metrics.machine import LoopLag, connections, store
 from penstock.node.listeners.metrics.traffic import traffic
 from penstock.node.network.tls.credentials import ClientSecurity
 from penstock.node.partitions.replicas import Replicas
 from penstock.node.parts.groups import Groups
+from penstock.node.parts.health import NodeHealth
 from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
 from penstock.node.parts.transactions import Transactions
 from penstock.node.process.clock import wall_ms
@@ -43,6 +45,7 @@ class MetricsDependencies:
     store_usage: Callable[[], StoreUsage]
     commits: Durations
     tls: ClientSecurity | None
+    health: NodeHealth
 
 
 class Metrics:
@@ -75,6 +78,8 @@ class Metrics:
                 lambda: transactions([state for one in coordinators.all() for state in one.unfinished()], wall_ms()),
                 lambda: store(parts.store_usage()),
                 self._lag.metrics,
+                lambda: health(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
+                partial(certificates, parts.health.certificates),
             ),
             slow=(partial(connections, _ports(config)),),
             refresh=self._group_lags.refresh,

@@ -124,5 +124,6 @@ def _metrics(parts: NodeParts, address: Endpoint) -> Listener:
         store_usage=parts.store_usage,
         commits=parts.writer.commits,
         tls=parts.tls,
+        health=parts.node_health,
     )
     return Metrics(dependencies, address)

@@ -13,6 +13,7 @@ from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.replicas import Replicas
 from penstock.node.parts.access import Access
 from penstock.node.parts.groups import Groups
+from penstock.node.parts.health import NodeHealth
 from penstock.node.parts.platform import Platform, WriterLike
 from penstock.node.parts.transactions import Transactions
 from penstock.node.process.usage import StoreUsage
@@ -57,6 +58,8 @@ class NodeParts:
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
     """Opens a node's peer listener."""
     health: Health
+    """gRPC's own service."""
+    node_health: NodeHealth
     store_usage: Callable[[], StoreUsage]
     is_serving: Callable[[], bool]
     """Whether the node's session allows it to serve."""

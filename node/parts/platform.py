@@ -20,13 +20,14 @@ import grpc
 from penstock.node.cluster.peers import channel_to, refuses
 from penstock.node.partitions.cleanup.compaction_process import PlannedWrite, plan
 from penstock.node.process.clean_stop import CleanMark
+from penstock.node.process.usage import open_files
 from penstock.node.schemas.checker import Checker, CheckerProcess
 from penstock.node.services.server import new_server
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
 from penstock.storage import Committer, Log, Outcome, Store, StoreOptions, Write, Writer
 from penstock.storage.compaction_run import Task
-from penstock.storage.durations import Durations
+from penstock.storage.durations import Durations, SlowCommits
 
 FATAL_EXIT_CODE = 70
 
@@ -36,6 +37,12 @@ class WriterLike(Protocol):
 
     commits: Durations
     """How long commits take. Only metrics need it."""
+    slow_s: float
+    """From this duration on a commit is slow."""
+
+    def slow_commits(self) -> SlowCommits:
+        """Return what tells a slow disk."""
+        ...
 
     def start(self) -> None:
         """Start to write."""
@@ -122,6 +129,10 @@ class Platform:
         return await refuses(endpoint)
 
     # ---- the process
+
+    def open_files(self) -> tuple[int, int]:
+        """Return how many files and connections the process has open, and how many it may have. 0: unknown."""
+        return open_files()
 
     def catch_signals(self, stop: Callable[[], None]) -> None:
         """Call `stop` on SIGTERM and SIGINT, instead of any function that was set before."""

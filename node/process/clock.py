@@ -14,6 +14,11 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+def busy_ms() -> int:
+    """Return the processor time that this thread has used."""
+    return time.thread_time_ns() // 1_000_000
+
+
 def loop_s() -> float:
     """Return seconds on the running event loop's monotonic clock. For deadlines of waits on that loop."""
     return asyncio.get_running_loop().time()

@@ -1,5 +1,6 @@
 """The resources that this process uses: processor time, memory, uptime (two system calls), and its store."""
 
+import errno
 import os
 import resource
 import sys
@@ -53,6 +54,15 @@ class StoreUsage:
     state: "common_pb2.StoreState.ValueType"
     retention_paused: bool
     """Nothing is deleted by time, because the node's clock may be wrong (rule 30)."""
+
+
+def open_files() -> tuple[int, int]:
+    """Return how many files and connections the process has open, and how many it may have. 0: unknown."""
+    limit = max(0, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+    try:
+        return len(os.listdir("/dev/fd")), limit
+    except OSError as error:
+        return limit if error.errno == errno.EMFILE else 0, limit
 
 
 def _resident_bytes(most: int) -> int:

@@ -13,12 +13,10 @@ from penstock.node.guard.quotas.meter import UNLIMITED, Quotas
 from penstock.node.network.api_messages import broker_message, metadata_message
 from penstock.node.process.usage import StoreUsage, Usage
 from penstock.node.services.clients import list_clients
-from penstock.node.services.health import problems, warnings
 from penstock.node.services.paging import page
 from penstock.node.services.partition_logs import LogSource, list_logs
 from penstock.node.services.reader import MetadataReader
 from penstock.node.services.status import Context
-from penstock.node.services.unfinished import unfinished
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.storage import Figures
 from penstock.v1 import cluster_service_pb2 as pb
@@ -34,10 +32,6 @@ class CompactStore(Protocol):
     def __call__(self, *, validate_only: bool) -> Figures:
         """Start to compact this node's store, or only check whether that is possible."""
         ...
-
-
-async def _none() -> list[pb.HealthProblem]:
-    return []
 
 
 class ClusterService(services.ClusterServiceServicer):
@@ -63,9 +57,8 @@ class ClusterService(services.ClusterServiceServicer):
         self._client = client
         self._quotas = quotas
         self._store_usage = store_usage
-        self.other_problems: Callable[[], Awaitable[list[pb.HealthProblem]]] = _none
-        """Finds problems that the metadata does not show."""
-        self.other_warnings: Callable[[], Awaitable[list[pb.HealthProblem]]] = _none
+        self.health: Callable[[], Awaitable[pb.GetHealthResponse]]
+        """Set by whoever creates the service."""
         self._closing = asyncio.Event()
 
     def close(self) -> None:
@@ -110,14 +103,8 @@ class ClusterService(services.ClusterServiceServicer):
 
     async def GetHealth(self, request: pb.GetHealthRequest, context: Context) -> pb.GetHealthResponse:  # noqa: N802
         """Return all problems of the cluster and its partitions; healthy if there are none."""
-        image = await self._reader.at_least(request.min_metadata_version, context)
-        found = [*problems(image, self._controller()), *await self.other_problems()]
-        return pb.GetHealthResponse(
-            healthy=not found,
-            problems=found,
-            metadata_version=image.version,
-            warnings=[*warnings(image), *unfinished(image), *await self.other_warnings()],
-        )
+        await self._reader.at_least(request.min_metadata_version, context)
+        return await self.health()
 
     async def GetBrokerUsage(self, _: pb.GetBrokerUsageRequest, context: Context) -> pb.GetBrokerUsageResponse:  # noqa: N802, ARG002
         """Return what this process has used since its start."""

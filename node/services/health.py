@@ -10,16 +10,21 @@ from penstock.v1 import common_pb2 as common
 
 def problems(image: MetadataImage, controller: int | None) -> list[pb.HealthProblem]:
     """Return all problems. For each partition, only the most severe one is returned."""
-    found = [*_node_problems(image, controller), *_two_voters(image), *_kafka_problem(image)]
+    found = of_cluster(image, controller)
     for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
         for info in topic.partitions:
             found += _partition_problems(image.nodes, topic, info)
     return found
 
 
+def of_cluster(image: MetadataImage, controller: int | None) -> list[pb.HealthProblem]:
+    """Return the problems that are not those of partitions."""
+    return [*_node_problems(image, controller), *_two_voters(image), *_kafka_problem(image)]
+
+
 def warnings(image: MetadataImage) -> list[pb.HealthProblem]:
     """Return what should be changed, though the cluster is healthy with it."""
-    return [*_even_voters(image), *_open_listeners(image)]
+    return [*_even_voters(image), *_open_listeners(image), *_versions(image)]
 
 
 def _voters(image: MetadataImage) -> list[int]:
@@ -52,6 +57,16 @@ def _open_listeners(image: MetadataImage) -> list[pb.HealthProblem]:
         for _, node in sorted(image.nodes.items())
         if node.open_listeners and not node.fenced
     ]
+
+
+def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    """Nodes that are down count too: new features wait for them."""
+    versions: dict[str, list[int]] = {}
+    for node_id, node in sorted(image.nodes.items()):
+        versions.setdefault(node.version or "an unknown one", []).append(node_id)
+    if len(versions) > 1:
+        message = ", ".join(f"{nodes} {version}" for version, nodes in versions.items())
+        yield pb.HealthProblem(reason="MIXED_VERSIONS", message=f"the brokers run different versions: {message}")
 
 
 def _node_problems(image: MetadataImage, controller: int | None) -> Iterator[pb.HealthProblem]:

@@ -44,4 +44,6 @@ def _problems(one: pb.TransactionSummary) -> Iterator[cluster_service_pb2.Health
             f"the last transaction of {one.transactional_id!r} ended {ending_ms // 1000} s ago, but {name} cannot show "
             f"that{why}"
         )
-        yield cluster_service_pb2.HealthProblem(reason="TRANSACTION_STUCK", message=text, metadata=where)
+        yield cluster_service_pb2.HealthProblem(
+            reason="TRANSACTION_STUCK", message=text, metadata=where, age_ms=ending_ms
+        )

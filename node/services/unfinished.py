@@ -1,4 +1,4 @@
-"""Warns of work that was begun and may wait for somebody: restored topics, and moves to nodes that are down."""
+"""Warns of work that was begun and may wait for somebody: restored topics; moves and votes for nodes that are down."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ NAMED = 3
 
 def unfinished(image: MetadataImage) -> list[pb.HealthProblem]:
     """Return a warning for each backup that is being restored, and for each node that is waited for."""
-    return [*_restores(image), *_moves(image)]
+    return [*_restores(image), *_moves(image), *_voter_change(image)]
 
 
 def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
@@ -38,3 +38,10 @@ def _moves(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     for node_id, count in sorted(waiting.items()):
         message = f"{count} partition{'s' * (count != 1)} cannot move to broker {node_id}: it is down"
         yield pb.HealthProblem(reason="MOVES_WAIT", message=message, metadata={"node_id": str(node_id)})
+
+
+def _voter_change(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    change = image.voter_change
+    if change is not None and change.voter and not is_live(image.nodes, change.node_id):
+        message = f"broker {change.node_id} cannot become a voter: it is down"
+        yield pb.HealthProblem(reason="VOTER_CHANGE_WAITS", message=message, metadata={"node_id": str(change.node_id)})

@@ -112,6 +112,10 @@ class Limits:
     group_session_timeout_min_ms: int = 1_000
     group_session_timeout_max_ms: int = 1_800_000
     """Longest session_timeout that a group member may ask for."""
+    slow_commit_ms: int = 250
+    """Commits of the store from this duration on count for the warning DISK_SLOW."""
+    slow_loop_ms: int = 100
+    """A node that mostly does its work this late has the warning BROKER_OVERLOADED."""
     shutdown_grace_ms: int = 5_000
     kafka_connections: int = 4_000
     """Connections of Kafka's clients. Further ones are closed at once."""

@@ -1,6 +1,7 @@
 """What people do in the console, from the login to a found record."""
 
 import json
+import re
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -139,3 +140,16 @@ def test_requests_of_other_sites_are_refused(site: Site) -> None:
     user.headers = own
     assert user.ask("Logout", console.LogoutRequest()).status == 200
     assert user.ask("SummarizeTopics", console.SummarizeTopicsRequest()).status == 401
+
+
+def test_the_overview_says_what_is_wrong_and_what_helps(keeper: Page, site: Site, orders: str) -> None:
+    site.cluster.kill(2)
+    try:
+        keeper.goto("/#/")
+        health = keeper.get_by_label("Health")
+        expect(health).to_contain_text(re.compile(r"broker fenced \(for \d+ \w+\): broker 2 at"))
+        expect(health).to_contain_text(re.compile(r"\d+ partitions of .*'orders'"))
+        expect(health).to_contain_text("What helps: penstockd start --config FILE on its machine")
+    finally:
+        site.cluster.start([2])
+        site.cluster.wait_serving()

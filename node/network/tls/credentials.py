@@ -46,7 +46,7 @@ class PeerSecurity:
 
     def __init__(self, settings: PeerTls) -> None:
         """Read the certificate. Raises CertificateError."""
-        self._files = CertificateFiles(Paths(settings.certificate, settings.key, settings.ca))
+        self.files = CertificateFiles(Paths(settings.certificate, settings.key, settings.ca))
         self._connects = settings.mode != "accepted"
         self.plaintext = settings.plaintext
         """Whether peers without TLS are served too."""
@@ -55,7 +55,7 @@ class PeerSecurity:
 
     def server(self) -> grpc.ServerCredentials:
         """Return the credentials for a port of a gRPC server."""
-        return _server_credentials(self._files, is_required=True)
+        return _server_credentials(self.files, is_required=True)
 
     def channel(self) -> grpc.ChannelCredentials | None:
         """Return the credentials for a new channel; the same object until the files were replaced. None: use no TLS.
@@ -64,7 +64,7 @@ class PeerSecurity:
         """
         if not self._connects:
             return None
-        identity = self._files.current
+        identity = self.files.current
         if identity is not self._made_of:
             self._made = grpc.ssl_channel_credentials(identity.ca, identity.key, identity.certificate)
             self._made_of = identity

@@ -8,11 +8,12 @@ import datetime as dt
 import logging
 import ssl
 import threading
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from penstock.protocol.certificate import first_of_pem, read
+from penstock.protocol.certificate import all_of_pem, read
 
 _log = logging.getLogger(__name__)
 
@@ -32,6 +33,22 @@ class Paths(NamedTuple):
     """Who signs the certificates of the other side."""
 
 
+class Validity(NamedTuple):
+    """When the certificates of a file are accepted."""
+
+    begins: dt.datetime
+    ends: dt.datetime
+
+
+class InUse(NamedTuple):
+    """What a listener works with."""
+
+    validities: Mapping[Path, Validity]
+    """Of its certificate, and then of its CA."""
+    refusal: str
+    """Why the files cannot be used as they are now. Empty: they can."""
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Identity:
     """What the files contained at one time."""
@@ -43,7 +60,7 @@ class Identity:
     """For listeners of asyncio."""
     optional: ssl.SSLContext
     """For those of them where clients without a certificate are let in, too."""
-    ends: dt.datetime
+    validities: Mapping[Path, Validity]
 
 
 _Signature = tuple[tuple[int, int, int], ...]
@@ -61,7 +78,7 @@ class CertificateFiles:
         self._paths = paths
         self._showing = showing if paths.ca is not None else ssl.CERT_NONE
         self._lock = threading.Lock()
-        self._has_complained = False
+        self._refusal = ""
         self._seen = self._signature()
         self._identity = self._read()
         self._report()
@@ -73,10 +90,12 @@ class CertificateFiles:
             try:
                 self._renew()
             except CertificateError as error:
-                if not self._has_complained:
-                    _log.warning("the certificate that was read before stays in use: %s", error)
-                self._has_complained = True
+                self._refusal = str(error)
             return self._identity
+
+    def in_use(self) -> InUse:
+        """Look at the files, and say what holds for the next handshake."""
+        return InUse(self.current.validities, self._refusal)
 
     def _renew(self) -> None:
         signature = self._signature()
@@ -87,15 +106,12 @@ class CertificateFiles:
         if self._signature() != signature:
             self._seen = ()  # written at this moment: the next handshake looks again
             return
-        self._identity, self._has_complained = identity, False
+        self._identity, self._refusal = identity, ""
         self._report()
 
     def _report(self) -> None:
-        path, ends = self._paths.certificate, self._identity.ends
-        if ends < dt.datetime.now(dt.UTC):
-            _log.warning("the certificate %s ended at %s: others refuse it", path, ends)
-        else:
-            _log.info("the certificate %s is in use; it ends at %s", path, ends)
+        path = self._paths.certificate
+        _log.info("the certificate %s is in use; it ends at %s", path, self._identity.validities[path].ends)
 
     def _signature(self) -> _Signature:
         try:
@@ -111,9 +127,14 @@ class CertificateFiles:
             ca = None if paths.ca is None else paths.ca.read_bytes()
         except OSError as error:
             raise _unreadable(error) from error
-        ends = _end_of(paths.certificate, certificate)
-        context, optional = (_context(paths, key, showing) for showing in (self._showing, _optional(self._showing)))
-        return Identity(certificate, key, ca, context, optional, ends)
+        validities = {paths.certificate: min(_validities(paths.certificate, certificate), key=_end)}  # all of a chain
+        try:
+            context, optional = (_context(paths, key, showing) for showing in (self._showing, _optional(self._showing)))
+        except OSError as error:  # they are read once more, and may be gone by now
+            raise CertificateError(f"{paths.certificate} or its key or CA cannot be read: {error.strerror}") from error
+        if paths.ca is not None and ca is not None:  # any of them: while a CA is replaced, the file has both
+            validities.setdefault(paths.ca, max(_validities(paths.ca, ca), key=_end))
+        return Identity(certificate, key, ca, context, optional, validities)
 
 
 def _optional(showing: ssl.VerifyMode) -> ssl.VerifyMode:
@@ -146,11 +167,18 @@ def _load(context: ssl.SSLContext, paths: Paths, key: bytes) -> None:
         raise CertificateError(f"{paths.ca} has no certificates in PEM: {error}") from error
 
 
-def _end_of(path: Path, pem: bytes) -> dt.datetime:
+def _validities(path: Path, pem: bytes) -> list[Validity]:
     try:
-        return read(first_of_pem(pem)).ends
-    except (ValueError, IndexError, StopIteration) as error:
-        raise CertificateError(f"{path} has no certificate in PEM") from error
+        found = [Validity(one.begins, one.ends) for one in map(read, all_of_pem(pem))]
+    except (ValueError, IndexError, StopIteration):
+        found = []
+    if not found:
+        raise CertificateError(f"{path} has no certificate in PEM")
+    return found
+
+
+def _end(validity: Validity) -> dt.datetime:
+    return validity.ends
 
 
 def _unreadable(error: OSError) -> CertificateError:

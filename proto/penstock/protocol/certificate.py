@@ -29,6 +29,7 @@ class Certificate(NamedTuple):
 
     subject: Element
     ends: dt.datetime
+    begins: dt.datetime
 
 
 def elements(content: bytes) -> Iterator[Element]:
@@ -48,7 +49,8 @@ def read(der: bytes) -> Certificate:
     signed = next(elements(next(elements(der)).content))
     fields = [field for field in elements(signed.content) if field.tag != VERSION]
     _serial, _algorithm, _issuer, validity, subject = fields[:5]
-    return Certificate(subject, _time(list(elements(validity.content))[1]))
+    begins, ends = map(_time, elements(validity.content))
+    return Certificate(subject, ends, begins)
 
 
 def first_of_pem(pem: bytes) -> bytes:
@@ -57,6 +59,11 @@ def first_of_pem(pem: bytes) -> bytes:
     if found is None:
         raise ValueError("has no certificate in PEM")
     return ssl.PEM_cert_to_DER_cert(found.group().decode("ascii"))
+
+
+def all_of_pem(pem: bytes) -> list[bytes]:
+    """Return the certificates of a PEM file in DER. Raises ValueError."""
+    return [ssl.PEM_cert_to_DER_cert(found.decode("ascii")) for found in _PEM.findall(pem)]
 
 
 def _time(element: Element) -> dt.datetime:

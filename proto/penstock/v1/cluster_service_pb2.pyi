@@ -368,6 +368,7 @@ class GetHealthResponse(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
     healthy: _builtins.bool
     metadata_version: _builtins.int
     @_builtins.property
@@ -376,7 +377,11 @@ class GetHealthResponse(_message.Message):
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthProblem]:
-        """What should be changed, though the cluster is healthy with it: OPEN_LISTENER."""
+        """What somebody should look at, though the cluster is healthy with it."""
+
+    @_builtins.property
+    def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthLine]:
+        """Both for people: partitions with the same problem share a line."""
 
     def __init__(
         self,
@@ -385,10 +390,11 @@ class GetHealthResponse(_message.Message):
         problems: _abc.Iterable[Global___HealthProblem] | None = ...,
         metadata_version: _builtins.int = ...,
         warnings: _abc.Iterable[Global___HealthProblem] | None = ...,
+        lines: _abc.Iterable[Global___HealthLine] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["healthy", b"healthy", "metadata_version", b"metadata_version", "problems", b"problems", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["healthy", b"healthy", "lines", b"lines", "metadata_version", b"metadata_version", "problems", b"problems", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -421,11 +427,15 @@ class HealthProblem(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     METADATA_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    IS_OLDER_FIELD_NUMBER: _builtins.int
     reason: _builtins.str
-    """OFFLINE_PARTITION, UNDER_MIN_ISR, UNDER_REPLICATED, BROKER_FENCED, VOTER_NOT_ADMITTED, NO_CONTROLLER, STORE_FULL,
-    STORE_NEARLY_FULL, TWO_VOTERS, NO_KAFKA_LISTENER, TRANSACTION_STUCK.
-    """
+    """such as OFFLINE_PARTITION. docs/operations/monitoring.md lists all"""
     message: _builtins.str
+    age_ms: _builtins.int
+    """for how long it has lasted. Absent: unknown"""
+    is_older: _builtins.bool
+    """it was there when the node that answers began to look, so it may be older than age_ms"""
     @_builtins.property
     def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -434,14 +444,60 @@ class HealthProblem(_message.Message):
         reason: _builtins.str = ...,
         message: _builtins.str = ...,
         metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        age_ms: _builtins.int | None = ...,
+        is_older: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "metadata", b"metadata", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "is_older", b"is_older", "message", b"message", "metadata", b"metadata", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
+    _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_ms) -> _WhichOneofReturnType__age_ms | None: ...
 
 Global___HealthProblem: _TypeAlias = HealthProblem  # noqa: Y015
+
+@_typing.final
+class HealthLine(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REASON_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    IS_WARNING_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    IS_OLDER_FIELD_NUMBER: _builtins.int
+    EFFECT_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    reason: _builtins.str
+    message: _builtins.str
+    is_warning: _builtins.bool
+    age_ms: _builtins.int
+    """of the oldest of its problems. Absent: unknown"""
+    is_older: _builtins.bool
+    effect: _builtins.str
+    """what it means for clients"""
+    remedy: _builtins.str
+    """what to do next. Commands stand between backquotes"""
+    def __init__(
+        self,
+        *,
+        reason: _builtins.str = ...,
+        message: _builtins.str = ...,
+        is_warning: _builtins.bool = ...,
+        age_ms: _builtins.int | None = ...,
+        is_older: _builtins.bool = ...,
+        effect: _builtins.str = ...,
+        remedy: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "effect", b"effect", "is_older", b"is_older", "is_warning", b"is_warning", "message", b"message", "reason", b"reason", "remedy", b"remedy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
+    _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_ms) -> _WhichOneofReturnType__age_ms | None: ...
+
+Global___HealthLine: _TypeAlias = HealthLine  # noqa: Y015
 
 @_typing.final
 class GetBrokerUsageRequest(_message.Message):

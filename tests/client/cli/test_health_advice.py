@@ -9,14 +9,20 @@ from penstock.client.cli import app
 from penstock.client.cli.health_advice import ADVICE, advice_for, advice_lines
 from tests.docs.repository import ROOT
 
+SERVICES = ("health.py", "unfinished.py", "transaction_health.py", "coordinator_health.py", "node_conditions.py")
 SERVER = "".join(
-    (ROOT / "node" / "services" / name).read_text()
-    for name in ("health.py", "unfinished.py", "transaction_health.py", "coordinator_health.py")
+    (ROOT / "node" / name).read_text()
+    for name in (*(f"services/{name}" for name in SERVICES), "cluster/vitals/conditions.py")
 )
 
 
 def test_there_is_advice_for_every_problem_that_nodes_report() -> None:
     assert set(re.findall(r'"([A-Z]+(?:_[A-Z]+)+)"', SERVER)) == ADVICE.keys()
+
+
+def test_the_manual_names_every_problem() -> None:
+    table = (ROOT / "docs/operations/monitoring.md").read_text().partition("## Problems")[2].partition("\n## ")[0]
+    assert set(re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`", table)) == ADVICE.keys()
 
 
 def test_the_commands_exist() -> None:

@@ -1,7 +1,9 @@
 """The lines of `penstock cluster health`."""
 
+from dataclasses import replace
+
 from penstock.client import HealthProblem
-from penstock.client.cli.health_text import health_rows
+from penstock.client.cli.health_text import health_rows, health_table
 
 
 def of_partition(topic: str, partition: int, text: str, reason: str = "UNDER_REPLICATED") -> HealthProblem:
@@ -37,3 +39,9 @@ def test_what_differs_has_lines_of_its_own() -> None:
 def test_messages_of_newer_nodes_stay_as_they_are() -> None:
     problems = [HealthProblem("NEW", "something", {"topic": "t", "partition": "1"}), HealthProblem("NEW", "else", {})]
     assert health_rows(problems) == [("NEW", "something"), ("NEW", "else")]
+
+
+def test_a_line_is_as_old_as_its_oldest_problem() -> None:
+    problems = [replace(of_partition("t", index, "is not in sync"), age_ms=index * 90_000) for index in range(3)]
+    problems += [HealthProblem("BROKER_FENCED", "fenced", {}, 4_000, is_older=True), HealthProblem("NEW", "else", {})]
+    assert [row[1] for row in health_table(problems).rows] == ["3.0 min", "> 4.0 s", None]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from penstock.node.services.health import problems, warnings
 from penstock.node.services.unfinished import unfinished
-from penstock.raft.metadata.image import Address
+from penstock.raft.metadata.image import Address, VoterChange
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
 
@@ -87,3 +87,20 @@ def test_what_was_begun_and_waits_for_somebody_is_a_warning() -> None:
         ("RESTORE_UNFINISHED", "being restored from the backup 'nightly', and not complete: t"),
         ("MOVES_WAIT", "1 partition cannot move to broker 5: it is down"),
     ]
+
+
+def test_nodes_of_different_versions_are_a_warning() -> None:
+    image = World.with_nodes(3).image
+    nodes = {node_id: replace(node, version="0.3.0") for node_id, node in image.nodes.items()}
+    assert warnings(replace(image, nodes=nodes)) == []
+    (warning,) = warnings(replace(image, nodes={**nodes, 2: replace(nodes[2], version="0.2.0")}))
+    assert warning.reason == "MIXED_VERSIONS"
+    assert warning.message == "the brokers run different versions: [1, 3] 0.3.0, [2] 0.2.0"
+
+
+def test_a_node_that_is_down_cannot_become_a_voter() -> None:
+    world = World.with_nodes(4)
+    assert unfinished(replace(world.image, voter_change=VoterChange(4, voter=True))) == []
+    world.fence(4)
+    (warning,) = unfinished(replace(world.image, voter_change=VoterChange(4, voter=True)))
+    assert (warning.reason, warning.metadata["node_id"]) == ("VOTER_CHANGE_WAITS", "4")

@@ -24,6 +24,9 @@ class ProcessTime:
     def monotonic_ns(self) -> int:
         return int(asyncio.get_running_loop().time() * 1e9)
 
+    def thread_time_ns(self) -> int:
+        return 0
+
     def time_ns(self) -> int:
         loop = asyncio.get_running_loop()
         name: str = getattr(loop, "name", "")

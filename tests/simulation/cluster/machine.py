@@ -40,6 +40,7 @@ from penstock.storage import (
     Store,
     Write,
 )
+from penstock.storage.durations import SlowCommits
 from penstock.storage.compaction_run import Task
 from penstock.storage.types import APPEND_TIME
 from tests.simulation.cluster import cleaning
@@ -89,6 +90,9 @@ class SimWriter:
         self._busy = False
         self._stopped = False
         self._failed = False
+
+    def slow_commits(self) -> SlowCommits:
+        return SlowCommits()
 
     def start(self) -> None:
         if self._sync_interval_s:
@@ -241,6 +245,9 @@ class SimPlatform(Platform):
         if endpoint is None:
             return False
         return await refuses(self._machine.world.network, self._machine.host, endpoint.host, endpoint.port, 0.5)
+
+    def open_files(self) -> tuple[int, int]:
+        return 0, 0
 
     def catch_signals(self, stop: Callable[[], None]) -> None:
         """The world calls Broker.stop."""

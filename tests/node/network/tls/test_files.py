@@ -1,6 +1,5 @@
 """Certificates that are replaced while a node runs."""
 
-import logging
 import shutil
 from pathlib import Path
 
@@ -50,23 +49,22 @@ def test_links_that_are_replaced(authority: Authority, tmp_path: Path) -> None:
     assert certificates.current.certificate == two.certificate.read_bytes()
 
 
-def test_files_that_do_not_fit_leave_the_former_in_use(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+def test_files_that_do_not_fit_leave_the_former_in_use(authority: Authority) -> None:
     files, other = authority.issue("node"), authority.issue("other")
     certificates = read(files)
     former = certificates.current
     whole = other.certificate.read_bytes()
-    caplog.clear()
     files.certificate.write_bytes(whole[:100])
     assert certificates.current is former
     files.certificate.write_bytes(whole)
     assert certificates.current is former
     files.certificate.unlink()
     assert certificates.current is former
-    (message,) = (record.getMessage() for record in caplog.records if record.levelno == logging.WARNING)
-    assert message.startswith("the certificate that was read before stays in use")
+    assert certificates.in_use().refusal == f"{files.certificate} cannot be read: No such file or directory"
     files.certificate.write_bytes(whole)
     shutil.copy(other.key, files.key)
     assert certificates.current.certificate == whole
+    assert not certificates.in_use().refusal
 
 
 def test_specific_errors_at_the_start(authority: Authority, tmp_path: Path) -> None:
@@ -90,6 +88,9 @@ def test_specific_errors_at_the_start(authority: Authority, tmp_path: Path) -> N
     assert problem(files.certificate, files.key, empty).startswith(f"{empty} has no certificates in PEM")
 
 
-def test_an_ended_certificate_is_reported(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
-    read(authority.issue("node", not_after=YESTERDAY))
-    assert "others refuse it" in caplog.text
+def test_a_chain_ends_with_its_first_certificate_to_end_and_a_ca_with_its_last(authority: Authority) -> None:
+    files, ended = authority.issue("node"), authority.issue("ended", not_after=YESTERDAY).certificate.read_bytes()
+    for path in (files.certificate, authority.path):
+        path.write_bytes(path.read_bytes() + ended)
+    validities = CertificateFiles(Paths(files.certificate, files.key, authority.path)).in_use().validities
+    assert validities[files.certificate].ends <= YESTERDAY < validities[authority.path].ends

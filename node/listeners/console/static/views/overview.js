@@ -2,7 +2,7 @@
 
 import { all, call } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
-import { count, plural, rate, word } from "../lib/format.js";
+import { count, duration, plural, rate, word } from "../lib/format.js";
 import { measure, sum } from "../lib/measures.js";
 import { observe, sparkline, steps } from "../lib/rates.js";
 import { badge, failure, guarded, heading, repeat } from "../lib/view.js";
@@ -57,17 +57,27 @@ export async function showOverview(main, { signal, console: where }) {
   }, EVERY_MS, signal);
 }
 
+function healthLine(line, at, lines) {
+  const age = line.age_ms === undefined ? "" : ` (for ${line.is_older ? "more than " : ""}${duration(Number(line.age_ms))})`;
+  const isLast = lines[at + 1]?.reason !== line.reason;
+  const advice = (name, text) => h("div", { class: "advice" }, `${name}: `, text.split("`").map((part, i) => (i % 2 ? h("code", {}, part) : part)));
+  return h(
+    "li",
+    { class: line.is_warning ? "warning" : "" },
+    h("strong", {}, word(line.reason, "")), age, ": ", line.message,
+    isLast && line.effect ? [advice("For clients", line.effect), advice("What helps", line.remedy)] : null,
+  );
+}
+
 function drawHealth(element, found) {
   if (!found) {
     fill(element);
     return;
   }
-  const items = [
-    ...found.problems.map((problem) => h("li", {}, h("strong", {}, word(problem.reason, "")), " ", problem.message)),
-    ...found.warnings.map((warning) => h("li", { class: "warning" }, h("strong", {}, word(warning.reason, "")), " ", warning.message)),
-  ];
-  const kind = found.problems.length ? "bad" : found.warnings.length ? "warn" : "good";
-  const text = found.problems.length ? plural(found.problems.length, "problem") : "The cluster is healthy";
+  const items = found.lines.map(healthLine);
+  const problems = found.lines.filter((line) => !line.is_warning).length;
+  const kind = problems ? "bad" : items.length ? "warn" : "good";
+  const text = problems ? plural(problems, "problem") : "The cluster is healthy";
   const rest = items.length - MAX_PROBLEMS;
   fill(
     element,

@@ -1,0 +1,89 @@
+"""Notices that a node's event loop or its disk has been slow for a while. Pure cores.
+
+A single stall is no condition. Each condition ends at a lower mark than it begins at, so it does not come and go while
+the figures are near the limit.
+"""
+
+from collections import deque
+from statistics import median
+from typing import NamedTuple
+
+from penstock.storage.durations import SlowCommits
+
+TICKS = 25
+"""The event loop is judged by so many of its latest ticks."""
+DISK_WINDOW_MS = 30_000
+"""The disk is judged by this time."""
+DISK_SHARE = 0.1
+"""It is slow if slow commits have taken this share of that time."""
+RELIEF = 3
+"""A condition ends when a third of what made it begin is left."""
+BUSY_SHARE = 0.6
+"""A late event loop that has had this share of a core is late because of its own work."""
+
+
+class _Tick(NamedTuple):
+    at_ms: int
+    late_ms: int
+    busy_ms: int
+
+
+class LoopPace:
+    """How late the event loop runs what is due."""
+
+    def __init__(self, tick_ms: int, slow_ms: int) -> None:
+        self._tick_ms = tick_ms
+        self._slow_ms = slow_ms
+        self._ticks: deque[_Tick] = deque(maxlen=TICKS)
+        self._late = 0
+        """How many of them were late by `slow_ms` or more."""
+        self.is_slow = False
+
+    def observe(self, now_ms: int, busy_ms: int) -> None:
+        """A tick has come. `busy_ms`: the processor time that the loop's thread has used since it began."""
+        ticks = self._ticks
+        late_ms = max(0, now_ms - ticks[-1].at_ms - self._tick_ms) if ticks else 0
+        if len(ticks) == TICKS:
+            self._late -= ticks[0].late_ms >= self._slow_ms
+        ticks.append(_Tick(now_ms, late_ms, busy_ms))
+        self._late += late_ms >= self._slow_ms
+        self.is_slow = 2 * self._late * (RELIEF if self.is_slow else 1) > TICKS
+
+    def text(self) -> str:
+        """Say how slow it is, and whether its own work or others are the cause."""
+        first, last = self._ticks[0], self._ticks[-1]
+        share = (last.busy_ms - first.busy_ms) / max(1, last.at_ms - first.at_ms)
+        late_ms = median(tick.late_ms for tick in self._ticks if tick.late_ms >= self._slow_ms)
+        if share >= BUSY_SHARE:
+            cause = f"it is busy with its clients and partitions for {share:.0%} of the time"
+        else:
+            cause = f"it runs for only {share:.0%} of the time, so its machine lacks processor time or memory"
+        return f"it does its work {late_ms:.0f} ms late; {cause}"
+
+
+class DiskPace:
+    """How much time the store spends in slow commits."""
+
+    def __init__(self) -> None:
+        self._seen: deque[tuple[int, SlowCommits]] = deque()
+        """The totals when they have changed. The first ones are from before the window."""
+        self.is_slow = False
+
+    def observe(self, now_ms: int, totals: SlowCommits) -> None:
+        """Take the totals since the node started."""
+        seen = self._seen
+        if not seen or seen[-1][1] != totals:
+            seen.append((now_ms, totals))
+        while len(seen) > 1 and seen[1][0] <= now_ms - DISK_WINDOW_MS:
+            seen.popleft()
+        slow_s = totals.total_s + totals.waiting_s - seen[0][1].total_s
+        self.is_slow = 1000 * slow_s * (RELIEF if self.is_slow else 1) >= DISK_SHARE * DISK_WINDOW_MS
+
+    def text(self) -> str:
+        """Say how slow it is."""
+        first, last = self._seen[0][1], self._seen[-1][1]
+        count, total_s = last.commits - first.commits, last.total_s - first.total_s
+        if last.waiting_s >= total_s:
+            return f"a commit has been waiting for it for {last.waiting_s:.1f} s"
+        many = f"{count} commits have taken" if count > 1 else "a commit has taken"
+        return f"{many} {total_s / count:.2f} s{' each' * (count > 1)} in the last {DISK_WINDOW_MS // 1000} s"

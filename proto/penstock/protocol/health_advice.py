@@ -1,0 +1,164 @@
+"""What a problem of a cluster's health means for clients, and which command mends it. Pure."""
+
+import shlex
+from collections.abc import Mapping
+from typing import NamedTuple, Protocol
+
+from penstock.protocol.printable import printable
+
+
+class Problem(Protocol):
+    """A problem of a cluster's health, as a message or as the Python client has it."""
+
+    @property
+    def reason(self) -> str:
+        """Its name."""
+
+    @property
+    def message(self) -> str:
+        """What is wrong."""
+
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """What it is about."""
+
+
+class Advice(NamedTuple):
+    """For one reason. Names in braces are from the problem's metadata."""
+
+    effect: str
+    remedy: str
+
+
+_START = "`penstockd start --config FILE` on its machine, with the data directory as it is"
+_RENEW = "replace {file} on node {node_id}, as docs/security.md describes. The node need not start again"
+ADVICE: Mapping[str, Advice] = {
+    "NO_CONTROLLER": Advice(
+        "nothing can be changed, and nodes soon refuse to publish and consume", "start the nodes that do not answer"
+    ),
+    "BROKER_FENCED": Advice(
+        "nothing changes, as long as other nodes have its partitions; one more failure may stop writes", f"{_START}"
+    ),
+    "VOTER_NOT_ADMITTED": Advice(
+        "nothing changes; records may be lost if another disk is lost", "nothing: wait until all other voters run"
+    ),
+    "STORE_FULL": Advice(
+        "writes go on while other nodes have space, and fail once none has",
+        "`penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC`, or more disk space",
+    ),
+    "STORE_NEARLY_FULL": Advice(
+        "nothing changes yet",
+        "`penstock topic alter TOPIC --config retention_ms=MS` limits how long records are kept; or more disk space",
+    ),
+    "NO_KAFKA_LISTENER": Advice(
+        "Kafka's clients cannot use the partitions that these nodes lead",
+        "set listen.kafka in their configuration and start them again",
+    ),
+    "OFFLINE_PARTITION": Advice(
+        "nobody can publish to the partition or consume from it",
+        "start one of the named nodes. Only if all of them are lost for good, with the loss of records: "
+        "`penstock topic alter {topic} --config unclean_leader_election=true`",
+    ),
+    "UNDER_MIN_ISR": Advice(
+        "nobody can publish to the partition; consumers get what was acknowledged",
+        "start the nodes that are missing: `penstock broker list` shows them",
+    ),
+    "UNDER_REPLICATED": Advice(
+        "nothing changes; one more failure may stop writes",
+        "start the nodes that are missing. One that runs catches up by itself: "
+        "`penstock topic describe {topic} --offsets` shows how far it is",
+    ),
+    "TWO_VOTERS": Advice(
+        "nothing changes yet; nobody can publish or consume once one of the two is down",
+        "`penstock cluster add-voter NODE`; or, with two nodes in all, `penstock cluster remove-voter NODE`",
+    ),
+    "EVEN_VOTERS": Advice(
+        "nothing changes; but one voter more or less would do as well, or better",
+        "`penstock cluster add-voter NODE` or `penstock cluster remove-voter NODE`",
+    ),
+    "RESTORE_UNFINISHED": Advice(
+        "nobody can publish to the topic, and consumers get only what was restored so far",
+        "nothing, while `penstock backup restore` runs. If it was interrupted, this goes on where it was, with "
+        "the other options as before: `penstock backup restore PLACE --backup {backup}`",
+    ),
+    "MOVES_WAIT": Advice(
+        "nothing changes: the partitions stay where they are",
+        "start the node; or turn the moves back: `penstock topic reassignments` lists them, and "
+        "`penstock topic reassign TOPIC --cancel` ends those of a topic",
+    ),
+    "OPEN_LISTENER": Advice(
+        "nothing changes; but whoever reaches the node can read or change what it should not",
+        "certificates and rights, as docs/security.md describes; or a firewall",
+    ),
+    "COORDINATOR_FAILED": Advice(
+        "its consumer groups or transactions stop for some seconds, each time, and then go on with nothing lost",
+        "the log of node {node_id} has the error: report it, and install a version that mends it. Until then, clients "
+        "need nothing but patience",
+    ),
+    "VOTER_CHANGE_WAITS": Advice(
+        "nothing changes; the voters cannot be changed in another way meanwhile",
+        "start node {node_id}; or turn the change back: `penstock cluster remove-voter {node_id}`",
+    ),
+    "MIXED_VERSIONS": Advice(
+        "nothing changes; what only the newer version can do is refused with UNSUPPORTED",
+        "go on with the upgrade, one node after the other: `penstock cluster restart-check NODE` says when",
+    ),
+    "BROKER_SILENT": Advice(
+        "nothing, if it was a moment. A node that stays silent is replaced after session_timeout_ms",
+        "ask again. If it lasts, the log of node {node_id} says whether it is overloaded; if not, check the network "
+        "and the certificates between the two nodes",
+    ),
+    "BROKER_OVERLOADED": Advice(
+        "all its clients wait longer; if it gets worse, the node is taken for silent and replaced",
+        "if it is busy, `penstock client list` shows by whom, and `penstock quota set` limits that client. If its "
+        "machine lacks processor time, end other programs there, or give it more",
+    ),
+    "DISK_SLOW": Advice(
+        "each write to its partitions waits for this disk, also where another node leads",
+        "see what else uses the disk, and whether the machine's log reports errors of it. If it stays slow, "
+        "`penstock broker drain {node_id}` moves the partitions away",
+    ),
+    "CLOCK_OFF": Advice(
+        "the node deletes nothing by age, and may refuse records for their timestamps and tokens for their end",
+        "set the clock of node {node_id} right, and check its time synchronization. The node need not start again",
+    ),
+    "CERTIFICATE_ENDS": Advice(
+        "nothing changes yet; after its end, clients or other nodes cannot connect",
+        _RENEW,
+    ),
+    "CERTIFICATE_ENDED": Advice(
+        "open connections go on; new ones of clients or other nodes fail",
+        _RENEW,
+    ),
+    "CERTIFICATE_UNUSABLE": Advice(
+        "nothing changes yet; but the node cannot start again with these files",
+        "put a certificate and a key that belong together on node {node_id}: `penstock certificates show {file}`",
+    ),
+    "FILES_RUN_OUT": Advice(
+        "nothing changes yet; at the limit, new connections of clients and other nodes fail",
+        "`penstock client list` shows who has the connections; or raise the limit (LimitNOFILE in systemd)",
+    ),
+    "TRANSACTION_STUCK": Advice(
+        "readers of committed records wait at this transaction",
+        "`penstock transaction describe {transactional_id}` shows what it waits for: start that node",
+    ),
+}
+"""By reason."""
+
+
+class _Names(dict[str, str]):
+    """Names for a shell. Those of transactional ids are free text."""
+
+    def __missing__(self, name: str) -> str:
+        return name.upper()
+
+
+def advice_for(problem: Problem) -> Advice | None:
+    """Return the advice for a problem. None: a newer server reports it."""
+    found = ADVICE.get(problem.reason)
+    if found is None:
+        return None
+    names = _Names({name: shlex.quote(printable(text)) for name, text in problem.metadata.items()})
+    if "backup" in names:  # an option may follow the name
+        names["backup"] = shlex.join(printable(problem.metadata["backup"]).split())
+    return Advice(found.effect, found.remedy.format_map(names))

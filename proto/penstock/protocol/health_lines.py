@@ -1,0 +1,55 @@
+"""The problems of a cluster's health, as lines for people. Pure.
+
+One dead node may be a problem of thousands of partitions. Those that have the same problem share a line.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Generic, NamedTuple, TypeVar
+
+from penstock.protocol.health_advice import Problem
+
+NAMED_TOPICS = 3
+"""So many topics of a line are named."""
+_PLURALS = {"has ": "have ", "is ": "are ", "refuses ": "refuse "}
+
+P = TypeVar("P", bound=Problem)
+
+
+class Line(NamedTuple, Generic[P]):
+    """Problems that are alike."""
+
+    reason: str
+    text: str
+    problems: Sequence[P]
+
+
+def health_lines(problems: Iterable[P]) -> Sequence[Line[P]]:
+    """Return the lines, in the order of the problems."""
+    lines: dict[tuple[str, str], list[P]] = {}
+    for problem in problems:
+        subject, text = _divided(problem)
+        lines.setdefault((problem.reason, text if subject else problem.message), []).append(problem)
+    return [
+        Line(reason, alike[0].message if len(alike) == 1 else f"{_partitions(alike)} {_of_many(text)}", alike)
+        for (reason, text), alike in lines.items()
+    ]
+
+
+def _divided(problem: Problem) -> tuple[str, str]:
+    """Divide the message of a partition's problem into the partition and what is said of it."""
+    topic, partition = problem.metadata.get("topic"), problem.metadata.get("partition")
+    subject = f"partition {partition} of {topic!r} "
+    return (subject, problem.message.removeprefix(subject)) if problem.message.startswith(subject) else ("", "")
+
+
+def _partitions(problems: Sequence[Problem]) -> str:
+    topics = list(dict.fromkeys(problem.metadata["topic"] for problem in problems))
+    named, more = ", ".join(map(repr, topics[:NAMED_TOPICS])), len(topics) - NAMED_TOPICS
+    return f"{len(problems)} partitions of {named}{f' and {more} more topics' if more > 0 else ''}"
+
+
+def _of_many(text: str) -> str:
+    for one, many in _PLURALS.items():
+        if text.startswith(one):
+            return many + text.removeprefix(one)
+    return text

@@ -1,0 +1,85 @@
+"""What a node says of its clock, its certificates and its files, and what its log gets of that."""
+
+import datetime as dt
+import logging
+from pathlib import Path
+
+import pytest
+
+from penstock.node.cluster.clock_trust import SETTLE_MS, ClockTrust
+from penstock.node.cluster.vitals.conditions import of_certificates, of_clock
+from penstock.node.cluster.vitals.pace import LoopPace
+from penstock.node.cluster.vitals.shell import FILES_INTERVAL_MS, Vitals, VitalsDependencies
+from penstock.node.network.tls.files import InUse, Validity
+from penstock.node.process.usage import open_files
+from penstock.storage.durations import SlowCommits
+
+NOW = dt.datetime(2030, 5, 1, tzinfo=dt.UTC)
+WALL_MS, HOUR_MS = 1_900_000_000_000, 3_600_000
+
+
+@pytest.mark.parametrize(
+    ("life_days", "left_days", "reason"),
+    [
+        (365, 31, None),
+        (365, 30, "CERTIFICATE_ENDS"),
+        (90, 29, None),  # the program that renews it has only just begun to try
+        (90, 17, "CERTIFICATE_ENDS"),
+        (1, 0.5, None),
+        (1, 0.1, "CERTIFICATE_ENDS"),
+        (365, 0, "CERTIFICATE_ENDED"),
+    ],
+)
+def test_a_certificate_is_warned_of_in_time(life_days: float, left_days: float, reason: str | None) -> None:
+    ends = NOW + dt.timedelta(days=left_days)
+    used = InUse({Path("node.pem"): Validity(ends - dt.timedelta(days=life_days), ends)}, "")
+    found = list(of_certificates(2, [used], NOW))
+    assert [one.reason for one in found] == ([reason] if reason else [])
+    assert all(one.is_problem == (left_days == 0) for one in found)
+
+
+def test_a_clock_that_nobody_has_compared_yet_is_not_off() -> None:
+    trust = ClockTrust()
+    trust.observe(WALL_MS, 0)
+    assert not trust.trusted
+    assert not list(of_clock(2, trust))
+
+
+def test_a_wrong_clock_is_named_until_it_is_trusted_again() -> None:
+    trust = ClockTrust()
+    trust.on_cluster_time(WALL_MS, 0)
+
+    def said(wall_ms: int, now_ms: int) -> list[str]:
+        trust.observe(wall_ms + now_ms, now_ms)
+        return [one.message for one in of_clock(2, trust)]
+
+    assert said(WALL_MS - 3 * HOUR_MS, 0) == ["the clock of broker 2 is 3 hours behind those of most brokers"]
+    assert "has jumped" in said(WALL_MS, 1_000)[0]
+    assert not said(WALL_MS, 1_000 + SETTLE_MS)
+    assert trust.trusted
+
+
+def test_the_log_has_the_beginning_and_the_end_of_a_condition(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    files = [799, 1_000]
+    parts = VitalsDependencies(2, ClockTrust(), SlowCommits, (), lambda: (files[0], files[1]))
+    vitals = Vitals(parts, LoopPace(FILES_INTERVAL_MS, 100))
+    for step, files[0] in enumerate((799, 800, 900)):
+        vitals.tick(step * FILES_INTERVAL_MS)
+    (lasting,) = vitals.present(25_000)
+    assert lasting.since_ms == FILES_INTERVAL_MS
+    assert lasting.condition.message == "broker 2 has 900 files and connections open, and may open 1000"
+    files[0] = 10
+    assert not vitals.present(30_000)
+    began, ended = caplog.records
+    assert began.levelno == logging.WARNING
+    assert began.getMessage().startswith("FILES_RUN_OUT: broker 2 has 800 files")
+    assert (ended.levelno, ended.getMessage()) == (logging.INFO, "FILES_RUN_OUT is over after 20 s")
+
+
+def test_open_files_are_counted(tmp_path: Path) -> None:
+    files = [(tmp_path / str(number)).open("w") for number in range(200)]
+    opened, limit = open_files()
+    for file in files:
+        file.close()
+    assert limit >= opened >= 200

@@ -1,0 +1,77 @@
+"""When an event loop or a disk counts as slow, and what is said of it."""
+
+import pytest
+
+from penstock.node.cluster.vitals.pace import DISK_WINDOW_MS, TICKS, DiskPace, LoopPace
+from penstock.storage.durations import SlowCommits
+
+TICK_MS, SLOW_MS = 200, 100
+
+
+class Loop:
+    def __init__(self) -> None:
+        self.pace = LoopPace(TICK_MS, SLOW_MS)
+        self.now_ms = self.busy_ms = 0
+
+    def tick(self, times: int, late_ms: int = 0, busy: float = 0.0) -> bool:
+        for _ in range(times):
+            self.now_ms += TICK_MS + late_ms
+            self.busy_ms += round(busy * (TICK_MS + late_ms))
+            self.pace.observe(self.now_ms, self.busy_ms)
+        return self.pace.is_slow
+
+
+def test_a_process_that_stood_still_once_is_not_overloaded() -> None:
+    loop = Loop()
+    assert not loop.tick(2)
+    assert not loop.tick(1, late_ms=60_000)
+    assert not loop.tick(TICKS, late_ms=SLOW_MS - 1)
+
+
+def test_overload_begins_with_most_ticks_and_ends_with_few() -> None:
+    loop = Loop()
+    loop.tick(TICKS)
+    assert not loop.tick(12, late_ms=SLOW_MS)
+    assert loop.tick(1, late_ms=SLOW_MS)
+    assert loop.tick(TICKS - 5), "five late ticks are left"
+    assert not loop.tick(1)
+
+
+@pytest.mark.parametrize(("busy", "cause"), [(0.9, "busy with its clients"), (0.2, "its machine lacks processor time")])
+def test_overload_names_its_cause(busy: float, cause: str) -> None:
+    loop = Loop()
+    assert loop.tick(TICKS + 1, late_ms=300, busy=busy)
+    assert loop.pace.text().startswith("it does its work 300 ms late; ")
+    assert cause in loop.pace.text()
+    assert f"{busy:.0%} of the time" in loop.pace.text()
+
+
+def test_slow_commits_now_and_then_are_no_slow_disk() -> None:
+    disk = DiskPace()
+    for count in range(100):
+        disk.observe(count * 20_000, SlowCommits(count, count * 1.0))
+        assert not disk.is_slow
+
+
+def test_a_disk_is_slow_until_its_slow_commits_are_old() -> None:
+    disk = DiskPace()
+    for count in range(7):
+        assert not disk.is_slow
+        disk.observe(count * 1_000, SlowCommits(count, count * 0.5))
+    assert disk.is_slow
+    assert disk.text() == "6 commits have taken 0.50 s each in the last 30 s"
+    disk.observe(DISK_WINDOW_MS + 4_000, SlowCommits(6, 3.0))
+    assert disk.is_slow
+    disk.observe(DISK_WINDOW_MS + 5_000, SlowCommits(6, 3.0))
+    assert not disk.is_slow
+
+
+def test_a_disk_that_hangs_is_slow_before_the_commit_ends() -> None:
+    disk = DiskPace()
+    disk.observe(0, SlowCommits())
+    for seconds in (3, 100):
+        disk.observe(seconds * 1_000, SlowCommits(waiting_s=seconds))
+        assert disk.is_slow
+        assert disk.text() == f"a commit has been waiting for it for {seconds}.0 s"
+    disk.observe(101_000, SlowCommits(1, 101.0))
+    assert disk.text() == "a commit has taken 101.00 s in the last 30 s"
