@@ -8,6 +8,7 @@ one. All queues have limits: a full send queue refuses the message, and a full i
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
 the stream that it opened itself. The same holds for a voter that has moved, as long as nobody knows its new address.
+But an observer hears of voters and their addresses only from the leader. So the leader connects to one that is lost.
 
 Addresses are only hints. A voter is looked for at each one that is known, and the greeting says who is there.
 """
@@ -277,6 +278,8 @@ class PeerTransport:
         self._credentials = credentials
         self._inbox = inbox
         self._loop = asyncio.get_running_loop()
+        self._voters: dict[int, str] = {}
+        self._lost: dict[int, str] = {}  # observers that are looked for
         self._links: dict[int, Link] = {}
         self._inbound: dict[int, Inbound] = {}
         self._queues: dict[int, SendQueue] = {}  # by peer, for messages that are sent from now on
@@ -322,10 +325,18 @@ class PeerTransport:
         for queue, record, size in batch:
             queue.put(record, size)
 
-    def _dial_only(self, addresses: dict[int, str]) -> None:
+    def look_for(self, observers: Mapping[int, str]) -> None:
+        """Connect to those of these observers that have no stream to this node, for as long as they are named."""
+        lost = {peer: at for peer, at in observers.items() if peer in self._lost or not self.is_connected(peer)}
+        if lost != self._lost:
+            self._lost = lost
+            self._dial_only(self._voters)
+
+    def _dial_only(self, voters: dict[int, str]) -> None:
         if self._stopped:
             return
-        wanted = {peer: self._overrides.get(peer, address) for peer, address in addresses.items()}
+        self._voters = voters
+        wanted = {peer: self._overrides.get(peer, address) for peer, address in (self._lost | voters).items()}
         for peer, link in list(self._links.items()):
             if wanted.get(peer) != link.address:
                 del self._links[peer]

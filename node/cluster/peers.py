@@ -9,6 +9,7 @@ import grpc
 
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
+from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
 GREETING_S = 0.1
@@ -44,6 +45,11 @@ async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
     except (TimeoutError, grpc.aio.UsageError):  # the latter: the channel was closed, there is a new address
         return False
     return True
+
+
+def lost_observers(image: MetadataImage) -> dict[int, str]:
+    """Return the fenced nodes that do not vote, with their addresses. They may not know where the controller is."""
+    return {node.node_id: str(node.peer_address) for node in image.nodes.values() if node.fenced and not node.voter}
 
 
 async def refuses(endpoint: Endpoint | None, timeout_s: float = 0.5) -> bool:

@@ -73,6 +73,9 @@ class Streams:
         for peer in dropped:
             self._loop.call_soon(self._drop, peer)
 
+    def look_for(self, observers: object) -> None:
+        """These streams know no addresses, so nobody gets lost."""
+
     def _drop(self, peer: int) -> None:
         """Nobody is dialed that is no voter; it is sent to over the stream that it dialed."""
         end = self._out.get(peer)
@@ -278,6 +281,7 @@ class SimTransport(PeerTransport):
         super().__init__(identity, {}, None, inbox, rng)
         self._raft = raft
         self._network = network
+        self.newer_addresses = raft._newer_addresses
 
     def post(self, batch: Sequence[tuple[int, Message]]) -> None:
         for peer, message in batch:
