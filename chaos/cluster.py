@@ -28,6 +28,8 @@ class Action(StrEnum):
     """Continue a frozen process (SIGCONT)."""
     REPLACE = "replace"
     """Stop the node, delete its data and run `penstockd format --join`. Does not start the node again."""
+    MOVE = "move"
+    """Give a stopped node another peer address, in the configuration files of all nodes."""
 
 
 class Cluster(Protocol):

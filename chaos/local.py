@@ -3,7 +3,7 @@
 Owns the run's folder `cluster/` and everything in it. Every connection goes through a proxy. There is one for each
 directed pair of nodes (`peer_override`), one for the client address that each node advertises, and one for each client
 host and node (by the host's address map). Kafka's clients have no such map: all of them use the links of one host,
-which the nodes advertise to them. Only observers connect directly.
+which the nodes advertise to them. Only observers connect directly, and nodes whose addresses are to change.
 
 Invariant: `start` and `do` finish what they have begun even if they are cancelled, so `end` finds all nodes.
 """
@@ -46,6 +46,8 @@ class LocalOptions:
     """The server to run. Tests use one with a deliberate bug."""
     kafka: bool = False
     """Whether the nodes have ports for Kafka's clients."""
+    direct: bool = False
+    """Whether nodes reach each other at their own addresses. Then no fault of links between them has an effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +110,7 @@ class LocalCluster:
         self._plans = {node.node_id: node for node in nodes}
 
     def _routed(self, node: NodePlan, links: Links) -> NodePlan:
-        others = (other for other in self._plans if other != node.node_id)
+        others = (other for other in self._plans if other != node.node_id and not self._options.direct)
         override = {other: links.address(Link(node.node_id, other)) for other in others}
         client = links.address(Link(ANY_HOST, node.node_id))
         kafka = links.address(Link(KAFKA_HOST, node.node_id)) if node.kafka_port else ""
@@ -153,8 +155,9 @@ class LocalCluster:
         return self._plans[node_id].peer
 
     def missing(self, action: Action) -> str | None:
-        """Return None: every action is possible."""
-        del action
+        """Return why an action is not possible."""
+        if action is Action.MOVE and not self._options.direct:
+            return "proxies hide the nodes' addresses from each other, except in the scenarios `addresses`"
         return None
 
     async def do(self, action: Action, node_id: int) -> None:
@@ -166,9 +169,16 @@ class LocalCluster:
             Action.PAUSE: lambda node: self._signal(node, signal.SIGSTOP),
             Action.RESUME: lambda node: self._signal(node, signal.SIGCONT),
             Action.REPLACE: self._cluster.replace_disk,
+            Action.MOVE: self._move,
         }
         async with self._lock:
             await self._to_the_end(actions[action], node_id)
+
+    def _move(self, node_id: int) -> None:
+        taken = {port for node in self._plans.values() for port in node.ports}
+        port = next(port for port in free_ports(len(taken) + 1) if port not in taken)
+        self._plans[node_id] = replace(self._plans[node_id], peer_port=port)
+        self._cluster.save_plan(replace(self._cluster.plan, nodes=tuple(self._plans.values())))
 
     def _signal(self, node_id: int, number: signal.Signals) -> None:
         if not self._cluster.signal(node_id, number):

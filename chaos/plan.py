@@ -29,7 +29,7 @@ LENGTHS_S: Mapping[str, Range] = {
 """Lengths of faults that need a special one. A profile can override them."""
 STEPWISE = frozenset({"kill-repeatedly", "restart-node", "rolling-restart"})
 """Faults that stop and start processes in steps. They never overlap with another fault of processes."""
-OF_PROCESSES = frozenset({"kill-coordinator", "pause-coordinator"})
+OF_PROCESSES = frozenset({"kill-coordinator", "pause-coordinator", "new-address", "new-addresses"})
 """Faults of other groups that also kill or freeze processes."""
 SECOND_BEGINS = (0.1, 0.9)
 """When an overlapping fault begins, as a share of the first one's length."""

@@ -136,7 +136,7 @@ class Run:
             scenario = self._scenario
             options = LocalOptions(
                 scenario.nodes, scenario.spare, scenario.hosts, scenario.limits, program=self._options.program,
-                kafka=scenario.kafka,
+                kafka=scenario.kafka, direct=scenario.direct,
             )  # fmt: skip
             context = testbeds.local(self._folder, options, scenario.disk, scenario.disk_bytes)
         async with context as testbed:

@@ -53,6 +53,8 @@ class Scenario:
     """Part of `make test-long`."""
     kafka: bool = False
     """Whether it has Kafka's clients."""
+    direct: bool = False
+    """Whether nodes reach each other without proxies."""
 
     @property
     def clients(self) -> list[str]:
@@ -226,7 +228,9 @@ GROUP_LIMITS = {"offsets_topic_partitions": 4}
 GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
-_EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group != "change" for fault in faults]
+_APART = ("change", "address")
+"""Groups of faults that need scenarios of their own."""
+_EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
 PATIENCE_S = 120
 """How long a program usually waits for the cluster. Where nothing is broken, no machine is too slow for this."""
@@ -273,6 +277,7 @@ _ALL: tuple[Scenario, ...] = (
     _long("disks", "full disks, failing and slow syncs, damage, loss of power", ["disk"], disk=DiskKind.EXT4),
     _long("clocks", "clocks jump", ["clock"]),
     _long("membership", "nodes are added, drained, removed; leaderships move", ["membership"], spare=1),
+    _long("addresses", "nodes come back at other addresses, one or all", ["address"], direct=True),
     Scenario(
         "changes",
         "each change that operators make, under 5 MB/s, with the controller killed in the middle: no client may notice",
@@ -462,6 +467,14 @@ _ALL: tuple[Scenario, ...] = (
         workload=_changing(100.0),
         limits=GROUP_LIMITS,
         spare=1,
+    ),
+    _quick(
+        "quick-addresses",
+        "nodes come back at other addresses",
+        (),
+        16.0,
+        profile=Profile({"new-address": 1.0, "new-addresses": 1.0}, (2.0, 2.0), quiet_s=(7.0, 7.0), warm_up_s=2.0),
+        direct=True,
     ),
     _quick("quick-membership", "a node is added, replicas move", ["add-node", "move-replicas"], 20.0, spare=1),
 )
