@@ -187,7 +187,7 @@ class Checks:
     """The oracle, and the dispatch of moments."""
 
     def __init__(self, world: "World") -> None:
-        from tests.simulation.cluster.controller_invariants import CONTROLLER_INVARIANTS  # noqa: PLC0415
+        from tests.simulation.cluster.controller_invariants import CONTROLLER_INVARIANTS, FRAIL_INVARIANTS  # noqa: PLC0415
         from tests.simulation.cluster.group import Group  # noqa: PLC0415
         from tests.simulation.cluster.group_invariants import GROUP_INVARIANTS  # noqa: PLC0415
         from tests.simulation.cluster.invariants import INVARIANTS  # noqa: PLC0415  they import Invariant from here
@@ -207,6 +207,7 @@ class Checks:
             INVARIANTS + RAFT_INVARIANTS + CONTROLLER_INVARIANTS + (KEPT_INVARIANTS if world.options.cleanup else ())
         )
         kinds += GROUP_INVARIANTS if self.group is not None else ()
+        kinds += FRAIL_INVARIANTS if world.options.frail else ()
         self._all = [kind(self) for kind in kinds]
         for moment in _MOMENTS:
             base = getattr(Invariant, moment)

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata.image import MetadataImage
-from tests.simulation.cluster.checks import Invariant
+from tests.simulation.cluster.checks import Checks, Invariant
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.machine import Machine
@@ -39,4 +39,30 @@ class DecidedOnWhatIsApplied(Invariant):
                 self.breach(text + f"{change.partition}, which has {info.partition_epoch}")
 
 
+class RefusalsAreOfThePresentProcess(Invariant):
+    """The controller holds against a node only a connection that it has refused since it registered (rule 44)."""
+
+    def __init__(self, checks: Checks) -> None:
+        super().__init__(checks)
+        self._registered_at: dict[tuple[int, int], float] = {}
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        for node_id, node in () if new.nodes is old.nodes else new.nodes.items():
+            self._registered_at.setdefault((node_id, node.node_epoch), self.checks.world.scheduler.now)
+
+    def on_round(self, machine: "Machine", raft: Any) -> None:
+        broker, world = machine.broker, self.checks.world
+        term = broker._controller._term if broker is not None and broker.is_composed else None
+        if term is None or term.core is None:
+            return
+        for node_id, node_epoch in term.core._node_epochs.items():
+            session = term.core._sessions.find(node_id)
+            if session is None or session.refused_ms is None:
+                continue
+            if world.refused_at[world.machines[node_id].host] < self._registered_at[node_id, node_epoch]:
+                self.breach(f"node {node_id} is to be fenced for a connection that it refused before it registered")
+
+
 CONTROLLER_INVARIANTS: tuple[type[Invariant], ...] = (ProcessesRegisterInOrder, DecidedOnWhatIsApplied)
+FRAIL_INVARIANTS: tuple[type[Invariant], ...] = (RefusalsAreOfThePresentProcess,)
+"""Only where the results of probes come late."""

@@ -74,6 +74,20 @@ class Faults:
         self._lose(machine, silently=value < 0.2)
         self._world.scheduler.after(0.02 + 1.2 * value, self._world.start, machine)
 
+    def _new_address(self, machine: Machine, value: float) -> None:
+        """Killed, and back at other addresses. One without a vote only where it can be stopped at any time."""
+        if machine.node_id not in self._world.voters and self._world.options.durability != "commit":
+            return
+        self._lose(machine, silently=value < 0.5)
+        if not machine.is_up:
+            machine.moves += 1
+            self._world.checks.count("new addresses")
+            self._world.scheduler.after(0.02 + 2.0 * value, self._world.start, machine)
+
+    def _new_addresses(self, _: Machine, value: float) -> None:
+        for machine in self._world.machines.values():
+            self._new_address(machine, self._rng(value + machine.node_id).random())
+
     def _stop(self, machine: Machine, value: float) -> None:
         """SIGTERM; started again later, sometimes after a loss of power, which takes nothing from a clean stop."""
         process, broker = machine.process, machine.broker
@@ -338,5 +352,18 @@ class Faults:
             if machine.process is not None:
                 machine.process.loop.paused_until = 0.0
             world.start(machine)
+            if self._cannot_be_found(machine):
+                self._stop(machine, 0.0)
         for member in world.workload.members:
             member.loop.paused_until = member.stall_s = 0.0
+
+    def _cannot_be_found(self, machine: Machine) -> bool:
+        """Whether it has no vote, and voters moved after it had, before it could say where it is.
+
+        Neither side knows the other's address then. The manual says to start it again.
+        """
+        world, broker = self._world, machine.broker
+        if broker is None or machine.node_id in world.voters or broker.config.voters == world.voters:
+            return False
+        node = world.checks.image.nodes.get(machine.node_id)
+        return node is None or str(node.peer_address) != str(machine.peer_address)

@@ -40,8 +40,8 @@ from penstock.storage import (
     Store,
     Write,
 )
-from penstock.storage.durations import SlowCommits
 from penstock.storage.compaction_run import Task
+from penstock.storage.durations import SlowCommits
 from penstock.storage.types import APPEND_TIME
 from tests.simulation.cluster import cleaning
 from tests.simulation.cluster.consensus import SimRaft, host_of
@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
 
 CLIENT_PORT = 9092
+OTHER_CLIENT_PORT = 9091
 PEER_PORT = 9093
 LOG = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -244,7 +245,11 @@ class SimPlatform(Platform):
     async def refuses(self, endpoint: Endpoint | None) -> bool:
         if endpoint is None:
             return False
-        return await refuses(self._machine.world.network, self._machine.host, endpoint.host, endpoint.port, 0.5)
+        world = self._machine.world
+        refused = await refuses(world.network, self._machine.host, endpoint.host, endpoint.port, 0.5)
+        if refused:
+            world.refused_at[endpoint.host] = world.scheduler.now
+        return refused
 
     def open_files(self) -> tuple[int, int]:
         return 0, 0
@@ -402,6 +407,8 @@ class Machine:
         self.world = world
         self.node_id = node_id
         self.host = host_of(node_id)
+        self.moves = 0
+        """How often it got other addresses."""
         self.clock_offset = 1_000.0 * node_id
         self.clock_skew = -self.clock_offset if world.options.cleanup else 0.0
         """What puts its wall clock right: retention by time wants that."""
@@ -516,8 +523,14 @@ class Machine:
             self.world.scheduler.fail(error)
         self.world.lose(self, silently=isinstance(error, PowerLoss))
 
+    @property
+    def peer_address(self) -> Endpoint:
+        """Where other nodes reach it from its next start on. It never has the same one again."""
+        return Endpoint(self.host, PEER_PORT + self.moves)
+
     def config(self) -> NodeConfig:
-        options, client, peer = self.world.options, Endpoint(self.host, CLIENT_PORT), Endpoint(self.host, PEER_PORT)
+        options, peer = self.world.options, self.peer_address
+        client = Endpoint(self.host, OTHER_CLIENT_PORT if self.moves % 2 else CLIENT_PORT)
         limits = Limits(
             session_timeout_ms=options.session_timeout_ms,
             replica_lag_max_ms=options.replica_lag_max_ms,
@@ -530,6 +543,8 @@ class Machine:
             internal_compaction_bytes=0,
             offsets_topic_partitions=options.offsets_partitions,
             group_session_timeout_min_ms=300,
+            tail_cache_bytes=options.tail_cache_bytes,
+            replication_credit_bytes=options.replication_credit_bytes,
         )
         return NodeConfig(
             self.node_id, Path("/simulated") / self.host, client, peer, client, peer, self.world.voters,

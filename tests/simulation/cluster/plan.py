@@ -157,6 +157,12 @@ class Options:
     """Programs without a client library (see `publishing`)."""
     slow_threads: bool = False
     """What nodes do in threads, such as reading their disks, may take seconds (see `tests.simulation.threads`)."""
+    tail_cache_bytes: int = 64 << 20
+    replication_credit_bytes: int = 8 << 20
+    new_addresses: bool = False
+    """Nodes may come back at other addresses (see `tests.simulation.addresses`)."""
+    frail: bool = False
+    """Streams between nodes have few slots, reads fail and probes are late (see `frailty`)."""
     rests: bool = False
     """After healing everything comes to rest before any client writes again (see `rest`)."""
 

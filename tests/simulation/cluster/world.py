@@ -14,12 +14,11 @@ from typing import Any
 from penstock.node.settings.config import Endpoint
 from penstock.raft.journal import RaftJournal
 from penstock.storage import PartitionKey
-from tests.simulation.cluster import cleaning, clocks, rest
+from tests.simulation.cluster import cleaning, clocks, frailty, rest
 from tests.simulation.cluster.checks import Checks, Violation
-from tests.simulation.cluster.consensus import host_of
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.history import Violation as HistoryViolation
-from tests.simulation.cluster.machine import CLIENT_PORT, PEER_PORT, Machine
+from tests.simulation.cluster.machine import CLIENT_PORT, OTHER_CLIENT_PORT, Machine
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, options_of, plan_of
 from tests.simulation.cluster.workload import Workload
 from tests.simulation.kernel.network import Network, Weather
@@ -87,6 +86,8 @@ class World:
         self.machines = {i: self._machine(i) for i in range(1, self.options.nodes + 1)}
         self.workload = Workload(self)
         self.faults = Faults(self)
+        self.refused_at: dict[str, float] = {}
+        """When each host has last refused a node's probe."""
         self.is_healed = False
         """The faults are over: whatever ends is started again."""
 
@@ -97,11 +98,12 @@ class World:
 
     @property
     def voters(self) -> Mapping[int, Endpoint]:
-        return {i: Endpoint(host_of(i), PEER_PORT) for i in range(1, self.options.voters + 1)}
+        return {i: self.machines[i].peer_address for i in range(1, self.options.voters + 1)}
 
     @property
     def bootstrap(self) -> str:
-        return ",".join(f"{machine.host}:{CLIENT_PORT}" for machine in self.machines.values())
+        ports = (CLIENT_PORT, OTHER_CLIENT_PORT) if self.options.new_addresses else (CLIENT_PORT,)
+        return ",".join(f"{machine.host}:{port}" for port in ports for machine in self.machines.values())
 
     def unique(self) -> bytes:
         return self._unique_rng.getrandbits(128).to_bytes(16, "big")
@@ -158,7 +160,8 @@ class World:
         """Run the plan, heal, and check that everything converges."""
         failure = None
         small = cleaning.in_small() if self.options.cleanup else contextlib.nullcontext()
-        with clocks.in_place(self.time, self.scheduler), small, self._logs():
+        frail = frailty.in_place(self) if self.options.frail else contextlib.nullcontext()
+        with clocks.in_place(self.time, self.scheduler), small, frail, self._logs():
             try:
                 self._run()
             except (Violation, HistoryViolation) as error:

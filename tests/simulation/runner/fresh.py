@@ -18,9 +18,11 @@ from tests.simulation.runner.results import Tally
 from tests.simulation.runner.worlds import KINDS, Kind, kind_of, violation_of
 
 SHARES = {
-    "busy": 25,
-    "cluster": 25,
-    "threads": 15,
+    "busy": 18,
+    "cluster": 20,
+    "addresses": 5,
+    "threads": 12,
+    "frail": 10,
     "copying": 12,
     "transactions": 8,
     "consensus": 5,

@@ -61,6 +61,8 @@ TABLES = {
     "consensus": "tests.simulation.consensus.mutants",
     "replication": "tests.node.partitions.replication.mutants",
     "cluster": "tests.simulation.cluster.mutants",
+    "frail": "tests.simulation.frail.mutants",
+    "addresses": "tests.simulation.addresses.mutants",
     "groups": "tests.simulation.cluster.group_mutants",
     "transactions": "tests.simulation.transactions.mutants",
     "copying": "tests.simulation.copying.mutants",

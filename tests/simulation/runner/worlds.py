@@ -78,6 +78,8 @@ KINDS = {
         Kind("cluster", "tests.simulation.cluster", seeds=600, chunk=20),
         Kind("busy", "tests.simulation.busy", seeds=400, chunk=10),
         Kind("threads", "tests.simulation.threads", seeds=200, chunk=10),
+        Kind("frail", "tests.simulation.frail", seeds=200, chunk=10),
+        Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10),
         Kind("copying", "tests.simulation.copying", seeds=200, chunk=10),
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),

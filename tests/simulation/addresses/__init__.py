@@ -1,0 +1,39 @@
+"""Whole clusters whose nodes come back at other addresses, one of them or all. Otherwise as `tests.simulation.cluster`.
+
+A node reads the addresses of the voters from its file when it starts, so those that run on have old ones.
+"""
+
+import random
+from dataclasses import replace
+
+from tests.simulation.cluster import plan as cluster
+from tests.simulation.cluster import world
+from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, from_json, to_json
+from tests.simulation.cluster.world import Result
+
+__all__ = ["Action", "Result", "from_json", "options_of", "plan_of", "run", "to_json"]
+
+
+def options_of(seed: int) -> Options:
+    """Draw what the seed's world is like."""
+    return replace(cluster.options_of(seed), real_transport=True, new_addresses=True)
+
+
+def plan_of(seed: int) -> tuple[Action, ...]:
+    """Draw the seed's faults."""
+    options, rng = options_of(seed), random.Random(f"{seed} addresses plan")
+    moves = [
+        Action(
+            round(WARM_UP_S + rng.uniform(0.0, options.seconds), 4),
+            rng.choice(("new_address", "new_address", "new_addresses")),
+            rng.randrange(options.nodes) + 1,
+            value=round(rng.random(), 4),
+        )
+        for _ in range(rng.randint(1, 3))
+    ]
+    return tuple(sorted([*cluster.plan_of(seed), *moves], key=lambda action: action.time))
+
+
+def run(seed: int, plan: tuple[Action, ...] | None = None, *, record: bool = False) -> Result:
+    """Run a seed's world."""
+    return world.run(seed, plan_of(seed) if plan is None else plan, options=options_of(seed), record=record)

@@ -1,0 +1,95 @@
+"""Deliberate bugs in the streams between nodes and in probes. Frail worlds must show each."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from penstock.client.consumer.consume_stream import ConsumeStream
+from penstock.internal.v1 import replication_pb2 as pb
+from penstock.node.cluster.controller.core import ControllerCore
+from penstock.node.partitions.replication import source
+from penstock.node.partitions.replication.events import SessionKey
+from penstock.node.partitions.replication.fetcher import LeaderLink
+from penstock.node.partitions.replication.shell import ReplicaShell
+from penstock.node.partitions.replication.source import FollowerStream, Slot
+from penstock.storage import StorageError
+from tests.simulation.frail import run
+from tests.simulation.transactions.mutants import Mutant
+
+_open, _serve, _on_probed = FollowerStream._open, ConsumeStream._serve, ControllerCore.on_probed
+
+
+def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
+    """Return the first of these seeds whose world shows the bug."""
+    with mutant.apply():
+        return next((seed for seed in seeds if run(seed).failure is not None), None)
+
+
+def _takes_any_slot(self: LeaderLink, replica: ReplicaShell) -> None:
+    self._last_slot += 1
+    session = SessionKey(self._node_epoch, self._stream_number, self._last_slot)
+    self._slots[self._last_slot] = (replica, session)
+    replica.connect(self, session)
+
+
+def _ignores_high_slots(self: FollowerStream, message: pb.OpenPartition) -> None:
+    if message.slot < source.SLOTS_PER_STREAM:
+        _open(self, message)
+
+
+async def _reads_once(self: FollowerStream, slot: Slot, start: int) -> None:
+    """A read that has failed is repeated only when something else wakes the slot."""
+    try:
+        if slot.replica.log is not None:
+            slot.cold = await self._dependencies.read_for_follower(self.node_id, slot.replica.log, start, 1 << 20)
+            if slot.cold and slot.cold[0].base_offset < start:
+                slot.cold[0] = source.begin_at(slot.cold[0], start)
+    except (StorageError, ValueError):
+        return
+    finally:
+        slot.reading = False
+    self.queue(slot)
+
+
+async def _waits_to_be_woken(self: ConsumeStream, session: Any) -> Any:
+    """After a call has broken, the stream goes on only if it is woken: what was left to assign does not count."""
+    hit = await _serve(self, session)
+    await self._wake.wait()
+    return hit
+
+
+def _any_probe_counts(self: ControllerCore, node_id: int, now_ms: int, *, refused: bool) -> None:
+    if (session := self._sessions.find(node_id)) is not None:
+        self._probing[node_id] = session
+    _on_probed(self, node_id, now_ms, refused=refused)
+
+
+MUTANTS = [
+    Mutant(
+        "slots run out",
+        "11",
+        "a stream goes on after its last slot, and the leader ignores what is opened in it",
+        ((LeaderLink, "_connect", _takes_any_slot), (FollowerStream, "_open", _ignores_high_slots)),
+        budget=300,
+    ),
+    Mutant(
+        "read tried once",
+        "29",
+        "a read for a follower that has failed is not repeated",
+        ((FollowerStream, "_read_cold", _reads_once),),
+        budget=300,
+    ),
+    Mutant(
+        "assignment forgotten",
+        "consumers",
+        "a partition whose assignment waited when the call broke is not read again",
+        ((ConsumeStream, "_serve", _waits_to_be_woken),),
+        budget=300,
+    ),
+    Mutant(
+        "any probe counts",
+        "44",
+        "a connection that a former process refused fences the present one",
+        ((ControllerCore, "on_probed", _any_probe_counts),),
+        budget=300,
+    ),
+]

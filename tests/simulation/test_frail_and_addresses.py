@@ -1,0 +1,30 @@
+"""Worlds with frail streams, and with nodes that move: they end well, and show their deliberate bugs."""
+
+from types import ModuleType
+
+import pytest
+
+from tests.simulation import addresses, frail
+from tests.simulation.addresses import mutants as of_addresses
+from tests.simulation.frail import mutants as of_frail
+from tests.simulation.transactions.mutants import Mutant
+
+SEED = 1
+
+
+@pytest.mark.parametrize(("worlds", "fact"), [(frail, "failed reads"), (addresses, "new addresses")])
+def test_a_world_ends_well(worlds: ModuleType, fact: str) -> None:
+    result = worlds.run(SEED)
+    assert result.failure is None, f"replay: make replay WORLD={worlds.__name__.rpartition('.')[2]} SEED={SEED}"
+    assert result.facts[fact]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("table", "mutant"),
+    [pytest.param(table, mutant, id=mutant.name) for table in (of_frail, of_addresses) for mutant in table.MUTANTS],
+)
+def test_a_deliberate_bug_is_caught(table: ModuleType, mutant: Mutant) -> None:
+    seed = table.caught(mutant, range(mutant.first_seed, mutant.budget))
+    assert seed is not None
+    assert table.run(seed).failure is None
