@@ -9,6 +9,7 @@ the loop thread only.
 import asyncio
 import logging
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -253,9 +254,11 @@ class Replicas:
         strays = [key for key in self.strays() if key.topic_id in removed]
         for partition in partitions:
             self._release(partition)
-        for key in [*(partition.key for partition in partitions), *strays]:
+        keys = [*(partition.key for partition in partitions), *strays]
+        for key in keys:
             self._drop(key)
-            LOG.info("partition %d of %r: deleting its log with the topic", key.partition, removed[key.topic_id])
+        for topic_id, count in Counter(key.topic_id for key in keys).items():
+            LOG.info("topic %r was deleted: deleting %d log%s", removed[topic_id], count, "s" * (count != 1))
         for topic_id, name in removed.items():
             if self._acted.pop(topic_id, None) is not None:
                 self.counters.forget_topic(name)

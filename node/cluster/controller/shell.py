@@ -220,7 +220,7 @@ class ControllerShell:
         """Decide once and submit the commands. If there are none, wait until something happens."""
         pause_ms = term.take_pause_ms()
         if pause_ms > self._timing.heartbeat_interval_ms:
-            _log.warning("the event loop was blocked for %d ms; all nodes' sessions are extended", pause_ms)
+            _log.info("the event loop was blocked for %d ms; all nodes' sessions are extended", pause_ms)
             core.on_pause(pause_ms)
             await asyncio.sleep(TICK_S)  # read the heartbeats that arrived meanwhile first
         term.wake.clear()

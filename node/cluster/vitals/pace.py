@@ -18,6 +18,8 @@ DISK_SHARE = 0.1
 """It is slow if slow commits have taken this share of that time."""
 RELIEF = 3
 """A condition ends when a third of what made it begin is left."""
+STALL_MS = 1_000
+"""A single tick that is this late is worth a line in the log."""
 BUSY_SHARE = 0.6
 """A late event loop that has had this share of a core is late because of its own work."""
 
@@ -48,6 +50,15 @@ class LoopPace:
         ticks.append(_Tick(now_ms, late_ms, busy_ms))
         self._late += late_ms >= self._slow_ms
         self.is_slow = 2 * self._late * (RELIEF if self.is_slow else 1) > TICKS
+
+    def stall(self) -> str | None:
+        """Say for how long and why nothing was done before the last tick, if that was long and is news."""
+        last = self._ticks[-1]
+        if last.late_ms < STALL_MS or self.is_slow:
+            return None
+        is_own = last.busy_ms - self._ticks[-2].busy_ms >= BUSY_SHARE * last.late_ms
+        cause = "it was busy with one piece of work" if is_own else "it was frozen, or waited for its machine"
+        return f"this node answered nobody for {last.late_ms / 1000:.1f} s: {cause}"
 
     def text(self) -> str:
         """Say how slow it is, and whether its own work or others are the cause."""

@@ -58,6 +58,8 @@ class Vitals:
     def tick(self, now_ms: int) -> None:
         """Take the measures."""
         self._loop.observe(now_ms, busy_ms())
+        if (stall := self._loop.stall()) is not None:
+            _log.warning("%s", stall)
         self._disk.observe(now_ms, self._dependencies.slow_commits())
         if now_ms >= self._files_due_ms:
             self._look_at_files(now_ms)

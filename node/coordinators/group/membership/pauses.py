@@ -19,4 +19,4 @@ class Pauses:
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._silent_until_s:
             self._silent_until_s = now_s + SILENT_S
-            _log.warning("the event loop was blocked for %d ms; all group members' sessions are extended", pause_ms)
+            _log.info("the event loop was blocked for %d ms; all group members' sessions are extended", pause_ms)

@@ -542,6 +542,7 @@ async def test_a_controller_that_stood_still_reads_the_waiting_heartbeats_before
         return decide(image, now_ms)
 
     monkeypatch.setattr(core, "decide", counting)
+    caplog.set_level("INFO")
     driver.now_ms += 60_000
     driver.loop_ms += 60_000
     term.wake.set()

@@ -28,6 +28,19 @@ def test_a_process_that_stood_still_once_is_not_overloaded() -> None:
     assert not loop.tick(TICKS, late_ms=SLOW_MS - 1)
 
 
+@pytest.mark.parametrize(("busy", "cause"), [(1.0, "it was busy with one piece of work"), (0.0, "it was frozen")])
+def test_a_stall_is_told_once_with_its_cause(busy: float, cause: str) -> None:
+    loop = Loop()
+    loop.tick(2, late_ms=999)
+    assert loop.pace.stall() is None
+    loop.tick(1, late_ms=23_400, busy=busy)
+    assert str(loop.pace.stall()).startswith(f"this node answered nobody for 23.4 s: {cause}")
+    loop.tick(1)
+    assert loop.pace.stall() is None
+    assert loop.tick(TICKS, late_ms=2_000)
+    assert loop.pace.stall() is None, "overload has a line of its own"
+
+
 def test_overload_begins_with_most_ticks_and_ends_with_few() -> None:
     loop = Loop()
     loop.tick(TICKS)

@@ -8,6 +8,7 @@ from penstock.node.coordinators.group.membership import pauses
 async def test_a_pause_is_told_once_however_many_notice_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
+    caplog.set_level("INFO")
     told = pauses.Pauses()
     for _ in range(3):
         told.tell(4_800)
