@@ -66,6 +66,9 @@ class NodeConditions(services.ConditionsServiceServicer):
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older version, which has a warning of its own
                 return pb.ListConditionsResponse()
+        node = self._view.image.nodes.get(node_id)
+        if node is None or node.fenced:  # meanwhile: that is a problem of its own
+            return pb.ListConditionsResponse()
         text = (
             f"broker {node_id} does not answer broker {self._node_id}, "
             "so nothing is known of its disk, load, clock and certificates"
