@@ -187,6 +187,12 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
             change_of(metadata),
         )
 
+    async def cluster_id(self) -> str:
+        """Return the id of the cluster that answers."""
+        request = cluster_service_pb2.GetMetadataRequest(topics=cluster_service_pb2.TopicSelection())
+        answer = await self._read(lambda c: c.cluster.GetMetadata, request, cluster_service_pb2.GetMetadataResponse)
+        return answer.metadata.cluster_id
+
     async def list_brokers(self) -> list[BrokerDescription]:
         """Return all registered nodes, sorted by id."""
         brokers: list[BrokerDescription] = []

@@ -108,6 +108,10 @@ class Admin(QuotaAdmin, ReassignmentAdmin):
         """See penstock.client.Admin.describe_cluster."""
         return self._run(self._inner.describe_cluster())
 
+    def cluster_id(self) -> str:
+        """See penstock.client.Admin.cluster_id."""
+        return self._run(self._inner.cluster_id())
+
     def list_brokers(self) -> list[BrokerDescription]:
         """See penstock.client.Admin.list_brokers."""
         return self._run(self._inner.list_brokers())

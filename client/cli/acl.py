@@ -80,7 +80,7 @@ def list_(settings: Settings, principals: Principals = None, resource: Resources
     return ask(settings, once)
 
 
-@command(app, "add", "bootstrap", "timeout")
+@command(app, "add", "bootstrap", "timeout", changes=True)
 @_takes_rules
 def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
     """Allow something, or deny it. What no ACL allows is denied, and one that denies wins.

@@ -32,7 +32,7 @@ COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
 
 def register(app: typer.Typer) -> None:
     """Add the command."""
-    command(app, "produce", "bootstrap", "timeout", "dry_run")(produce)
+    command(app, "produce", "bootstrap", "timeout", "dry_run", changes=False)(produce)
 
 
 def produce(  # noqa: PLR0913  the options of the command

@@ -153,4 +153,4 @@ def register(app: typer.Typer) -> None:
     """Add the commands to `penstock topic`."""
     command(app, "reassign", "bootstrap", "timeout", "dry_run")(reassign)
     command(app, "reassignments", "bootstrap", "timeout", "watch")(reassignments)
-    command(app, "elect-leaders", "bootstrap", "timeout")(elect_leaders)
+    command(app, "elect-leaders", "bootstrap", "timeout", changes=True)(elect_leaders)

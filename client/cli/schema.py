@@ -143,7 +143,7 @@ def check(
     return ask(settings, once)
 
 
-@command(app, "set-compatibility", "bootstrap", "timeout")
+@command(app, "set-compatibility", "bootstrap", "timeout", changes=True)
 def set_compatibility(
     settings: Settings,
     level: Annotated[Level, typer.Argument(show_default=False, case_sensitive=False)],

@@ -6,6 +6,7 @@ Owns which command takes which of them. An option that a command cannot use is r
 import functools
 import inspect
 import os
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, fields, replace
@@ -18,6 +19,7 @@ import typer
 from penstock.client import Admin, InvalidRequestError
 from penstock.client.cli.security import OPTIONS, tls_environment
 from penstock.client.local.cluster import DevCluster, DevClusterError
+from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason
 
 DEFAULT_BOOTSTRAP = "127.0.0.1:9092"
@@ -75,6 +77,8 @@ class Settings:
     dry_run: bool = False
     yes: bool = False
     watch: bool = False
+    changes: bool = False
+    """No option: the command changes something in a cluster."""
 
     @property
     def is_json(self) -> bool:
@@ -122,11 +126,16 @@ class Settings:
             await admin.list_brokers()
 
     async def check_identity(self, admin: Admin) -> None:
-        """Raise InvalidRequestError if the user has named another cluster than the one that was reached."""
+        """Raise InvalidRequestError if the user has named another cluster than the one that was reached.
+
+        People who have named none are told which one it is, before anything is asked or changed.
+        """
         expected = self.cluster_id or os.environ.get("PENSTOCK_CLUSTER_ID")
         if not expected:
+            if self.changes and self.format in {None, Format.TABLE}:
+                print(f"cluster {printable(await admin.cluster_id())}", file=sys.stderr, flush=True)
             return
-        reached = (await admin.describe_cluster()).cluster_id
+        reached = await admin.cluster_id()
         if reached != expected:
             text = f"{self.servers()} belongs to the cluster {reached!r}, not to {expected!r} as --cluster-id or "
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{text}PENSTOCK_CLUSTER_ID says. Nothing was done")
@@ -257,17 +266,20 @@ def command(
     records: bool = False,
     sheet: bool = False,
     maps_addresses: bool = True,
+    changes: bool | None = None,
 ) -> Callable[[Callable[Concatenate[Settings, P], int]], Callable[Concatenate[Settings, P], int]]:
     """Register a command. Its function takes Settings first and returns the exit code.
 
     The command accepts --format and the global options in `options`, which are names of fields of Settings. If it
     prints `records`, it also accepts their formats, and CSV if its table may go into a spreadsheet (`sheet`). A command
-    that connects accepts the options for TLS, and --address-map, unless it does not `maps_addresses`.
+    that connects accepts the options for TLS, and --address-map, unless it does not `maps_addresses`. One that
+    `changes` something says which cluster it has reached; by default those do that take --dry-run or --yes.
     """
     refused = set() if records else {Format.JSONL} if sheet else {Format.JSONL, Format.CSV}
     connects = "bootstrap" in options
     for_clients = (*(("address_map",) if maps_addresses else ()), "cluster_id", *OPTIONS) if connects else ()
     accepted = ("format", *options, *for_clients)
+    is_change = not {"dry_run", "yes"}.isdisjoint(options) if changes is None else changes
 
     def register(function: Callable[Concatenate[Settings, P], int]) -> Callable[Concatenate[Settings, P], int]:
         own = list(inspect.signature(function).parameters.values())[1:]
@@ -276,7 +288,7 @@ def command(
         @functools.wraps(function)
         def call(*, context: typer.Context, **arguments: Any) -> int:
             given = {option: arguments.pop(option) for option in accepted}
-            settings = _merge(context, given)
+            settings = replace(_merge(context, given), changes=is_change)
             if settings.format in refused:
                 raise typer.BadParameter(f"--format {settings.format} does not apply to `{context.command_path}`")
             with settings.tls() if connects else nullcontext():

@@ -43,7 +43,7 @@ def list_(settings: Settings) -> int:
     return ask(settings, once)
 
 
-@command(app, "create", "bootstrap", "timeout")
+@command(app, "create", "bootstrap", "timeout", changes=True)
 def create(  # noqa: PLR0913  the options of the command
     settings: Settings,
     *,
@@ -80,7 +80,7 @@ def create(  # noqa: PLR0913  the options of the command
     return ask(settings, once)
 
 
-@command(app, "alter", "bootstrap", "timeout")
+@command(app, "alter", "bootstrap", "timeout", changes=True)
 def alter(  # noqa: PLR0913  the options of the command
     settings: Settings,
     *,

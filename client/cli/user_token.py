@@ -20,7 +20,7 @@ COLUMNS = ("user", "token", "created", "expires", "description")
 app = typer.Typer(help="Tokens, with which programs say who they are.", no_args_is_help=True, rich_markup_mode=None)
 
 
-@command(app, "create", "bootstrap", "timeout")
+@command(app, "create", "bootstrap", "timeout", changes=True)
 def create(
     settings: Settings,
     user: Annotated[

@@ -154,6 +154,9 @@ async def test_alter_and_add_partitions(penstock: Penstock) -> None:
 async def test_nothing_is_done_where_another_cluster_answers(penstock: Penstock) -> None:
     here = (await penstock("cluster", "describe", "--format", "json")).json["cluster_id"]
     assert (await penstock("topic", "create", "here", "--cluster-id", here)).code == 0
+    assert (await penstock("topic", "create", "told")).err == f"cluster {here}\n".encode()
+    for quiet in (("list",), ("create", "for-programs", "--format", "json")):
+        assert (await penstock("topic", *quiet)).err == b""
     penstock.env["PENSTOCK_CLUSTER_ID"] = "production"
     refused = await penstock("topic", "delete", "here", "--yes")
     assert refused.code == 1
