@@ -4,6 +4,7 @@ Whoever needs them asks at each handshake. Files that do not fit together, or th
 ones in use. gRPC asks on threads of its own, so everything here is thread-safe.
 """
 
+import contextlib
 import datetime as dt
 import logging
 import ssl
@@ -13,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from penstock.protocol.certificate import all_of_pem, read
+from penstock.protocol.certificate import first_of_pem, read, split_pem
 
 _log = logging.getLogger(__name__)
 
@@ -127,13 +128,15 @@ class CertificateFiles:
             ca = None if paths.ca is None else paths.ca.read_bytes()
         except OSError as error:
             raise _unreadable(error) from error
-        validities = {paths.certificate: min(_validities(paths.certificate, certificate), key=_end)}  # all of a chain
+        if not (chain := _validities(certificate)):
+            raise CertificateError(f"{paths.certificate} has no certificate in PEM")
+        validities = {paths.certificate: min(chain, key=_end)}  # all of a chain must hold
         try:
             context, optional = (_context(paths, key, showing) for showing in (self._showing, _optional(self._showing)))
         except OSError as error:  # they are read once more, and may be gone by now
             raise CertificateError(f"{paths.certificate} or its key or CA cannot be read: {error.strerror}") from error
-        if paths.ca is not None and ca is not None:  # any of them: while a CA is replaced, the file has both
-            validities.setdefault(paths.ca, max(_validities(paths.ca, ca), key=_end))
+        if paths.ca is not None and (authorities := _validities(ca or b"")):
+            validities.setdefault(paths.ca, max(authorities, key=_end))  # while a CA is replaced, the file has both
         return Identity(certificate, key, ca, context, optional, validities)
 
 
@@ -167,13 +170,13 @@ def _load(context: ssl.SSLContext, paths: Paths, key: bytes) -> None:
         raise CertificateError(f"{paths.ca} has no certificates in PEM: {error}") from error
 
 
-def _validities(path: Path, pem: bytes) -> list[Validity]:
-    try:
-        found = [Validity(one.begins, one.ends) for one in map(read, all_of_pem(pem))]
-    except (ValueError, IndexError, StopIteration):
-        found = []
-    if not found:
-        raise CertificateError(f"{path} has no certificate in PEM")
+def _validities(pem: bytes) -> list[Validity]:
+    """Leave out what cannot be read here: whether a file can be used is for OpenSSL to say."""
+    found = []
+    for single in split_pem(pem):
+        with contextlib.suppress(ValueError, IndexError, StopIteration):
+            certificate = read(first_of_pem(single))
+            found.append(Validity(certificate.begins, certificate.ends))
     return found
 
 

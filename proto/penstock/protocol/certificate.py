@@ -61,9 +61,9 @@ def first_of_pem(pem: bytes) -> bytes:
     return ssl.PEM_cert_to_DER_cert(found.group().decode("ascii"))
 
 
-def all_of_pem(pem: bytes) -> list[bytes]:
-    """Return the certificates of a PEM file in DER. Raises ValueError."""
-    return [ssl.PEM_cert_to_DER_cert(found.decode("ascii")) for found in _PEM.findall(pem)]
+def split_pem(pem: bytes) -> list[bytes]:
+    """Return each certificate of a PEM file, in PEM."""
+    return _PEM.findall(pem)
 
 
 def _time(element: Element) -> dt.datetime:

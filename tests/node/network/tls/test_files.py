@@ -94,3 +94,10 @@ def test_a_chain_ends_with_its_first_certificate_to_end_and_a_ca_with_its_last(a
         path.write_bytes(path.read_bytes() + ended)
     validities = CertificateFiles(Paths(files.certificate, files.key, authority.path)).in_use().validities
     assert validities[files.certificate].ends <= YESTERDAY < validities[authority.path].ends
+
+
+def test_a_ca_that_only_openssl_reads_has_no_known_end(authority: Authority) -> None:
+    files = authority.issue("node")
+    authority.path.write_bytes(authority.path.read_bytes().replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE"))
+    used = CertificateFiles(Paths(files.certificate, files.key, authority.path)).in_use()
+    assert list(used.validities) == [files.certificate]
