@@ -1,12 +1,16 @@
 """All nodes of a cluster come back at other addresses, as after a move to another network."""
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 
-from penstock.client import blocking
+import pytest
+
+from penstock.client import Admin, blocking
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
+from tests.cluster.reading import POLL_S, create_topic, healthy
 
 
 def test_a_cluster_whose_nodes_have_moved_serves_its_records(start_cluster: Callable[..., DevCluster]) -> None:
@@ -31,3 +35,22 @@ def test_a_cluster_whose_nodes_have_moved_serves_its_records(start_cluster: Call
         while len(values) < 2:
             values += [record.value for record in consumer.poll()]
     assert values == [b"before", b"after"]
+
+
+@pytest.mark.long
+async def test_a_node_without_a_vote_runs_on_while_all_voters_move(start_cluster: Callable[..., DevCluster]) -> None:
+    cluster = start_cluster(nodes=4)
+    voters = [node.node_id for node in cluster.plan.voters]
+    for node_id in voters:
+        cluster.kill(node_id)
+    ports = dict(zip(voters, free_ports(len(voters)), strict=True))
+    moved = [replace(node, peer_port=ports.get(node.node_id, node.peer_port)) for node in cluster.plan.nodes]
+    cluster.save_plan(replace(cluster.plan, nodes=tuple(moved)))
+    cluster.start(voters)
+    await asyncio.to_thread(cluster.wait_serving, voters)
+    async with asyncio.timeout(60), Admin(cluster.plan.nodes[0].client) as admin:
+        await create_topic(admin, "news", 1)
+        async with Admin(cluster.plan.nodes[3].client) as observer:
+            while "news" not in [topic.name for topic in (await observer.describe_cluster()).topics]:  # noqa: ASYNC110  it is another process's state
+                await asyncio.sleep(POLL_S)
+        await healthy(cluster)
