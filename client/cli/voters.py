@@ -96,6 +96,7 @@ def _show(settings: Settings, cluster: ClusterDescription, wish: VoterChange | N
             f"{one.host}:{one.port}",
             "fenced" if one.fenced else "serving",
             "controller" if one.node_id == cluster.controller else None,
+            one.version,
         )
         for one in present
     ]
@@ -106,13 +107,13 @@ def _show(settings: Settings, cluster: ClusterDescription, wish: VoterChange | N
     if wish is not None:
         lines.append(f"{_text(wish)} without --dry-run")
     document = {
-        "voters": [{"node_id": one.node_id, "fenced": one.fenced} for one in present],
+        "voters": [{"node_id": one.node_id, "fenced": one.fenced, "version": one.version} for one in present],
         "controller": cluster.controller,
         "survives": survives,
         "changing": _document(cluster.voter_change),
         **({"dry_run": _document(wish)} if wish is not None else {}),
     }
-    show(settings, document, Table(("node", "address", "state", "role"), rows), *lines)
+    show(settings, document, Table(("node", "address", "state", "role", "version"), rows), *lines)
 
 
 def _text(change: VoterChange) -> str:
