@@ -10,6 +10,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as meta_pb
 from penstock.node.partitions.replication.fetcher import LeaderLink
 from penstock.node.partitions.replication.replica import Role
+from penstock.node.partitions.replication.tail import PLACE_BYTES
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_reassignments import complete_reassignments, reassign_partitions
@@ -123,7 +124,8 @@ async def test_a_removed_leaders_tail_does_not_hold_the_others_up(cluster: TestC
     cluster.tell()
     await asyncio.gather(under_way, return_exceptions=True)
     # What is not durable is never evicted, and nothing after it: here it would stay for ever.
-    assert node.replicas.tail_budget._used == 0
+    budget = node.replicas.tail_budget
+    assert budget._used == PLACE_BYTES * len(budget._order), "no batch is left, only places that go in their turn"
     await cluster.until_leading(3)
 
 
