@@ -142,8 +142,9 @@ class World(Servers):
         program.identity = Transaction(answer.producer_id, answer.producer_epoch)
         if any(one.identity == program.identity for one in self.programs if one is not program):
             raise Violation(f"identity: two programs have {program.identity}")
-        if not self.in_group:
-            self._must_show([one for one in self.works if self._is_committed(one)], "a program starts")
+        if not self.in_group:  # the answer may be late, and a successor may be committing by now
+            former = [one for one in self.works if one.identity < program.identity]
+            self._must_show([one for one in former if self._is_committed(one)], "a program starts")
 
     def _is_committed(self, work: Work) -> bool:
         return self.observer.decisions.get(work.identity, False)
