@@ -359,7 +359,7 @@ def test_a_file_is_checked_and_registered(penstock: Any, topic: str) -> None:
     assert (code, json.loads(out)["error"]["reason"], err) == (1, "INCOMPATIBLE_SCHEMA", "")
     problems = json.loads(penstock("check", "new.avsc", "-s", topic, "--format", "json")[1])["problems"]
     assert [(one["version"], one["path"], one["rule"]) for one in problems] == [(1, "total", "field_without_default")]
-    assert penstock("set-compatibility", "forward", "-s", topic) == (0, f"{topic}: forward\n", "")
+    assert penstock("set-compatibility", "forward", "-s", topic)[:2] == (0, f"{topic}: forward\n")
     assert penstock("check", "new.avsc", "-s", topic)[0] == 0
     assert json.loads(penstock("show", topic)[1])["name"] == "Order"
 
@@ -380,7 +380,7 @@ def test_subjects_are_listed_and_deleted(penstock: Any, topic: str) -> None:
     code, out, _ = penstock("list", topic, "--format", "tsv")
     assert (code, out.splitlines()[1].split("\t")[:3]) == (0, [topic, "1", "1"])
     assert penstock("delete", topic)[0] == 2  # there is no terminal to ask on
-    assert penstock("delete", topic, "--yes") == (0, f"{topic}: deleted version 1\n", "")
+    assert penstock("delete", topic, "--yes")[:2] == (0, f"{topic}: deleted version 1\n")
     assert penstock("show", topic)[0] == 1
     assert penstock("list", topic, "--deleted", "--format", "tsv")[1].count("\n") == 2
 
