@@ -143,7 +143,7 @@ class Room:
             return
         path, percent = self._environment.path, round(100 * self.share_used())
         if state is RoomState.OK:
-            _log.warning("the store at %s has enough space again: it uses %d %% of its capacity", path, percent)
+            _log.info("the store at %s has enough space again: it uses %d %% of its capacity", path, percent)
         elif state is RoomState.NEARLY_FULL:
             again = " again" if former is RoomState.FULL else ""
             text = "the store at %s accepts appends%s, but uses %d %% of its capacity; make room before it is full"

@@ -300,7 +300,8 @@ def _log_decision(command: metadata.MetadataCommand, troubles: Mapping[int, str]
         case "note_store_state":
             noted = command.note_store_state
             state = common_pb2.StoreState.Name(noted.state).removeprefix("STORE_STATE_")  # type: ignore[arg-type]
-            _log.warning("the store of node %d is %s", noted.node_id, state.replace("_", " ").lower())
+            level = logging.INFO if noted.state == common_pb2.STORE_STATE_OK else logging.WARNING
+            _log.log(level, "the store of node %d is %s", noted.node_id, state.replace("_", " ").lower())
 
 
 def _refusals(result: metadata.MetadataResult) -> list[str]:

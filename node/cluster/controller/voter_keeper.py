@@ -68,7 +68,7 @@ class VoterKeeper:
                 _log.info("this node is to be no voter: another one must lead first")
                 await self._raft.transfer_leadership()
             case RemoveVoter(node_id):
-                _log.warning("removing node %d from the voters", node_id)
+                _log.info("removing node %d from the voters", node_id)
                 await self._raft.remove_voter(node_id, timeout_s, term)
             case AddVoter(node_id, address, journal_id):
                 await self._raft.add_voter(node_id, address, journal_id, timeout_s, term)
@@ -84,4 +84,4 @@ class VoterKeeper:
     async def _record(self, step: AddVoter | RecordVoter | RecordObserver) -> None:
         await self._submit(step.command())
         what = "is no voter any more" if isinstance(step, RecordObserver) else "votes with its present journal"
-        _log.warning("node %d %s", step.node_id, what)
+        _log.info("node %d %s", step.node_id, what)

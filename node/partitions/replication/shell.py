@@ -65,6 +65,7 @@ from penstock.storage import (
     Truncate,
     Write,
 )
+from penstock.storage.errors import AppendFailedError
 
 LOG = logging.getLogger(__name__)
 
@@ -286,7 +287,8 @@ class ReplicaShell:
     def _on_failure(self, error: StorageError) -> None:
         if self.core is None:
             return
-        if type(error) is not self._logged_failure:
+        only_follows = isinstance(error, AppendFailedError) and self._logged_failure is not None
+        if type(error) is not self._logged_failure and not only_follows:
             self._logged_failure = type(error)
             LOG.warning("partition %s: append failed: %s", self.name, error)
         self.tail.truncate(self.core.log.log_end_offset)

@@ -16,6 +16,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_nodes import note_store_state
 from penstock.storage import Append, Outcome
+from penstock.storage.errors import AppendFailedError, StoreFullError
 from penstock.v1 import common_pb2
 from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, TestNode, request_of, send, until
 
@@ -127,3 +128,12 @@ async def test_a_leader_that_proposed_a_full_member_proposes_it_again_when_it_ha
     assert cluster.info.isr == (1, 2)
     note(cluster, 3, common_pb2.STORE_STATE_NEARLY_FULL)
     await cluster.until_isr(NODES)
+
+
+async def test_what_fails_behind_a_refused_append_is_not_told_as_damage(
+    cluster: TestCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    shell = cluster.nodes[3].partition.shell
+    shell._on_failure(StoreFullError("the store is full"))
+    shell._on_failure(AppendFailedError("the log ends at 533, but a batch begins at 2636"))  # in the next commit
+    assert [text.rpartition(": ")[2] for text in caplog.messages if "append failed" in text] == ["the store is full"]
