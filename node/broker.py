@@ -17,7 +17,7 @@ from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.applied import OtherNodes
 from penstock.node.cluster.clock_trust import ClockTrust
 from penstock.node.cluster.controller import Controller, ControllerClient
-from penstock.node.cluster.peers import PeerChannels, lost_observers
+from penstock.node.cluster.peers import PeerChannels, lost_nodes
 from penstock.node.cluster.producer_ids import ProducerIds
 from penstock.node.cluster.session import Session
 from penstock.node.cluster.session.registration import registration
@@ -479,7 +479,7 @@ class Broker:
             self._groups.coordinators.tick(now_ms)
             self._transactions.tick(now_ms)
             self._check_store()
-            self._raft.look_for(lost_observers(self._view.image))
+            self._raft.look_for(lost_nodes(self._view.image))
             self.clock_trust.observe(wall_ms(), now_ms)
             self._node_health.tick(now_ms)
 

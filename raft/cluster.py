@@ -164,9 +164,9 @@ class RaftNode:
         """Whether there is a stream with this node, whoever opened it. A process that runs keeps one open."""
         return node_id == self.config.node_id or self._transport.is_connected(node_id)
 
-    def look_for(self, observers: Mapping[int, str]) -> None:
-        """Name the observers that are lost, with their addresses. While this node leads, it connects to them."""
-        others = {peer: address for peer, address in observers.items() if peer != self.config.node_id}
+    def look_for(self, lost: Mapping[int, str]) -> None:
+        """Name the nodes that are lost, with their addresses. While this node leads, it connects to observers too."""
+        others = {peer: address for peer, address in lost.items() if peer != self.config.node_id}
         self._transport.look_for(others if self.is_leader else {})
 
     def _newer_addresses(self, node_id: int) -> Iterable[str]:

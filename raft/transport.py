@@ -279,7 +279,7 @@ class PeerTransport:
         self._inbox = inbox
         self._loop = asyncio.get_running_loop()
         self._voters: dict[int, str] = {}
-        self._lost: dict[int, str] = {}  # observers that are looked for
+        self._lost: dict[int, str] = {}  # looked for, whether or not they vote
         self._links: dict[int, Link] = {}
         self._inbound: dict[int, Inbound] = {}
         self._queues: dict[int, SendQueue] = {}  # by peer, for messages that are sent from now on
@@ -325,9 +325,9 @@ class PeerTransport:
         for queue, record, size in batch:
             queue.put(record, size)
 
-    def look_for(self, observers: Mapping[int, str]) -> None:
-        """Connect to those of these observers that have no stream to this node, for as long as they are named."""
-        lost = {peer: at for peer, at in observers.items() if peer in self._lost or not self.is_connected(peer)}
+    def look_for(self, nodes: Mapping[int, str]) -> None:
+        """Connect to those of these nodes that have no stream to this one, for as long as they are named."""
+        lost = {peer: at for peer, at in nodes.items() if peer in self._lost or not self.is_connected(peer)}
         if lost != self._lost:
             self._lost = lost
             self._dial_only(self._voters)

@@ -47,9 +47,12 @@ async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
     return True
 
 
-def lost_observers(image: MetadataImage) -> dict[int, str]:
-    """Return the fenced nodes that do not vote, with their addresses. They may not know where the controller is."""
-    return {node.node_id: str(node.peer_address) for node in image.nodes.values() if node.fenced and not node.voter}
+def lost_nodes(image: MetadataImage) -> dict[int, str]:
+    """Return the fenced nodes with their addresses. They may not know where the controller is.
+
+    Voters too: one with a new journal is an observer for consensus until it is admitted.
+    """
+    return {node.node_id: str(node.peer_address) for node in image.nodes.values() if node.fenced}
 
 
 async def refuses(endpoint: Endpoint | None, timeout_s: float = 0.5) -> bool:

@@ -358,12 +358,13 @@ class Faults:
             member.loop.paused_until = member.stall_s = 0.0
 
     def _cannot_be_found(self, machine: Machine) -> bool:
-        """Whether it has no vote, and voters moved after it had, before it could say where it is.
+        """Whether consensus takes it for no voter, and voters moved after it had, before it could say where it is.
 
         Neither side knows the other's address then. The manual says to start it again.
         """
         world, broker = self._world, machine.broker
-        if broker is None or machine.node_id in world.voters or broker.config.voters == world.voters:
+        votes = machine.node_id in world.voters and machine.may_vote
+        if broker is None or votes or broker.config.voters == world.voters:
             return False
         node = world.checks.image.nodes.get(machine.node_id)
         return node is None or str(node.peer_address) != str(machine.peer_address)
