@@ -68,14 +68,23 @@ class Truth:
         """Highest log start that any replica ever had."""
         self.trim_asked = 0
         """Highest offset that somebody asked to be the log's start."""
-        self.was_cut = False
-        """Some replica's log was; only in worlds with cleanup."""
+        self.was_truncated = False
+        """Some replica's log was; only in worlds with cleanup, as `written`."""
+        self.written: set[tuple[int, int]] = set()
+        """Last offset and leader epoch of each batch that was ever on a disk."""
         self.trims: list[tuple[int, int]] = []
         """Leader epochs and log starts that were acknowledged."""
         self.records: dict[int, Known] = {}
         """By offset; only where records may be dropped, as `offsets`."""
         self.offsets: dict[bytes | None, list[int]] = {}
         """Of each key."""
+
+    @property
+    def was_cut(self) -> bool:
+        """In the end: whether the tail of a log has gone, by a truncation, a reset, or with its disk."""
+        return self.was_truncated or any(
+            offset >= self.end or self.epoch_at(offset) != epoch for offset, epoch in self.written
+        )
 
     def committed_at(self, offset: int) -> float:
         """When it was, or a little before."""

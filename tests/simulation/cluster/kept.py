@@ -213,7 +213,10 @@ class ProducersAreKnown(Invariant):
     def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             if isinstance(outcome.write, Truncate) and outcome.log is not None:
-                self.checks.truth(outcome.log.key).was_cut = True
+                self.checks.truth(outcome.log.key).was_truncated = True
+            elif isinstance(outcome.write, Append) and outcome.log is not None and outcome.error is None:
+                written = self.checks.truth(outcome.log.key).written
+                written.update((batch.last_offset, batch.leader_epoch) for batch in outcome.write.batches)
 
     def at_end(self) -> None:
         for key in self.checks.partitions():
