@@ -51,14 +51,21 @@ class LoopPace:
         self._late += late_ms >= self._slow_ms
         self.is_slow = 2 * self._late * (RELIEF if self.is_slow else 1) > TICKS
 
+    @property
+    def frozen_ms(self) -> int:
+        """For how long the process did not run before the last tick, if that was long."""
+        last = self._ticks[-1]
+        if last.late_ms < STALL_MS or last.busy_ms - self._ticks[-2].busy_ms >= BUSY_SHARE * last.late_ms:
+            return 0
+        return last.late_ms
+
     def stall(self) -> str | None:
         """Say for how long and why nothing was done before the last tick, if that was long and is news."""
-        last = self._ticks[-1]
-        if last.late_ms < STALL_MS or self.is_slow:
+        late_ms = self._ticks[-1].late_ms
+        if late_ms < STALL_MS or self.is_slow:
             return None
-        is_own = last.busy_ms - self._ticks[-2].busy_ms >= BUSY_SHARE * last.late_ms
-        cause = "it was busy with one piece of work" if is_own else "it was frozen, or waited for its machine"
-        return f"this node answered nobody for {last.late_ms / 1000:.1f} s: {cause}"
+        cause = "it was frozen, or waited for its machine" if self.frozen_ms else "it was busy with one piece of work"
+        return f"this node answered nobody for {late_ms / 1000:.1f} s: {cause}"
 
     def text(self) -> str:
         """Say how slow it is, and whether its own work or others are the cause."""
@@ -78,16 +85,22 @@ class DiskPace:
     def __init__(self) -> None:
         self._seen: deque[tuple[int, SlowCommits]] = deque()
         """The totals when they have changed. The first ones are from before the window."""
+        self._frozen: deque[tuple[int, int]] = deque()
+        """When the process ran again, and for how long it had not. A commit that lasted meanwhile ends a bit later."""
         self.is_slow = False
 
-    def observe(self, now_ms: int, totals: SlowCommits) -> None:
-        """Take the totals since the node started."""
-        seen = self._seen
+    def observe(self, now_ms: int, totals: SlowCommits, frozen_ms: int = 0) -> None:
+        """Take the totals since the node started. `frozen_ms`: time in which nothing ran is not the disk's fault."""
+        seen, frozen = self._seen, self._frozen
+        if frozen_ms:
+            frozen.append((now_ms, frozen_ms))
+        while frozen and frozen[0][0] <= now_ms - DISK_WINDOW_MS - STALL_MS:
+            frozen.popleft()
         if not seen or seen[-1][1] != totals:
             seen.append((now_ms, totals))
         while len(seen) > 1 and seen[1][0] <= now_ms - DISK_WINDOW_MS:
             seen.popleft()
-        slow_s = totals.total_s + totals.waiting_s - seen[0][1].total_s
+        slow_s = totals.total_s + totals.waiting_s - seen[0][1].total_s - sum(ms for _, ms in frozen) / 1000
         self.is_slow = 1000 * slow_s * (RELIEF if self.is_slow else 1) >= DISK_SHARE * DISK_WINDOW_MS
 
     def text(self) -> str:
@@ -96,5 +109,6 @@ class DiskPace:
         count, total_s = last.commits - first.commits, last.total_s - first.total_s
         if last.waiting_s >= total_s:
             return f"a commit has been waiting for it for {last.waiting_s:.1f} s"
-        many = f"{count} commits have taken" if count > 1 else "a commit has taken"
-        return f"{many} {total_s / count:.2f} s{' each' * (count > 1)} in the last {DISK_WINDOW_MS // 1000} s"
+        if count == 1:
+            return f"a commit has taken {total_s:.1f} s"
+        return f"{count} commits have taken {total_s / count:.2f} s each in the last {DISK_WINDOW_MS // 1000} s"

@@ -60,7 +60,7 @@ class Vitals:
         self._loop.observe(now_ms, busy_ms())
         if (stall := self._loop.stall()) is not None:
             _log.warning("%s", stall)
-        self._disk.observe(now_ms, self._dependencies.slow_commits())
+        self._disk.observe(now_ms, self._dependencies.slow_commits(), self._loop.frozen_ms)
         if now_ms >= self._files_due_ms:
             self._look_at_files(now_ms)
         self._follow(now_ms)

@@ -87,4 +87,16 @@ def test_a_disk_that_hangs_is_slow_before_the_commit_ends() -> None:
         assert disk.is_slow
         assert disk.text() == f"a commit has been waiting for it for {seconds}.0 s"
     disk.observe(101_000, SlowCommits(1, 101.0))
-    assert disk.text() == "a commit has taken 101.00 s in the last 30 s"
+    assert disk.text() == "a commit has taken 101.0 s"
+
+
+def test_a_commit_in_which_the_process_was_frozen_is_no_slow_disk() -> None:
+    disk, loop = DiskPace(), Loop()
+    loop.tick(1)
+    disk.observe(loop.now_ms, SlowCommits())
+    loop.tick(1, late_ms=42_000)
+    disk.observe(loop.now_ms, SlowCommits(waiting_s=42.1), loop.pace.frozen_ms)
+    for _ in range(2 * DISK_WINDOW_MS // TICK_MS):
+        assert not disk.is_slow
+        loop.tick(1)
+        disk.observe(loop.now_ms, SlowCommits(1, 42.2), loop.pace.frozen_ms)
