@@ -12,6 +12,7 @@ from penstock.raft.metadata.image import OFFSETS_TOPIC, GroupInfo, GroupPartitio
 from penstock.storage import PartitionKey
 from tests.simulation.cluster.checks import Checks, Known, Violation, records_of
 from tests.simulation.cluster.history import Content, Spot
+from tests.simulation.cluster.kept import may_be_gone
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
@@ -167,10 +168,17 @@ class Group:
         for topic in image.topics.values():
             for info in () if topic.internal else topic.partitions:
                 spot = Spot(topic.topic_id, info.partition)
-                given, committed = self.handed.get(spot, set()), self.commits.get(spot)
+                given, committed = self._not_owed(spot), self.commits.get(spot)
                 for offset in self._offsets(spot, info.leader):
                     if offset not in given or committed is None or committed.offset <= offset:
                         yield spot, offset
+
+    def _not_owed(self, spot: Spot) -> set[int]:
+        """What was given, or may have been compacted on the replica that was read, though another one still has it."""
+        given, checks = self.handed.get(spot, set()), self.world.checks
+        if not self.world.options.cleanup:
+            return given
+        return given | may_be_gone(checks, checks.truth(PartitionKey(*spot)))
 
     def _offsets(self, spot: Spot, leader: int) -> Iterator[int]:
         """Of the records that the leader has."""
@@ -183,7 +191,7 @@ class Group:
     def check(self, content: Content) -> None:
         """In the end: all that is there was given to the group, and committed up to there."""
         for spot, rows in content.rows.items():
-            given = self.handed.get(spot, set())
+            given = self._not_owed(spot)
             missing = [row.offset for row in rows if row.offset not in given]
             if missing:
                 raise Violation(f"GroupIsGivenAll: of {spot} {missing} were given to no member")

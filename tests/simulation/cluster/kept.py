@@ -256,7 +256,7 @@ def complete(checks: Checks, content: Content) -> Content:
     """Compare what was read in the end with the truth, and put the whole of that in its place."""
     whole = Content(content.names, {}, content.times)
     for key, truth in checks.truths.items():
-        whole.may_skip[Spot(*key)] = _may_skip(checks, truth)
+        whole.may_skip[Spot(*key)] = may_be_gone(checks, truth)
     for spot, rows in content.rows.items():
         truth = checks.truth(PartitionKey(*spot))
         whole.rows[spot] = [_row(truth, offset) for offset in range(truth.end)]
@@ -266,7 +266,7 @@ def complete(checks: Checks, content: Content) -> Content:
     return whole
 
 
-def _may_skip(checks: Checks, truth: Truth) -> frozenset[int]:
+def may_be_gone(checks: Checks, truth: Truth) -> frozenset[int]:
     """Offsets whose records may be gone."""
     gone = set(range(truth.start))
     if _ever_compacted(checks, truth.key.topic_id):
