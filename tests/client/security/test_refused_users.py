@@ -10,6 +10,7 @@ from penstock.client import (
     AccessDeniedError,
     Admin,
     Consumer,
+    OutcomeUnknownError,
     Producer,
     TopicPartition,
     UnauthenticatedError,
@@ -110,5 +111,6 @@ async def test_a_writer_that_cannot_learn_the_new_leader_is_told_why(guard: Guar
             await producer._session.metadata.topic("orders", 60_000)
             guard.refused = EVERYTHING
             await cluster.brokers[1].stop()
-            with pytest.raises(UnauthenticatedError, match="no user has this token"):
+            # If the producer has not noticed yet that its connection has ended, it has sent the batch.
+            with pytest.raises((UnauthenticatedError, OutcomeUnknownError), match="no user has this token"):
                 await producer.send_and_wait("orders", b"never")
