@@ -1,7 +1,7 @@
 """Runs a workload on a real cluster, and holds its history to the rules on which the checker relies."""
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,6 +12,8 @@ from penstock.chaos.workload import Access, Workload, WorkloadOptions
 from penstock.client.local.cluster import DevCluster
 
 PATIENCE_S = 60.0
+PATIENCE_MS = 120_000
+"""For what must not fail, also if the machine is busy."""
 STOP_PATIENCE_S = 30.0
 
 
@@ -27,6 +29,11 @@ async def until(condition: Callable[[], bool], workload: Workload | None = None)
         await asyncio.sleep(0.02)
 
 
+def done(history: list[Entry]) -> Counter[str]:
+    """Count what has succeeded, by function."""
+    return Counter(entry["f"] for entry in history if entry["type"] == "ok")
+
+
 class Run:
     """A workload that runs, and its history once it has ended."""
 
@@ -36,7 +43,7 @@ class Run:
         self.recorder = recorder
 
     async def until_acked(self, count: int) -> None:
-        """Wait until so many writes more were acknowledged."""
+        """Wait until so many writes more were acknowledged. It says nothing of what other parts have done by then."""
         goal = self.workload.progress.acked + count
         await until(lambda: self.workload.progress.acked >= goal, self.workload)
 
@@ -47,7 +54,9 @@ class Run:
             self.recorder.flush()
             return condition(self.entries())
 
-        await until(met, self.workload)
+        while not met():
+            assert self.workload.failure is None
+            await asyncio.sleep(0.2)  # reading a history takes the workload's time
 
     def entries(self) -> list[Entry]:
         """Give the whole history."""

@@ -13,7 +13,7 @@ from penstock.chaos.workload import ORDERS, Members, Senders, TopicPlan, Workloa
 from penstock.chaos.workload.crews import DRAIN_BOUND_S, DRAIN_PATIENCE_S, Pace
 from penstock.chaos.workload.lives import Nursery
 from penstock.client.local.cluster import DevCluster
-from tests.chaos.workload.running import running, until
+from tests.chaos.workload.running import done, running, until
 from tests.refusing import REFUSING
 
 SHORT = Members(
@@ -41,6 +41,7 @@ async def test_a_group_reads_everything_whatever_befalls_its_members(cluster: De
     async with running(cluster, tmp_path, OPTIONS) as run:
         await until(lambda: run.workload.progress.read >= 1_500, run.workload)
         await run.until_history(lambda history: modes_that_prove_ownership(history) == set(SHORT.commits))
+        await run.until_history(has_newcomers_and_commits)
     history = run.entries()
     joined = [entry for entry in history if entry["f"] == "group_joined"]
     assert len({entry["process"] for entry in joined}) == len(joined) > SHORT.count
@@ -54,6 +55,12 @@ async def test_a_group_reads_everything_whatever_befalls_its_members(cluster: De
     verdict = run.verdict()
     assert verdict.valid, verdict
     assert verdict.counts["group_commit"]["ok"]
+
+
+def has_newcomers_and_commits(history: list[dict[str, Any]]) -> bool:
+    """Whether the static member and more than the first ones have joined, and somebody has committed."""
+    instances = [entry["instance"] for entry in history if entry["f"] == "group_joined"]
+    return len(instances) > SHORT.count and "crew-1" in instances and "group_commit" in done(history)
 
 
 def modes_that_prove_ownership(history: list[dict[str, Any]]) -> set[str]:

@@ -9,11 +9,9 @@ from penstock.chaos.history import HEADER, Entry, payload, value_of
 from penstock.chaos.scenario import dropping
 from penstock.chaos.workload import EndWatchers, WorkloadOptions
 from penstock.client.local.cluster import DevCluster
-from tests.chaos.workload.running import check_incarnations, check_values, running
+from tests.chaos.workload.running import PATIENCE_MS, check_incarnations, check_values, done, running
 
 WHOLE = dropping(WorkloadOptions(topics=(), senders=(), ends=EndWatchers(topics=(), every_s=0.3)).only("ends"))
-PATIENCE_MS = 120_000
-"""Nothing may fail, also if the machine is busy."""
 HASTY = replace(
     WHOLE,
     senders=tuple(replace(group, rate=3 * group.rate, delivery_timeout_ms=PATIENCE_MS) for group in WHOLE.senders),
@@ -34,8 +32,12 @@ def moved(history: list[Entry]) -> set[str]:
 
 def has_dropped(history: list[Entry]) -> bool:
     """Whether everything has happened that drops records."""
-    done = {entry["f"] for entry in history if entry["type"] == "ok"}
-    return {"trim", "alter_topic"} <= done and len(moved(history)) == 2
+    return {"trim", "alter_topic"} <= done(history).keys() and len(moved(history)) == 2
+
+
+def has_read_a_tombstone(history: list[Entry]) -> bool:
+    tombstones = {entry["value"] for entry in history if entry["f"] == "send" and entry.get("tombstone")}
+    return any(row[1] in tombstones for entry in history for read in entry.get("reads", ()) for row in read["records"])
 
 
 @pytest.mark.long
@@ -43,6 +45,7 @@ async def test_records_go_and_nothing_else_is_missing(cluster: DevCluster, tmp_p
     async with running(cluster, tmp_path, HASTY) as run:
         await run.until_acked(3_000)
         await run.until_history(has_dropped)
+        await run.until_history(has_read_a_tombstone)
     history = run.entries()
     begun = {entry["op"]: entry for entry in history if entry["type"] == "invoke"}
     check_values(begun)
@@ -54,15 +57,13 @@ async def test_records_go_and_nothing_else_is_missing(cluster: DevCluster, tmp_p
     assert verdict.counts["alter_topic"]["ok"]
     assert moved(history) == {"sized", "trimmed"}
     assert not any(counts["fail"] or counts["info"] for counts in verdict.counts.values())
-    check_what_is_said_of_records(history, begun)
+    check_what_is_said_of_records(begun)
 
 
-def check_what_is_said_of_records(history: list[Entry], begun: dict[int, Entry]) -> None:
-    """Sizes and keys of all, no size but the key's where there is no value; and tombstones are read."""
+def check_what_is_said_of_records(begun: dict[int, Entry]) -> None:
+    """Sizes and keys of all, no size but the key's where there is no value."""
     sends = {entry["value"]: entry for entry in begun.values() if entry["f"] == "send"}
     assert all("size" in send for send in sends.values())
     assert {send["topic"] for send in sends.values() if "key" in send} == {"compacted"}
     tombstones = {value for value, send in sends.items() if send.get("tombstone")}
     assert all(sends[value]["size"] == len(sends[value]["key"]) for value in tombstones)
-    read = {row[1] for entry in history for read in entry.get("reads", ()) for row in read["records"]}
-    assert tombstones & read

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from penstock.chaos.history import Entry
 from penstock.chaos.workload import (
     LEDGER,
     ORDERS,
@@ -21,7 +22,7 @@ from penstock.chaos.workload import (
     WorkloadOptions,
 )
 from penstock.client.local.cluster import DevCluster
-from tests.chaos.workload.running import PATIENCE_S, check_rules, running, until
+from tests.chaos.workload.running import PATIENCE_MS, PATIENCE_S, check_rules, done, running, until
 
 TOPICS = (TopicPlan(ORDERS, 4), TopicPlan(LEDGER, 2))
 SENDERS = Senders(count=2, rate=150, delivery_timeout_ms=5_000, request_timeout_ms=2_000)
@@ -40,18 +41,24 @@ async def test_all_parts_together_in_health(
 ) -> None:
     """Nothing fails and nothing is left out, even if this process or a node stands still for seconds."""
     monkeypatch.setattr("penstock.chaos.workload.senders.MOST_LATE_S", PATIENCE_S)
-    patient = replace(SENDERS, delivery_timeout_ms=120_000, request_timeout_ms=30_000, most_under_way=20_000)
-    options = replace(LIVELY, prefix="health-", senders=(patient,))
+    monkeypatch.setattr("penstock.chaos.workload.changers.APPEND_TIMEOUT_S", PATIENCE_S)
+    patient = replace(SENDERS, delivery_timeout_ms=PATIENCE_MS, request_timeout_ms=30_000, most_under_way=20_000)
+    options = replace(
+        LIVELY,
+        prefix="health-",
+        senders=(patient,),
+        appenders=replace(LIVELY.appenders, timeout_s=PATIENCE_S),
+        changers=replace(LIVELY.changers, timeout_ms=PATIENCE_MS),
+    )
+    wanted = {"send", "append", "create_topic", "describe_topic", "view", "assign", "poll", "end_offset"}
     async with running(cluster, tmp_path, options, observed=True) as run:
         await run.until_acked(800)
         progress = run.workload.progress
         await until(lambda: progress.read >= 800 and progress.refused > 0, run.workload)
+        await run.until_history(lambda history: done(history).keys() >= wanted)
     history = run.entries()
     check_rules(history)
     assert progress.failed == progress.unknown == progress.skipped == 0
-    done = Counter((entry["f"], entry["type"]) for entry in history)
-    assert {f for f, kind in done if kind == "ok"} >= {"send", "append", "create_topic", "describe_topic", "view"}
-    assert {f for f, kind in done if kind == "ok"} >= {"assign", "poll", "end_offset"}
     verdict = run.verdict()
     assert verdict.valid, verdict
 
@@ -93,6 +100,11 @@ async def test_all_nodes_freeze_and_return(start_cluster: Callable[[], DevCluste
     assert verdict.valid, verdict
 
 
+def senders_like(history: list[Entry], begin: str) -> set[str]:
+    """The processes that have sent, of those whose name begins so."""
+    return {entry["process"] for entry in history if entry["f"] == "send" and entry["process"].startswith(begin)}
+
+
 @pytest.mark.long
 async def test_senders_of_every_kind(cluster: DevCluster, tmp_path: Path) -> None:
     one = Senders(count=1, rate=100)
@@ -107,6 +119,7 @@ async def test_senders_of_every_kind(cluster: DevCluster, tmp_path: Path) -> Non
     async with running(cluster, tmp_path, options.only("senders", "readers")) as run:
         await run.until_acked(1_000)
         await until(lambda: run.workload.progress.unknown > 100, run.workload)  # of acks none
+        await run.until_history(lambda history: len(senders_like(history, "c1/send5.")) > 1)
     history = run.entries()
     check_rules(history)
     sent = [entry for entry in history if entry["f"] == "send" and entry["type"] == "invoke"]
@@ -116,16 +129,14 @@ async def test_senders_of_every_kind(cluster: DevCluster, tmp_path: Path) -> Non
         ("leader", False),
         ("none", False),
     }
-    assert len({entry["process"] for entry in sent if entry["process"].startswith("c1/send5.")}) > 1
     verdict = run.verdict()
     assert verdict.valid, verdict
 
 
 @pytest.mark.long
 async def test_appenders_race(cluster: DevCluster, tmp_path: Path) -> None:
-    options = WorkloadOptions(
-        topics=(TopicPlan(LEDGER, 1),), appenders=Appenders(count=3, rate=50, unconditional=0.0), prefix="race-"
-    )
+    appenders = Appenders(count=3, rate=50, unconditional=0.0, timeout_s=PATIENCE_S)
+    options = WorkloadOptions(topics=(TopicPlan(LEDGER, 1),), appenders=appenders, prefix="race-")
     async with running(cluster, tmp_path, options.only("appenders")) as run:
         await run.until_acked(100)
         await until(lambda: run.workload.progress.refused >= 20, run.workload)
@@ -143,7 +154,7 @@ async def test_appenders_race(cluster: DevCluster, tmp_path: Path) -> None:
 @pytest.mark.long
 async def test_an_appender_alone_is_never_refused(cluster: DevCluster, tmp_path: Path) -> None:
     """It knows where the log ends by what it was told of its own appends."""
-    appenders = Appenders(count=1, rate=50, unconditional=0.3)
+    appenders = Appenders(count=1, rate=50, unconditional=0.3, timeout_s=PATIENCE_S)
     options = WorkloadOptions(topics=(TopicPlan(LEDGER, 1),), appenders=appenders, prefix="alone-")
     async with running(cluster, tmp_path, options.only("appenders")) as run:
         await run.until_acked(60)
@@ -152,16 +163,15 @@ async def test_an_appender_alone_is_never_refused(cluster: DevCluster, tmp_path:
 
 @pytest.mark.long
 async def test_topics_are_changed_grown_deleted_and_made_again(cluster: DevCluster, tmp_path: Path) -> None:
-    changers = Changers(count=2, every_s=0.02, most_topics=1, most_fresh=2)
+    changers = Changers(count=2, every_s=0.02, most_topics=1, most_fresh=2, timeout_ms=PATIENCE_MS)
     options = WorkloadOptions(topics=(), changers=changers, prefix="changes-")
-    wanted = {"create_topic": 12, "add_partitions": 2, "alter_topic": 2, "delete_topic": 8, "append": 4}
+    wanted = Counter(create_topic=6, add_partitions=1, alter_topic=1, delete_topic=4, append=2)
 
     async with running(cluster, tmp_path, options.only("changers"), observed=True) as run:
         await run.until_acked(80)
+        await run.until_history(lambda history: done(history) >= wanted)
     history = run.entries()
     check_rules(history)
-    done = Counter(entry["f"] for entry in history if entry["type"] == "ok" and "op" in entry)
-    assert all(done[f] >= count // 2 for f, count in wanted.items()), done
     ids = {
         (entry["op"], entry["topic_id"]) for entry in history if entry["f"] == "create_topic" and "topic_id" in entry
     }
@@ -169,6 +179,11 @@ async def test_topics_are_changed_grown_deleted_and_made_again(cluster: DevClust
     assert any(entry["f"] == "describe_topic" and not entry["exists"] for entry in history)
     verdict = run.verdict()
     assert verdict.valid, verdict
+
+
+def ends_told(history: list[Entry]) -> list[Entry]:
+    """What the watchers were told of ends."""
+    return [entry for entry in history if entry["f"] == "end_offset" and entry["process"].startswith("c")]
 
 
 @pytest.mark.long
@@ -179,8 +194,7 @@ async def test_ends_are_asked_for_one_by_one_or_together(cluster: DevCluster, tm
         (tmp_path / str(one_by_one)).mkdir()
         async with running(cluster, tmp_path / str(one_by_one), options.only("senders", "ends")) as run:
             await run.until_acked(300)
-        told = [entry for entry in run.entries() if entry["f"] == "end_offset" and entry["process"].startswith("c")]
-        at_once = Counter((entry["process"], entry["began"]) for entry in told)
+            await run.until_history(lambda history: len({entry["topic"] for entry in ends_told(history)}) == 2)
+        at_once = Counter((entry["process"], entry["began"]) for entry in ends_told(run.entries()))
         assert set(at_once.values()) == ({1} if one_by_one else {2, 4})
-        assert len({(entry["topic"], entry["partition"]) for entry in told}) > 1
         assert run.verdict().valid
