@@ -37,6 +37,7 @@ from penstock.node.parts.node_parts import NodeParts
 from penstock.node.parts.platform import Platform
 from penstock.node.parts.transactions import Transactions, TransactionsDependencies
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
+from penstock.node.process.ticker import Ticker
 from penstock.node.process.usage import STORE_STATES, StoreUsage
 from penstock.node.services.consumer_service import ConsumerService
 from penstock.node.services.locate import Locator
@@ -471,17 +472,17 @@ class Broker:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _tick(self) -> None:
-        while True:
-            await asyncio.sleep(TICK_MS / 1000)
-            now_ms = monotonic_ms()
-            self._replicas.tick(now_ms)
-            self._cleaner.tick(now_ms)
-            self._groups.coordinators.tick(now_ms)
-            self._transactions.tick(now_ms)
-            self._check_store()
-            self._raft.look_for(lost_nodes(self._view.image))
-            self.clock_trust.observe(wall_ms(), now_ms)
-            self._node_health.tick(now_ms)
+        steps: dict[str, Callable[[int], object]] = {
+            "watch the replicas": self._replicas.tick,
+            "delete old records": self._cleaner.tick,
+            "watch the groups": self._groups.coordinators.tick,
+            "watch the transactions": self._transactions.tick,
+            "watch the store's room": lambda _: self._check_store(),
+            "look for lost nodes": lambda _: self._raft.look_for(lost_nodes(self._view.image)),
+            "watch the clock": lambda now_ms: self.clock_trust.observe(wall_ms(), now_ms),
+            "watch the node's health": self._node_health.tick,
+        }
+        await Ticker(steps).run(TICK_MS, monotonic_ms)
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""

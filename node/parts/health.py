@@ -1,6 +1,5 @@
 """Connects what watches this node with what tells the health of the cluster."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
@@ -46,7 +45,6 @@ class NodeHealth:
         parts.writer.slow_s = limits.slow_commit_ms / 1000
         self.certificates = parts.certificates
         self._has_served = parts.has_served
-        self._has_failed = False
         measured = VitalsDependencies(
             node_id, parts.clock, parts.writer.slow_commits, parts.certificates, parts.platform.open_files
         )
@@ -66,12 +64,6 @@ class NodeHealth:
 
     def tick(self, now_ms: int) -> None:
         """Look at the node, and at the metadata once it has been current."""
-        try:
-            self._vitals.tick(now_ms)
-            if self._has_served():
-                self.cluster.tick(now_ms)
-        except Exception as error:  # noqa: BLE001  the node's work goes on, and the error is told once
-            if not self._has_failed:
-                context = {"message": "cannot watch the node's health", "exception": error}
-                asyncio.get_running_loop().call_exception_handler(context)
-            self._has_failed = True
+        self._vitals.tick(now_ms)
+        if self._has_served():
+            self.cluster.tick(now_ms)
