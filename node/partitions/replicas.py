@@ -212,19 +212,23 @@ class Replicas:
             self._drop_moved(image)
 
     def _act_on(self, topic: TopicInfo, node_epoch: int) -> None:
+        moved = []
         for info in topic.partitions:
             key = PartitionKey(topic.topic_id, info.partition)
             partition = self._partitions.get(key)
             if self.node_id not in info.replicas:
                 if partition is not None:
                     self._release(partition)
-                    LOG.info("partition %s was moved away from this node; its log is kept", partition.name)
+                    moved.append(partition.name)
                 continue
             if partition is None:
                 partition = self._create(key)
                 partition.topic_name = topic.name
                 partition.count_in(self.counters)
             partition.shell.on_view(_view_of(topic, info), node_epoch)
+        if moved:
+            more = f" and {len(moved) - 1} more" if len(moved) > 1 else ""
+            LOG.info("partition %s%s moved to other nodes; this node keeps the data for now", moved[0], more)
 
     def _create(self, key: PartitionKey) -> Partition:
         partition = self._partitions[key] = Partition(key, self)

@@ -5,6 +5,8 @@ import logging
 import sys
 import time
 
+from penstock.node.process.log_folding import Folding
+
 _TIME = "%Y-%m-%dT%H:%M:%S"
 
 
@@ -53,4 +55,5 @@ def configure_logging(level: str, node_id: int, log_format: str = "logfmt") -> N
     """Send all logging of the process to standard error at `level`. `log_format`: see config.LOG_FORMATS."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Json(node_id) if log_format == "json" else _Logfmt(node_id))
+    handler.addFilter(Folding())
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)

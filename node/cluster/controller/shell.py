@@ -264,7 +264,9 @@ class ControllerShell:
             return False
         refusals = _refusals(outcome.result)
         if refusals:
-            _log.info("the controller's command %s had %d refusals, the first: %s", kind, len(refusals), refusals[0])
+            _log.info(
+                "%d of the changes in the command %s were refused, the first: %s", len(refusals), kind, refusals[0]
+            )
             return False
         _log_decision(command, troubles)
         return True

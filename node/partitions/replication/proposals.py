@@ -88,7 +88,8 @@ class Proposals:
                 if self._settle(replica, proposal, result)
             ]
             if refused:
-                LOG.info("the controller refused %d changes of in-sync replicas, first %s", len(refused), refused[0])
+                more = f" (and in {len(refused) - 1} more)" if len(refused) > 1 else ""
+                LOG.info("the in-sync replicas stay as they are in %s%s", refused[0], more)
             for replica, leader_epoch in resignations:
                 if self._resignations.get(replica) == leader_epoch:
                     del self._resignations[replica]

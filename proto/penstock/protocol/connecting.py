@@ -1,5 +1,8 @@
 """Says for people why a gRPC connection has failed. gRPC's own texts name each address twice."""
 
+_CLOSED = ("socket closed", "connection reset", "cancelling all calls", "already finished", "internal error from core")
+"""The last is what gRPC says to a write that still waited when its call ended."""
+
 
 def plain_reason(details: str) -> str:
     """Return a few words for it. What is not known here stays as it is, without the addresses."""
@@ -8,7 +11,7 @@ def plain_reason(details: str) -> str:
         return "the name of the host is unknown here"
     if "refused" in lower:
         return "connection refused"
-    if any(text in lower for text in ("socket closed", "connection reset", "cancelling all calls", "already finished")):
+    if any(text in lower for text in _CLOSED):
         return "the connection was closed"
     if any(text in lower for text in ("timed out", "deadline exceeded", "timeouterror")):
         return "no answer"

@@ -42,6 +42,7 @@ SILENT = (
         ("TimeoutError", "no answer"),
         ("Stream removed (Socket closed)", "the connection was closed"),
         ("Cancelling all calls", "the connection was closed"),
+        ("Internal error from Core", "the connection was closed"),
         ("this is node 2: another cluster", "this is node 2: another cluster"),
         ("", "no answer"),
     ],

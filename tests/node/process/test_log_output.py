@@ -3,6 +3,7 @@
 import json
 import logging
 import re
+import threading
 
 import pytest
 
@@ -53,3 +54,16 @@ def test_logfmt(capsys: pytest.CaptureFixture) -> None:
     )
     assert error.endswith('msg="failed"')
     assert trace[-1] == "KeyError: 'lost'"
+
+
+def test_warnings_of_many_partitions_are_folded(capsys: pytest.CaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.node.process.log_folding.FOLD_S", 3600.0)
+    configure_logging("info", 3)
+    for index in range(3):
+        logging.getLogger("penstock.test").warning("partition %s: append failed", index)
+    (timer,) = [thread for thread in threading.enumerate() if getattr(thread, "interval", None) == 3600.0]
+    timer.cancel()
+    timer.function()
+    first, second = capsys.readouterr().err.splitlines()
+    assert first.endswith('msg="partition 0: append failed"')
+    assert second.endswith('about 2 partitions; the last: partition 2: append failed"')
