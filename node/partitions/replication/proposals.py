@@ -88,8 +88,8 @@ class Proposals:
                 if self._settle(replica, proposal, result)
             ]
             if refused:
-                more = f" (and in {len(refused) - 1} more)" if len(refused) > 1 else ""
-                LOG.info("the in-sync replicas stay as they are in %s%s", refused[0], more)
+                count = f"{len(refused)} change{'s' * (len(refused) != 1)}"
+                LOG.info("the controller refused %s of in-sync replicas, first %s", count, refused[0])
             for replica, leader_epoch in resignations:
                 if self._resignations.get(replica) == leader_epoch:
                     del self._resignations[replica]
