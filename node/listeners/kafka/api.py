@@ -87,6 +87,8 @@ class Connection:
     """What handlers keep for the connection's next requests, by the name of their module."""
     identity: Identity | None = None
     """Who the client is. None: it has not logged in, and has asked for nothing that needs to know."""
+    sends_bare_tokens: bool = False
+    """During a login that began with version 0 of SaslHandshake: frames have no header, only what SASL says."""
     is_encrypted: bool = False
     client_id: str = ""
     """How the client has called itself last."""

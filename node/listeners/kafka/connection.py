@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, cast
 
 from penstock.node.guard.quotas.addresses import admit
 from penstock.node.guard.quotas.measuring import Caller
-from penstock.node.listeners.kafka import frames, throttling
+from penstock.node.listeners.kafka import frames, sasl, throttling
 from penstock.node.listeners.kafka.api import Api, Connection, Context, DisconnectError, Encoded, Services
 from penstock.node.listeners.kafka.gathering import Gathering
 from penstock.node.listeners.kafka.guard import Guard
@@ -78,7 +78,8 @@ class Request(NamedTuple):
 
     api: Api
     version: int
-    correlation: int
+    correlation: int | None
+    """None: it came as a bare token of SASL, and is answered so."""
     message: Any
     client_id: str
     size: int
@@ -200,6 +201,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _take_all(self) -> None:
         """Take the requests that have arrived, and stop reading if there is no room for more."""
+        self._frames.has_headers = not self.info.sends_bare_tokens
         try:
             while len(self._waiting) < MAX_WAITING and (frame := self._frames.following()) is not None:
                 self._take(frame)
@@ -218,6 +220,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._check_room()
 
     def _take(self, frame: memoryview) -> None:
+        if not self._frames.has_headers:
+            self._enqueue(Request(sasl.AUTHENTICATE, 0, None, sasl.as_request(frame), self.info.client_id, len(frame)))
+            return
         header = frames.header_of(frame)
         api = APIS.get(header.key)
         if api is None or not api.first <= header.version <= api.last:
@@ -455,6 +460,8 @@ def _pieces(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
 def _encoded(request: Request, message: Any) -> Sequence[Buffer]:
     if message is None:
         return ()
+    if request.correlation is None:
+        return sasl.as_token(message)
     api, version = request.api, request.version
     # The response of ApiVersions has the old header always: the client does not know yet what the node speaks.
     flexible = version >= api.response.flexible and api.key != API_VERSIONS

@@ -55,6 +55,8 @@ class Frames:
         self._size = 0
         self.limit = MAX_FRAME_BYTES
         """The largest request."""
+        self.has_headers = True
+        """False: a frame may be shorter than a request's header."""
 
     @property
     def held_bytes(self) -> int:
@@ -135,7 +137,7 @@ class Frames:
 
     def _size_of(self, data: Buffer | bytearray) -> int:
         size: int = _SIZE.unpack_from(data)[0]
-        if _HEADER.size <= size <= self.limit:
+        if (_HEADER.size if self.has_headers else 1) <= size <= self.limit:
             return size
         if data[:4] == GRPC_PREFACE:
             raise GrpcError
@@ -154,6 +156,11 @@ def client_id_of(frame: memoryview, *, flexible: bool) -> tuple[str, int]:
         return client_id or "", get_tags(frame, at)[1] if flexible else at
     except (error, IndexError, UnicodeDecodeError) as problem:
         raise MalformedError(f"no request header: {problem}") from problem
+
+
+def bare(token: bytes) -> list[Buffer]:
+    """Return the buffers of a frame without a header."""
+    return [_SIZE.pack(len(token)) + token]
 
 
 def begin(correlation: int, *, flexible: bool) -> Out:

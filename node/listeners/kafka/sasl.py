@@ -2,6 +2,9 @@
 
 A login that fails is answered late, so that guessing passwords takes long. After that the connection is where it was:
 without a login it may ask for nothing else.
+
+After version 0 of SaslHandshake, which aiokafka up to 0.12 sends, the mechanism's messages come without a request
+around them. They have no place for an error, so a login that fails ends the connection.
 """
 
 import asyncio
@@ -11,6 +14,7 @@ from typing import NamedTuple
 
 from penstock.node.guard.access.identity import Identity
 from penstock.node.guard.access.scram_exchange import MECHANISMS, LoginError, ScramExchange
+from penstock.node.listeners.kafka import frames
 from penstock.node.listeners.kafka.api import Api, Connection, Context, DisconnectError, Services
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.messages.sasl_authenticate import (
@@ -25,6 +29,7 @@ from penstock.node.listeners.kafka.messages.sasl_handshake import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
+from penstock.node.listeners.kafka.wire import Buffer, MalformedError
 from penstock.node.process.clock import wall_ms
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.errors import PenstockError
@@ -38,8 +43,8 @@ FAILED_S = 0.1
 """How late a failed login is answered: as by Kafka."""
 MAX_FAILED = 1_000
 """Failed logins that wait for their answer. Further connections are closed at once."""
-RAW_TOKENS = 0
-"""After this version of SaslHandshake, clients of 2016 send what is no request."""
+BARE_TOKENS = 0
+"""The version of SaslHandshake after which a client sends what is no request."""
 _SECRET = secrets.token_bytes(32)
 
 
@@ -90,11 +95,10 @@ async def handshake(request: SaslHandshakeRequest, context: Context) -> SaslHand
     """Say which mechanisms there are, and begin with one of them."""
     connection, offered = context.connection, _offered(context)
     connection.state.pop(__name__, None)
-    if context.version == RAW_TOKENS:
-        raise DisconnectError("its SASL is of 2016: Kafka's clients have SaslAuthenticate since version 1.0")
     if request.mechanism not in offered:
         return SaslHandshakeResponse(Code.UNSUPPORTED_SASL_MECHANISM, offered)
     connection.state[__name__] = _Login(request.mechanism, context.services)
+    connection.sends_bare_tokens = context.version == BARE_TOKENS
     return SaslHandshakeResponse(Code.NONE, offered)
 
 
@@ -119,7 +123,7 @@ async def authenticate(request: SaslAuthenticateRequest, context: Context) -> Sa
     except (LoginError, PenstockError) as error:
         return await _failed(error, context)
     del connection.state[__name__]
-    connection.identity = identity
+    connection.identity, connection.sends_bare_tokens = identity, False
     left_ms = max(1, identity.expires_ms - wall_ms()) if identity.expires_ms else 0
     return SaslAuthenticateResponse(Code.NONE, None, answer, left_ms)
 
@@ -169,7 +173,22 @@ def _bearer(message: bytes) -> str:
     return token.strip()
 
 
+def as_request(token: memoryview) -> SaslAuthenticateRequest:
+    """Return the request that a bare token stands for. Raises MalformedError."""
+    if len(token) > frames.MAX_LOGIN_BYTES:
+        raise MalformedError(f"a message of SASL cannot have {len(token)} bytes")
+    return SaslAuthenticateRequest(bytes(token))
+
+
+def as_token(response: SaslAuthenticateResponse) -> list[Buffer]:
+    """Return the frame that answers a bare token. Raises DisconnectError if the login has failed."""
+    if response.error_code:
+        raise DisconnectError(response.error_message or "the login has failed")
+    return frames.bare(bytes(response.auth_bytes))
+
+
+AUTHENTICATE = Api(36, "SaslAuthenticate", 0, 2, SASL_AUTHENTICATE_REQUEST, SASL_AUTHENTICATE_RESPONSE, authenticate)
 APIS = (
     Api(17, "SaslHandshake", 0, 1, SASL_HANDSHAKE_REQUEST, SASL_HANDSHAKE_RESPONSE, handshake),
-    Api(36, "SaslAuthenticate", 0, 2, SASL_AUTHENTICATE_REQUEST, SASL_AUTHENTICATE_RESPONSE, authenticate),
+    AUTHENTICATE,
 )

@@ -43,6 +43,11 @@ class RawClient:
         has_tags = version >= answer.flexible and api.key != API_VERSIONS
         return answer.read(version, memoryview(frame), 5 if has_tags else 4)
 
+    def bare(self, token: bytes) -> bytes:
+        """Send a frame without a header, and return the one that answers it. Raises ConnectionError."""
+        self._socket.sendall(struct.pack(">i", len(token)) + token)
+        return self._received(struct.unpack(">i", self._received(4))[0])
+
     def _received(self, count: int) -> bytes:
         found = b""
         while len(found) < count:

@@ -21,6 +21,34 @@ def test_a_stranger_may_only_log_in(users: Users) -> None:
             stranger.call("Metadata", topics=None)
 
 
+def test_a_login_with_bare_tokens(users: Users) -> None:
+    """As aiokafka 0.12 does it."""
+    name = users.add("of-old")
+    with users.stranger() as client:
+        assert client.call("SaslHandshake", 0, mechanism="GSSAPI").error_code == 33
+        assert client.call("SaslHandshake", 0, mechanism="PLAIN").error_code == 0
+        assert client.bare(f"\0{name}\0{PASSWORD}".encode()) == b""
+        assert client.call("Metadata", topics=None).topics == []
+
+
+@pytest.mark.parametrize(
+    ("mechanism", "token"),
+    [("PLAIN", b"\0root\0wrong"), ("PLAIN", b"x"), ("PLAIN", b""), ("SCRAM-SHA-256", b"n,,"), ("OAUTHBEARER", b"n,,")],
+)
+def test_a_wrong_bare_token_ends_the_connection(users: Users, mechanism: str, token: bytes) -> None:
+    with users.stranger() as stranger:
+        assert stranger.call("SaslHandshake", 0, mechanism=mechanism).error_code == 0
+        with pytest.raises(ConnectionError):
+            stranger.bare(token)
+
+
+def test_a_request_cannot_take_the_place_of_a_bare_token(users: Users) -> None:
+    with users.stranger() as stranger:
+        assert stranger.call("SaslHandshake", 0, mechanism="PLAIN").error_code == 0
+        with pytest.raises(ConnectionError):
+            stranger.call("Metadata", topics=None)
+
+
 def test_passwords_and_tokens_by_plain(users: Users) -> None:
     alice = users.add("alice")
     with users.connect(alice) as client:

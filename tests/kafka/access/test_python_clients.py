@@ -6,6 +6,7 @@ import logging
 import time
 from typing import Any
 
+import aiokafka
 import confluent_kafka
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
@@ -94,7 +95,8 @@ async def test_aiokafka_with_a_wrong_password(users: Users, alice: str, caplog: 
     with caplog.at_level(logging.ERROR), pytest.raises(KafkaConnectionError):
         await producer.start()
     await producer.stop()
-    assert "SaslAuthenticationFailed" in caplog.text
+    if not aiokafka.__version__.startswith("0.12."):  # its way to log in has no place for an error
+        assert "SaslAuthenticationFailed" in caplog.text
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)
