@@ -18,7 +18,7 @@ from penstock.client.consumer.cursor import NO_EPOCH, Cursor
 from penstock.client.consumer.fetched_kafka import credit_of
 from penstock.client.errors import UnavailableError, error_of
 from penstock.client.network.connection import Connections
-from penstock.client.network.failures import fault_of_stream
+from penstock.client.network.failures import fault_of_stream, hides_status
 from penstock.client.network.final_status import FinalStatus
 from penstock.client.network.retry import Backoff
 from penstock.protocol.errors import PenstockError
@@ -71,6 +71,7 @@ class ConsumeStream:
         self._to_assign: dict[Cursor, None] = {}
         self._to_unassign: list[int] = []
         self._session: _Session | None = None
+        self._last_fault: PenstockError | None = None
         self._wake = asyncio.Event()
         """Set when there may be something to do. It is cleared before looking: what there is to do is in the fields
         above, and also waits there for the next call when a write has failed."""
@@ -113,11 +114,17 @@ class ConsumeStream:
             else:
                 session = _Session(connection.consumer.Consume())
                 hit = await self._serve(session)
-                fault = session.fault
+                fault = self._explained(session)
                 if session.received and fault is None:
                     backoff.reset()
             self._reader.broken(self.address, hit, fault)
             await self._clock.sleep_ms(backoff.next_ms())
+
+    def _explained(self, session: _Session) -> PenstockError | None:
+        """Return the fault of a call. If gRPC has lost what the server said, that of the call before stands for it."""
+        fault, former = session.fault, None if session.received else self._last_fault
+        self._last_fault = former if fault is not None and former is not None and hides_status(fault) else fault
+        return self._last_fault
 
     async def _serve(self, session: _Session) -> list[Cursor]:
         """Write and read until one of the two ends. Return the cursors that were assigned then."""

@@ -36,6 +36,11 @@ def fault_of_stream(failure: grpc.aio.AioRpcError) -> PenstockError | None:
     return PenstockError(_BY_CODE.get(code, Reason.INTERNAL), f"{code.name}: {failure.details() or 'no details'}")
 
 
+def hides_status(fault: PenstockError) -> bool:
+    """Whether gRPC has put this fault in the place of the server's status, as grpcio 1.76 does during a write."""
+    return fault.reason is Reason.INTERNAL and fault.message.endswith("Internal error from Core")
+
+
 def error_of_call(failure: grpc.aio.AioRpcError | grpc.Call, *, write: bool) -> PenstockError:
     """Make the error of a failed call. Without a reason from the server, the outcome of a `write` is unknown."""
     status = rpc_status.from_call(failure)

@@ -15,6 +15,7 @@ from penstock.client import (
     TopicPartition,
     UnauthenticatedError,
 )
+from penstock.client.network.failures import fault_of_stream
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -89,6 +90,24 @@ async def test_a_reader_whose_rights_end_is_told(guard: Guard, guarded: Cluster,
         guard.refused, guard.reason = {"Consume"}, reason
         guarded.brokers[1].cut_streams()
         with pytest.raises(ERRORS[reason], match="failed 8 times in a row; the last time: no user has this token"):
+            await anext(consumer)
+
+
+async def test_a_reader_is_told_although_grpc_loses_most_refusals(
+    guard: Guard, guarded: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As grpcio 1.76 does when the refusal comes during a write."""
+    lost = PenstockError(Reason.INTERNAL, "INTERNAL: Internal error from Core")
+    refusals = [UnauthenticatedError(Reason.UNAUTHENTICATED, "no user has this token")]
+
+    def fault_of(failure: Any) -> PenstockError | None:
+        return fault_of_stream(failure) and (refusals.pop() if refusals else lost)
+
+    monkeypatch.setattr("penstock.client.consumer.consume_stream.fault_of_stream", fault_of)
+    monkeypatch.setattr("penstock.client.consumer.fetcher.MAX_FAULTS", 3)
+    guard.refused = {"Consume"}
+    async with Consumer(guarded.bootstrap(), topics="orders") as consumer:
+        with pytest.raises(UnauthenticatedError, match="the last time: no user has this token"):
             await anext(consumer)
 
 
