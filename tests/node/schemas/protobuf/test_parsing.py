@@ -34,6 +34,7 @@ PROTO3 = 'syntax = "proto3"; '
 def by_protoc(path: str) -> FileDescriptorProto:
     module = importlib.import_module(path.removesuffix(".proto").replace("/", ".") + "_pb2")
     file = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
+    file.name = path  # some releases were compiled from another folder
     drop_default_json_names(file)  # only the files of the library itself have them
     return file
 
