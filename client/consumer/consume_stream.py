@@ -26,6 +26,8 @@ from penstock.v1 import consumer_service_pb2 as pb
 
 RECORDS_CREDIT = 1 << 62
 """Only bytes are limited, not records."""
+LISTEN_MS = 200
+"""After gRPC has lost a status during a write, the next call waits so long for a refusal before it writes."""
 
 
 class StreamReader(Protocol):
@@ -40,7 +42,8 @@ class StreamReader(Protocol):
     def broken(self, address: str, cursors: Sequence[Cursor], fault: PenstockError | None) -> None:
         """The stream broke, or the broker cannot be reached.
 
-        `fault`: the cause, unless it is a lost connection or retriable. `cursors`: those that were assigned.
+        `fault`: the cause, unless it is a lost connection or retriable. `cursors`: those that were assigned, or that
+        waited for it if the call ended before any was.
         """
 
 
@@ -127,7 +130,7 @@ class ConsumeStream:
         return self._last_fault
 
     async def _serve(self, session: _Session) -> list[Cursor]:
-        """Write and read until one of the two ends. Return the cursors that were assigned then."""
+        """Write and read until one of the two ends. Return the cursors that it concerns (see `StreamReader.broken`)."""
         self._session = session
         for cursor in list(self._ids):
             self.assign(cursor)
@@ -150,9 +153,11 @@ class ConsumeStream:
             expected = (grpc.aio.AioRpcError, asyncio.CancelledError, asyncio.InvalidStateError)
             if isinstance(result, BaseException) and not isinstance(result, expected):
                 raise result
-        return assigned
+        return assigned or list(self._to_assign)
 
     async def _write(self, session: _Session) -> None:
+        if self._last_fault is not None and hides_status(self._last_fault):
+            await self._clock.sleep_ms(LISTEN_MS)
         await session.call.write(pb.ConsumeRequest(start=self._start))
         credit = pb.ConsumeCredit(records=RECORDS_CREDIT, bytes=self._window_bytes)
         await session.call.write(pb.ConsumeRequest(credit=credit))

@@ -1,5 +1,6 @@
 """Users whom the cluster does not know, or who may not do what they ask for."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -108,6 +109,20 @@ async def test_a_reader_is_told_although_grpc_loses_most_refusals(
     guard.refused = {"Consume"}
     async with Consumer(guarded.bootstrap(), topics="orders") as consumer:
         with pytest.raises(UnauthenticatedError, match="the last time: no user has this token"):
+            await anext(consumer)
+
+
+async def test_a_reader_is_told_if_each_refusal_comes_before_it_has_named_its_partitions(
+    guard: Guard, guarded: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def never(*_: object) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("penstock.client.consumer.consume_stream.ConsumeStream._write", never)
+    monkeypatch.setattr("penstock.client.consumer.fetcher.MAX_FAULTS", 3)
+    guard.refused = {"Consume"}
+    async with Consumer(guarded.bootstrap(), topics="orders") as consumer, asyncio.timeout(60):
+        with pytest.raises(UnauthenticatedError, match="no user has this token"):
             await anext(consumer)
 
 
