@@ -169,7 +169,7 @@ class LeaderCore:
         if end < self._log.high_watermark:
             raise InvariantViolationError("a failed write removed records below the high watermark")
         for progress in self._progress.values():
-            progress.next_offset = min(progress.next_offset, end)
+            progress.cut(end)
         if self._was_pushed_beyond(end) and not self.resigned:
             self.resigned = True  # rule 26: resign before anything else is appended
             return [Resign(self.leader_epoch)]

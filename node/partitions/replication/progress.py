@@ -49,6 +49,11 @@ class Progress:
         self.acked = fetch_offset
         self.next_offset = max(self.next_offset, fetch_offset)
 
+    def cut(self, log_end: int) -> None:
+        """The leader's log has become shorter. Nothing beyond its end is sent, or waited for (rule 29)."""
+        self.next_offset = min(self.next_offset, log_end)
+        self.window_end = min(self.window_end, log_end)
+
     def end(self) -> None:
         """Nothing more of this session counts. A later one must open."""
         self.aligned = False

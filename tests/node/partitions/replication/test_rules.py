@@ -381,6 +381,19 @@ def test_rule_29_leaves_who_never_reached_the_end_that_stood_at_the_windows_star
     assert proposal_in(leader.tick(3_100)).isr == (A, B)
 
 
+def test_rule_29_nobody_is_to_reach_offsets_that_a_failed_commit_has_freed() -> None:
+    core = ReplicaCore(A, bounds(), NO_EPOCH, LAG_MS)
+    core.on_view(view_of(), 10, 0)
+    core.on_acted(EPOCH, bounds(), 0)
+    for follower in (B, C):
+        core.on_open(follower, session(follower), at(0))
+    core.append_records(3)
+    assert core.tick(100) == []  # the windows end at 3
+    assert core.on_commits(0, 1, 0) == []  # pushed to nobody: the log ends at 0 again
+    assert core.tick(100 + LAG_MS) == []
+    assert core.is_calm
+
+
 def test_rule_29_an_idle_follower_that_has_everything_stays() -> None:
     leader = leader_of(bounds(2, mark=2))
     for follower in (B, C):
