@@ -5,7 +5,8 @@ its records, the RebalanceListener is called, offsets are committed, and the par
 running, it finishes its records first (see Drainer), and only its own offsets are committed.
 If there is no listener, and the application has no records of the partition, this happens in the background. Otherwise
 the change waits until the application asks for records. The listener hears of each change once. It hears of a loss or a
-revocation only if it heard of the assignment.
+revocation only if it heard of the assignment. It hears of a loss before other changes that wait: a commit that it makes
+at those would succeed, and seem to include the lost partitions.
 """
 
 import asyncio
@@ -153,7 +154,7 @@ class Rebalances:
         announced = tuple(hold for hold in change.holds if hold in self._announced)
         self._announced.difference_update(announced)
         if announced and self.listener is not None:
-            self._for_application.append(change._replace(holds=announced))
+            self._for_application.appendleft(change._replace(holds=announced))
         for task, holds in list(self._tasks.items()):
             if not any(self._dependencies.core.holds.has(hold) for hold in holds):
                 task.cancel()
