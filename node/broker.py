@@ -13,6 +13,7 @@ from functools import partial
 
 import grpc
 
+from penstock import __version__
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.applied import OtherNodes
 from penstock.node.cluster.clock_trust import ClockTrust
@@ -88,6 +89,7 @@ class Broker:
         self._tasks: list[asyncio.Task[None]] = []
         self._first_served_s: float | None = None  # since the start; the metadata was current at that time
         self._to_compact = False
+        self._is_writing = False
         self.clock_trust = ClockTrust()
         self._reported_state = RoomState.OK
 
@@ -105,10 +107,11 @@ class Broker:
             await self._start_listeners(stack)
             await self._start_session(stack)
             _log.info(
-                "node %d of cluster %s serves clients at %s",
+                "node %d of cluster %s serves clients at %s, with Penstock %s",
                 self.config.node_id,
                 self._store.identity.cluster_id,
                 self.config.client_listen,
+                __version__,
             )
             await self._stopping.wait()
             await self._drain()
@@ -156,14 +159,18 @@ class Broker:
         committer.sync()
         interval_ms = config.limits.fsync_interval_ms if config.durability == "interval" else 0
         self._writer = platform.writer(committer, self._on_outcomes, self._fatal, interval_ms)
+        self._is_writing = True
         self._writer.start()
         stack.callback(self._close_writer)
 
     def _close_writer(self) -> None:
         if self._writer.stop():
             self._clean.record(self._start_id)
+        self._is_writing = False
 
     def _on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
+        if not self._is_writing:  # those of the last commits come when the store is closed
+            return
         self._replicas.on_outcomes(outcomes)
         self._compactor.on_outcomes(outcomes)
 

@@ -34,6 +34,8 @@ _PR_SET_PDEATHSIG = 1
 class ReadOnlyEnvironment:
     """The store of a running node, opened for its logs to read."""
 
+    is_open = True
+
     def __init__(self, path: Path, map_bytes: int) -> None:
         spaces = layout.DATABASES + layout.TRANSACTION_DATABASES
         self._lmdb = lmdb.open(

@@ -89,7 +89,8 @@ class Environment:
         self.format = 0
         """Format version of the store."""
         self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
-        self._is_open = True
+        self.is_open = True
+        """False from the beginning of `close` on."""
         self._readers: int | None = None
         self._lock = _lock(path)
         try:
@@ -167,12 +168,12 @@ class Environment:
 
         After `close`, reads may fail without damage.
         """
-        if self._is_open:
+        if self.is_open:
             self.on_damage(error)
 
     def close(self) -> None:
         """Close the environment and release the lock."""
-        self._is_open = False
+        self.is_open = False
         self._close()
         os.close(self._lock)
 

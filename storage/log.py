@@ -60,6 +60,7 @@ class Readable(Protocol):
     """What is needed from an environment (storage.env)."""
 
     db: dict[str, Any]
+    is_open: bool
 
     def begin(self) -> Any:
         """Begin a read transaction."""
@@ -312,6 +313,8 @@ class Log:
         except lmdb.ReadersFullError as error:
             raise StorageError(f"too many simultaneous reads of the store: {error}") from error
         except lmdb.Error as error:
+            if not self._environment.is_open:
+                raise StorageError(f"cannot read partition {self.key}: the store is closed") from error
             raise damaged(f"reading partition {self.key}: {error}") from error
 
     def _begin(self) -> tuple[Any, dict[str, Any]]:

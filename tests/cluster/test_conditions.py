@@ -88,6 +88,27 @@ async def test_a_slow_disk(nodes: DevCluster, disks: Disks) -> None:
     assert "DISK_SLOW: the disk of broker 2 is slow" in nodes.log_path(2).read_text()
 
 
+async def test_a_node_with_a_slow_disk_stops_without_an_error(nodes: DevCluster, disks: Disks) -> None:
+    """It gives up its leaderships, and the commits that note this end after it has begun to close its store."""
+    disk = disks.preload(2).disk
+    async with Admin(nodes.plan.nodes[0].client) as admin:
+        await create_topic(admin, "invoices", 6)
+    await healthy(nodes)
+    disk.delay(1_000)
+    try:
+        async with Producer(nodes.bootstrap) as producer:
+            stopped = asyncio.create_task(asyncio.to_thread(nodes.stop, [2], PATIENCE_S))
+            while not stopped.done():
+                await asyncio.gather(*(producer.send_and_wait("invoices", b"tea", partition=n) for n in range(6)))
+        assert await stopped == []
+    finally:
+        disk.heal()
+    last_words = nodes.log_path(2).read_text().rpartition("stopping")[2]
+    nodes.start([2])
+    await asyncio.to_thread(nodes.wait_serving)
+    assert "Traceback" not in last_words
+
+
 async def test_a_node_that_hardly_runs(nodes: DevCluster) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while "BROKER_OVERLOADED" not in nodes.log_path(2).read_text():

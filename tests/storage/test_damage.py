@@ -216,6 +216,7 @@ def test_who_owns_the_store_is_told_of_damage_that_any_read_finds(tmp_path: Path
         READS[read](log)
     assert told == [raised.value]
     store.close()
-    with pytest.raises(StorageError):
+    with pytest.raises(StorageError, match="is closed") as late:
         READS[read](log)
     assert len(told) == 1  # a read that outlives the store is no damage
+    assert not isinstance(late.value, DamagedStoreError)
