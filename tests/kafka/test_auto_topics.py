@@ -7,6 +7,7 @@ from penstock.client.local import cluster as local
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
 from tests.nodes import formatted, running
+from tests.ports import base_port
 
 TIMEOUT_S = 60
 
@@ -15,8 +16,7 @@ TIMEOUT_S = 60
 def boot(tmp_path, monkeypatch):
     """One node that creates topics."""
     monkeypatch.setattr(local, "node_config", lambda *plan: f"{node_config(*plan)}[kafka]\nauto_create_topics = true\n")
-    ports = free_ports(3)
-    with running(formatted(tmp_path / "cluster", make_plan(ports[:2]).with_kafka(ports[2]))) as cluster:
+    with running(formatted(tmp_path / "cluster", make_plan(free_ports(2)).with_kafka(base_port()))) as cluster:
         yield cluster.bootstrap
 
 
