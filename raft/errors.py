@@ -54,8 +54,9 @@ class JournalWriteError(JournalError):
 
 
 REPAIR = (
-    "stop the node, move its data directory away, run `penstockd format --join` and start the node; it copies its data "
-    "from its peers, and votes once it is admitted. Never --new-cluster: the node has voted, and would vote again"
+    "if `penstock cluster health` shows that no other node is being repaired: move this node's data directory away, "
+    "run `penstockd format --join --data-dir DIR --node-id ID --cluster-id CLUSTER` and start the node; it copies its "
+    "data from its peers, and votes once it is admitted. Never --new-cluster: the node has voted, and would vote again"
 )
 
 

@@ -51,8 +51,9 @@ MAX_OPEN_TRANSACTIONS = 10_000
 GARBAGE_ALL = 2**63 - 1
 INDEX_BYTES = 64 * 1024
 REPAIR = (
-    "stop the node, move its data directory away, run `penstockd format --join` and start the node; it copies its data "
-    "from its peers"
+    "if `penstock cluster health` shows that no other node is being repaired: move this node's data directory away, "
+    "run `penstockd format --join --data-dir DIR --node-id ID --cluster-id CLUSTER` and start the node; it copies its "
+    "data from its peers"
 )
 
 LOCAL = struct.Struct(">I")

@@ -97,7 +97,13 @@ class Room:
         if self.state is RoomState.FULL or self._needed > self._capacity:
             self._used -= appended
             text = f"the store at {self._environment.path} is full: it needs {self._needed} of {self._capacity} bytes"
-            raise StoreFullError(f"{text}; delete or trim topics, or give it more disk space")
+            if self._needed <= self._capacity:
+                text += f", and stays full until that is below {RESUME_SHARE:.0%}"
+            raise StoreFullError(f"{text}; {self._remedy()}")
+
+    def _remedy(self) -> str:
+        is_limited = self._capacity == self._environment.options.limit_bytes
+        return f"delete or trim topics, or {'raise store_bytes' if is_limited else 'add disk space'}"
 
     def _is_easy(self) -> bool:
         return self.state is not RoomState.FULL and self._needed <= self._capacity and self._environment.has_ballast
@@ -150,7 +156,6 @@ class Room:
             _log.warning(text, path, again, percent)
         else:
             text = (
-                "the store at %s is full: appends are refused. It uses %d of %d bytes, its file system has %d left; "
-                "delete or trim topics, or add disk space"
+                "the store at %s is full: appends are refused. It uses %d of %d bytes, its file system has %d left; %s"
             )
-            _log.error(text, path, self._needed, self._capacity, self._free)
+            _log.error(text, path, self._needed, self._capacity, self._free, self._remedy())

@@ -27,7 +27,7 @@ from penstock.client.admin.descriptions import (
 from penstock.client.admin.downtime import judged
 from penstock.client.admin.partition_logs import LogSelection, list_logs
 from penstock.client.admin.plans.balance import balanced
-from penstock.client.admin.plans.load import Load, PlacedPartition, placed_partitions, racks_of
+from penstock.client.admin.plans.load import Load, PlacedPartition, hindrances, placed_partitions, racks_of
 from penstock.client.admin.plans.plan import MovePlan
 from penstock.client.admin.plans.replication import with_replication_factor, without_node
 from penstock.client.admin.quotas import QuotaAdmin
@@ -315,11 +315,15 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
 
         Raises InvalidRequestError if a partition needs more nodes than are left, or a node is unknown or down.
         """
-        partitions, racks = await self._placed([node_id])
+        cluster = await self.describe_cluster()
+        partitions, racks = placed_partitions(cluster, await self.list_logs()), racks_of(cluster, [node_id])
         if successor is not None and successor not in racks:
-            text = f"node {successor} cannot take partitions: it is unknown, down or full, or the node that leaves"
+            text = f"node {successor} cannot take partitions, only {sorted(racks)} can{hindrances(cluster, node_id)}"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
-        return MovePlan.of(partitions, without_node(partitions, node_id, Load.of(racks, partitions), successor))
+        try:
+            return MovePlan.of(partitions, without_node(partitions, node_id, Load.of(racks, partitions), successor))
+        except InvalidRequestError as error:
+            raise InvalidRequestError(error.reason, error.message + hindrances(cluster, node_id)) from None
 
     async def check_downtime(self, node_id: int) -> DowntimeCheck:
         """Return whether a node may go offline for a while, as for a restart. Raises InvalidRequestError."""
@@ -362,10 +366,10 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         changed = {name: tuple(wanted) for name, wanted in replicas.items() if placed[name].replicas != tuple(wanted)}
         return MovePlan.of(placed.values(), changed)
 
-    async def _placed(self, without: Iterable[int] = ()) -> tuple[list[PlacedPartition], dict[int, str]]:
+    async def _placed(self) -> tuple[list[PlacedPartition], dict[int, str]]:
         """Return all partitions with their sizes, and the nodes that can take replicas."""
         cluster = await self.describe_cluster()
-        return placed_partitions(cluster, await self.list_logs()), racks_of(cluster, without)
+        return placed_partitions(cluster, await self.list_logs()), racks_of(cluster)
 
     async def compact_store(self, node_id: int, *, validate_only: bool = False) -> StoreRoom:
         """Start to compact a node's store, so that it returns unused space to the disk. Return the sizes from before.

@@ -64,7 +64,7 @@ def health(settings: Settings) -> int:
 
     It also warns of slow disks, overload, wrong clocks and certificates that end. Partitions with the same problem
     share a line; --format json lists each. For each problem it says how long it has lasted, what it means for clients,
-    and what helps. Without a controller it also says which nodes do not answer, what still works, and what to do first.
+    and what helps. Without a controller it says which nodes do not answer, what still works, and what to do first.
 
     \b
     Example: penstock cluster health && echo all well
@@ -83,11 +83,12 @@ def health(settings: Settings) -> int:
         parts: list[Table | str] = [verdict, *([found] if count else [])]
         if report.warnings:
             parts += ["", "warnings:", table_of(report.warnings)]
-        parts += advice_lines([*report.problems, *report.warnings])
         if any(problem.reason == "NO_CONTROLLER" for problem in report.problems):
             missing = await _without_controller(admin)
             document["without_controller"] = missing._asdict()
             parts += ["", *missing.lines()]
+        else:  # the advice for each problem assumes that the rest of the cluster works
+            parts += advice_lines([*report.problems, *report.warnings])
         show(settings, document, *parts)
         return EXIT_OK if report.healthy else EXIT_UNHEALTHY
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
-from penstock.raft.metadata.isr import is_live
+from penstock.raft.metadata.isr import is_full, is_live
 from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import common_pb2 as common
 
@@ -65,7 +65,7 @@ def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     for node_id, node in sorted(image.nodes.items()):
         versions.setdefault(node.version or "an unknown one", []).append(node_id)
     if len(versions) > 1:
-        message = ", ".join(f"{nodes} {version}" for version, nodes in versions.items())
+        message = ", ".join(f"{version} on {nodes}" for version, nodes in versions.items())
         yield pb.HealthProblem(reason="MIXED_VERSIONS", message=f"the brokers run different versions: {message}")
 
 
@@ -137,8 +137,9 @@ def _partition_problems(
     elif reason == "UNDER_MIN_ISR":
         minimum = topic.config.min_insync_replicas
         text = f"refuses writes: only brokers {list(info.isr)} are in sync, the minimum is {minimum}"
+        text += _why(nodes, _missing(info))
     else:
-        text = f"is not in sync on brokers {_missing(info)}{_down(nodes, _missing(info))}"
+        text = f"is not in sync on brokers {_missing(info)}{_why(nodes, _missing(info))}"
     yield pb.HealthProblem(
         reason=reason,
         message=f"partition {info.partition} of {topic.name!r} {text}",
@@ -146,6 +147,8 @@ def _partition_problems(
     )
 
 
-def _down(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
+def _why(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
     down = [node_id for node_id in missing if not is_live(nodes, node_id)]
-    return f"; {down} are down and get what they lack when they are back" if down else ""
+    full = [node_id for node_id in missing if node_id not in down and is_full(nodes, node_id)]
+    causes = {"are down and get what they lack when they are back": down, "are full": full}
+    return "".join(f"; {node_ids} {cause}" for cause, node_ids in causes.items() if node_ids)

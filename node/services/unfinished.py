@@ -1,4 +1,4 @@
-"""Warns of work that was begun and may wait for somebody: restored topics; moves and votes for nodes that are down."""
+"""Warns of work that was begun and may wait for somebody: restores, drains, moves and votes for nodes that are down."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -12,8 +12,8 @@ NAMED = 3
 
 
 def unfinished(image: MetadataImage) -> list[pb.HealthProblem]:
-    """Return a warning for each backup that is being restored, and for each node that is waited for."""
-    return [*_restores(image), *_moves(image), *_voter_change(image)]
+    """Return a warning for each backup that is being restored, and for each node that drains or is waited for."""
+    return [*_restores(image), *_drains(image), *_moves(image), *_voter_change(image)]
 
 
 def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
@@ -25,6 +25,13 @@ def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         message = f"being restored from the backup {backup!r}, and not complete: {', '.join(names[:NAMED])}{more}"
         yield pb.HealthProblem(reason="RESTORE_UNFINISHED", message=message, metadata={"backup": backup})
+
+
+def _drains(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    for node_id, node in sorted(image.nodes.items()):
+        if node.draining and not node.fenced:
+            message = f"broker {node_id} is draining, until it is started again"
+            yield pb.HealthProblem(reason="BROKER_DRAINING", message=message, metadata={"node_id": str(node_id)})
 
 
 def _moves(image: MetadataImage) -> Iterator[pb.HealthProblem]:

@@ -60,6 +60,8 @@ async def test_a_node_is_replaced_drained_and_decommissioned_while_its_partition
         await writer.more(100)
         assert (await asyncio.to_thread(penstock, "broker", "replace", "4", "3", "--wait"))["complete"]
         assert await nodes() == [(3, 1), (2, 3), (1, 2)]
+        refused = await asyncio.to_thread(penstock.text, "broker", "replace", "3", "4", "--dry-run", code=1)
+        assert "node 4 is draining" in refused
         await asyncio.to_thread(penstock, "topic", "reassign", "leaving", "--partition", "2", "--to", "4,1", "--wait")
         await writer.more(100)
         refused = await asyncio.to_thread(penstock.text, "broker", "decommission", "1", code=1)

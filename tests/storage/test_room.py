@@ -83,7 +83,7 @@ def test_full_by_the_operators_limit(tmp_path: Path) -> None:
         log = new_log(store)
         error = fill(store, log)
         assert "is full: it needs" in str(error)
-        assert "delete or trim topics, or give it more disk space" in str(error)
+        assert "delete or trim topics, or raise store_bytes" in str(error)
         assert 2 * MIB < log.state.size_bytes < 4 * MIB
         assert store.environment.disk_bytes() <= 4 * MIB
         goes_on_and_resumes(store, log)

@@ -89,6 +89,19 @@ class Load:
         return min(free, key=lambda node: (used[self.racks[node]], leads * self.leaders[node], self.weights[node]))
 
 
+def hindrances(cluster: ClusterDescription, leaving: int) -> str:
+    """Say why other nodes cannot take replicas, as the end of a refusal. Empty if all can."""
+    others = [broker for broker in cluster.brokers if broker.node_id != leaving]
+    causes = {
+        "is down": [one for one in others if one.fenced],
+        "is full": [one for one in others if not one.fenced and one.store_state == "full"],
+        "is draining until it is started again, and takes only what `penstock topic reassign TOPIC --to` gives it": [
+            one for one in others if not one.fenced and one.draining
+        ],
+    }
+    return "".join(f"; node {broker.node_id} {cause}" for cause, brokers in causes.items() for broker in brokers)
+
+
 def racks_of(cluster: ClusterDescription, without: Iterable[int] = ()) -> dict[int, str]:
     """Return the nodes that can take replicas, with their racks: those that are up, stay, and have room."""
     return {

@@ -68,7 +68,10 @@ class VoterKeeper:
                 _log.info("this node is to be no voter: another one must lead first")
                 await self._raft.transfer_leadership()
             case RemoveVoter(node_id):
-                _log.info("removing node %d from the voters", node_id)
+                node = self._view.image.nodes.get(node_id)
+                is_new = node is not None and node.voter and not node.may_vote
+                why = ", because it came back with a new disk; it is admitted again afterwards" if is_new else ""
+                _log.info("removing node %d from the voters%s", node_id, why)
                 await self._raft.remove_voter(node_id, timeout_s, term)
             case AddVoter(node_id, address, journal_id):
                 await self._raft.add_voter(node_id, address, journal_id, timeout_s, term)
@@ -83,5 +86,5 @@ class VoterKeeper:
 
     async def _record(self, step: AddVoter | RecordVoter | RecordObserver) -> None:
         await self._submit(step.command())
-        what = "is no voter any more" if isinstance(step, RecordObserver) else "votes with its present journal"
+        what = "is no voter any more" if isinstance(step, RecordObserver) else "is a voter now"
         _log.info("node %d %s", step.node_id, what)

@@ -30,25 +30,40 @@ class Advice(NamedTuple):
     remedy: str
 
 
-_START = "`penstockd start --config FILE` on its machine, with the data directory as it is"
-_RENEW = "replace {file} on node {node_id}, as docs/security.md describes. The node need not start again"
+_RENEW = (
+    "replace {file} on node {node_id}, which need not start again. If `penstock certificates create DIR` made it, the "
+    "same command renews it"
+)
+_ROOM = (
+    "more disk space, or a higher store_bytes if that is set. Or delete records: `penstock broker logs {node_id}` "
+    "shows the sizes"
+)
+_MISSING = "mend the nodes that are down or full: `penstock broker list` shows them"
 ADVICE: Mapping[str, Advice] = {
     "NO_CONTROLLER": Advice(
         "nothing can be changed, and nodes soon refuse to publish and consume", "start the nodes that do not answer"
     ),
     "BROKER_FENCED": Advice(
-        "nothing changes, as long as other nodes have its partitions; one more failure may stop writes", f"{_START}"
+        "nothing changes, as long as other nodes have its partitions; one more failure may stop writes",
+        "`penstockd start --config FILE` on its machine, with the data directory as it is. If it ends again, its log "
+        "says why. If the machine is gone for good: `penstock broker decommission {node_id}`, or for a voter a new "
+        "machine with the same node id (docs/operations/disasters.md)",
+    ),
+    "BROKER_DRAINING": Advice(
+        "nothing changes; the node gives its leaderships away and gets no new partitions",
+        "nothing, if it is stopping or is to be removed. If it is to stay, start it again: "
+        "`penstock cluster restart-check {node_id}` says whether it may be stopped now",
     ),
     "VOTER_NOT_ADMITTED": Advice(
         "nothing changes; records may be lost if another disk is lost", "nothing: wait until all other voters run"
     ),
     "STORE_FULL": Advice(
         "writes go on while other nodes have space, and fail once none has",
-        "`penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC`, or more disk space",
+        f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them",
     ),
     "STORE_NEARLY_FULL": Advice(
         "nothing changes yet",
-        "`penstock topic alter TOPIC --config retention_ms=MS` limits how long records are kept; or more disk space",
+        f"{_ROOM}, and `penstock topic alter TOPIC --config retention_ms=MS` limits how long they are kept",
     ),
     "NO_KAFKA_LISTENER": Advice(
         "Kafka's clients cannot use the partitions that these nodes lead",
@@ -61,12 +76,11 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "UNDER_MIN_ISR": Advice(
         "nobody can publish to the partition; consumers get what was acknowledged",
-        "start the nodes that are missing: `penstock broker list` shows them",
+        _MISSING,
     ),
     "UNDER_REPLICATED": Advice(
         "nothing changes; one more failure may stop writes",
-        "start the nodes that are missing. One that runs catches up by itself: "
-        "`penstock topic describe {topic} --offsets` shows how far it is",
+        f"{_MISSING}. Others catch up by themselves: `penstock topic describe {{topic}} --offsets` shows how far it is",
     ),
     "TWO_VOTERS": Advice(
         "nothing changes yet; nobody can publish or consume once one of the two is down",
@@ -101,10 +115,11 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "MIXED_VERSIONS": Advice(
         "nothing changes; what only the newer version can do is refused with UNSUPPORTED",
-        "go on with the upgrade, one node after the other: `penstock cluster restart-check NODE` says when",
+        "upgrade the older nodes, one after the other: stop one when `penstock cluster restart-check NODE` allows it, "
+        "install the new version, and start it (docs/operations/upgrades.md)",
     ),
     "BROKER_SILENT": Advice(
-        "nothing, if it was a moment. A node that stays silent is replaced after session_timeout_ms",
+        "nothing, if it was a moment. If it stays silent for session_timeout_ms, other nodes take its leaderships",
         "ask again. If it lasts, the log of node {node_id} says whether it is overloaded; if not, check the network "
         "and the certificates between the two nodes",
     ),
@@ -116,10 +131,11 @@ ADVICE: Mapping[str, Advice] = {
     "DISK_SLOW": Advice(
         "each write to its partitions waits for this disk, also where another node leads",
         "see what else uses the disk, and whether the machine's log reports errors of it. If it stays slow, "
-        "`penstock broker drain {node_id}` moves the partitions away",
+        "replace it (docs/operations/disasters.md); or, if other nodes can take its partitions, "
+        "`penstock broker drain {node_id}`",
     ),
     "CLOCK_OFF": Advice(
-        "the node deletes nothing by age, and may refuse records for their timestamps and tokens for their end",
+        "the node deletes nothing by age. It may refuse records as too new or too old, and tokens as expired",
         "set the clock of node {node_id} right, and check its time synchronization. The node need not start again",
     ),
     "CERTIFICATE_ENDS": Advice(

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from penstock.internal.v1 import metadata_pb2
 from penstock.node.services.health import problems, warnings
 from penstock.node.services.unfinished import unfinished
 from penstock.raft.metadata.image import Address, VoterChange
@@ -33,6 +34,24 @@ def test_stores_that_are_full_or_nearly_are_problems_while_the_node_lives() -> N
     }
     world.fence(3)
     assert [problem.reason for problem in problems(world.image, 1)] == ["STORE_NEARLY_FULL", "BROKER_FENCED"]
+
+
+def test_a_partition_says_why_its_replicas_are_not_in_sync() -> None:
+    world = World.with_nodes(3)
+    world.create("t")
+    world.note_store(2)
+    world.fence(3)
+    found = problems(world.image, 1)[-1]
+    assert found.reason == "UNDER_MIN_ISR"
+    assert found.message.endswith("; [3] are down and get what they lack when they are back; [2] are full")
+
+
+def test_a_node_that_drains_is_a_warning_until_it_has_stopped() -> None:
+    world = World.with_nodes(3)
+    world.do(drain_node=metadata_pb2.DrainNode(node_id=3, node_epoch=world.image.nodes[3].node_epoch))
+    assert [(one.reason, one.metadata["node_id"]) for one in unfinished(world.image)] == [("BROKER_DRAINING", "3")]
+    world.fence(3)
+    assert unfinished(world.image) == []
 
 
 def test_all_nodes_or_none_listen_for_kafkas_clients() -> None:
@@ -95,7 +114,7 @@ def test_nodes_of_different_versions_are_a_warning() -> None:
     assert warnings(replace(image, nodes=nodes)) == []
     (warning,) = warnings(replace(image, nodes={**nodes, 2: replace(nodes[2], version="0.2.0")}))
     assert warning.reason == "MIXED_VERSIONS"
-    assert warning.message == "the brokers run different versions: [1, 3] 0.3.0, [2] 0.2.0"
+    assert warning.message == "the brokers run different versions: 0.3.0 on [1, 3], 0.2.0 on [2]"
 
 
 def test_a_node_that_is_down_cannot_become_a_voter() -> None:
