@@ -24,6 +24,7 @@ from penstock.storage import (
     OpenTransaction,
     PartitionKey,
     ReplicaSeed,
+    StorageError,
     Store,
     StoreIdentity,
     TransactionEnd,
@@ -120,7 +121,7 @@ class MemoryLog(Log):
 
     def _present(self) -> Row:
         if self._store.closed:
-            raise DamagedStoreError(f"reading {self.key}: the store is closed")
+            raise StorageError(f"cannot read partition {self.key}: the store is closed")
         if self.row is None:
             raise dropped(self.key)
         return self.row

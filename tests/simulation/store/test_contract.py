@@ -23,7 +23,6 @@ from penstock.storage import (
     CommitFailedError,
     Committer,
     CreateLog,
-    DamagedStoreError,
     DropLog,
     EpochEnd,
     EpochStart,
@@ -193,7 +192,7 @@ def test_a_closed_store_answers_and_writes_nothing(node: Node) -> None:
     node.store.close()
     node.disk.crash()
     for ask in (log.epochs, log.replica_seed, lambda: log.read(0, 1, 1), lambda: log.producer(1)):
-        with pytest.raises(DamagedStoreError):
+        with pytest.raises(StorageError, match=r"the store is closed$"):
             ask()
     with pytest.raises(CommitFailedError):
         node.committer.commit([Append(log, 0, (batch(1),))])
