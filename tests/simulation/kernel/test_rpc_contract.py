@@ -189,7 +189,7 @@ def test_unary_calls_and_their_failures(world: World) -> None:
         assert not call.done()
         assert await call == b"hello" == await call
         assert (await call.code(), await call.details()) == (Code.OK, "")
-        assert 20 < service.context.time_remaining() <= 30
+        assert 20 < service.context.time_remaining() <= 30.1  # gRPC rounds a timeout up to three digits
         assert await failure(stub.unary(b"raise")) == (Code.UNKNOWN, "Unexpected <class 'ValueError'>: boom")
         assert await failure(stub.unknown(b"")) == (Code.UNIMPLEMENTED, "Method not found!")
         with pytest.raises(grpc.aio.AioRpcError) as caught:
