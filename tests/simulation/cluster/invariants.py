@@ -354,6 +354,9 @@ class DataGoesWithItsTopic(Invariant):
         super().__init__(checks)
         self._moved: dict[tuple[int, PartitionKey], int | None] = {}
         """The registration in which each removed replica acted when it was removed."""
+        self._deleted: dict[tuple[int, PartitionKey], int] = {}
+        """Those that were deleted rightly and are no replicas again, with the machine's `copies_restored` then: only an
+        old copy of the disk may bring such a log back."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         for topic_id, topic in new.topics.items():
@@ -363,6 +366,8 @@ class DataGoesWithItsTopic(Invariant):
                 known = _former(old, topic_id, info.partition)
                 for node in set() if known is None else set(known.replicas) - set(info.replicas):
                     self._moved[node, PartitionKey(topic_id, info.partition)] = self._acting(node)
+                for node in info.replicas if self._deleted else ():
+                    self._deleted.pop((node, PartitionKey(topic_id, info.partition)), None)
 
     def _acting(self, node: int) -> int | None:
         broker = self.checks.world.machines[node].broker
@@ -378,12 +383,17 @@ class DataGoesWithItsTopic(Invariant):
             ):
                 continue
             place = (machine.node_id, write.key)
+            if self._deleted.get(place, machine.copies_restored) < machine.copies_restored:
+                self._deleted[place] = machine.copies_restored
+                continue
             if place not in self._moved:
                 self.breach(f"node {machine.node_id} has deleted {write.key}, whose topic is there")
             elif self._moved.pop(place) == self._acting(machine.node_id):
                 self.breach(
                     f"node {machine.node_id} has deleted {write.key} in the registration in which it moved away"
                 )
+            elif machine.node_id not in self.checks.partition(write.key).replicas:
+                self._deleted[place] = machine.copies_restored
 
 
 class ReassignmentCostsNoCopy(Invariant):

@@ -428,6 +428,7 @@ class Machine:
         """All start ids that were drawn here."""
         self.starts_since_loss: list[bytes] = []
         self._losses = 0
+        self.copies_restored = 0
         self._copy: tuple[Any, tuple[bytes, ...], bytes] | None = None
 
     # ---- disks
@@ -481,6 +482,7 @@ class Machine:
         if self._copy is not None:
             copy, _, mark = self._copy
             self.disk.restore(copy)
+            self.copies_restored += 1
             self._lost()
             self.clean_mark = mark
 
