@@ -8,14 +8,15 @@ Invariants:
 - A revoked partition is released only by a JoinGroup that does not name it any more.
 - What SyncGroup tells is what JoinGroup has promised, if that was the member's whole target.
 - A member that reads a partition of a deleted topic is told the one with the same name only when it has given that up.
-  It cannot tell them apart, and would go on at its old offset.
+  It cannot tell them apart, and would go on at its old offset. A coordinator that has told it nothing yet goes by the
+  number that the member came with: it cannot be reading what was granted later.
 
 States: JoinGroup is answered (promised) -> SyncGroup is answered (told) -> Heartbeat until the partitions differ.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 
-from penstock.node.listeners.kafka.member_view import MemberView, was_told
+from penstock.node.listeners.kafka.member_view import MemberView, generation_of, was_told
 from penstock.raft.metadata.image import GroupPartition
 
 HOLD_MS = 5_000
@@ -41,6 +42,8 @@ class ClassicMember:
         self._told: Mapping[GroupPartition, int] | None = None
         self._latest: Mapping[GroupPartition, int] | None = None
         """What it was told last, also while it joins again."""
+        self._came_with = 0
+        """The number that it had from a former coordinator; not positive: none is known."""
         self.held_back: frozenset[GroupPartition] = frozenset()
         """Partitions that it has, and takes for those of a deleted topic."""
         self._held_generation = 0
@@ -54,18 +57,30 @@ class ClassicMember:
             self._held_generation, self._held_until_ms = view.generation, now_ms + HOLD_MS
         return max(0, self._held_until_ms - now_ms)
 
-    def on_joined(self, view: MemberView, reads: Container[GroupPartition] = ()) -> int:
+    def on_joined(self, view: MemberView, reads: Container[GroupPartition] = (), named: int = 0) -> int:
         """A JoinGroup is answered. Return the number that it tells the member.
 
-        `reads`: the partitions that it named, as those of the topics that have these names now.
+        `reads`: the partitions that it named, as those of the topics that have these names now. `named`: the number
+        with which it got them, if it says so.
         """
+        self._note(named)
         self._number, self._promised, self._told = view.number, view, None
-        latest = self._latest or {}
-        is_any_deleted = bool(latest.keys() - view.partitions.keys() - view.revoked)
-        self.held_back = frozenset(
-            one for one in view.partitions if is_any_deleted and one in reads and one not in latest
-        )
+        self.held_back = frozenset(one for one in self._untold(view) if one in reads)
         return self._number
+
+    def _note(self, number: int) -> None:
+        if self._promised is None and self._came_with <= 0:
+            self._came_with = number
+
+    def _untold(self, view: MemberView) -> Iterable[GroupPartition]:
+        """Return its partitions that it has not heard of, if it may know others by their names."""
+        latest = self._latest
+        if latest is not None:
+            is_any_deleted = bool(latest.keys() - view.partitions.keys() - view.revoked)
+            return view.partitions.keys() - latest.keys() if is_any_deleted else ()
+        if self._came_with <= 0:
+            return ()
+        return [one for one, granted in view.partitions.items() if granted > generation_of(self._came_with)]
 
     def on_sync(self, number: int, view: MemberView) -> Mapping[GroupPartition, int] | None:
         """Return the partitions to tell the member. None: it must join again."""
@@ -80,6 +95,7 @@ class ClassicMember:
 
     def is_settled(self, number: int, view: MemberView) -> bool:
         """Return whether the member can go on. Otherwise it must join again."""
+        self._note(number)
         if number != self._number or self._promised is None:
             return self._promised is None and was_told(number, view)
         return self._told is None or (self._told == view.partitions and not view.revoked)

@@ -143,7 +143,7 @@ async def _generation(members: KafkaMembers, joining: Joining, context: Context)
         await member.changed(hold_ms / 1000)
     members.check_present(member.member_id, context.connection)
     members.heard(member.member_id, context.connection)  # it could send no heartbeat meanwhile
-    return member.classic.on_joined(view, joining.reads)
+    return member.classic.on_joined(view, joining.reads, joining.number)
 
 
 def _joining(
@@ -155,7 +155,8 @@ def _joining(
     subscription = kafka_subscription(said.topics, "", members.catalog, former)
     member = classic_member(request, ASSIGNORS[protocol.name], Who(context.client_id, context.connection.host))
     reads = partitions_of(dict(said.owned_partitions), context.services.image)
-    return Joining(replace(member, topics=subscription.topics, pattern=subscription.pattern), reads)
+    member = replace(member, topics=subscription.topics, pattern=subscription.pattern)
+    return Joining(member, reads, said.generation_id)
 
 
 # ---- SyncGroup, Heartbeat

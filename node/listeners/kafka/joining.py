@@ -24,6 +24,8 @@ class Joining(NamedTuple):
     member: MemberInfo
     reads: Collection[GroupPartition] = ()
     """The partitions that it still reads."""
+    number: int = 0
+    """The number with which it got them; not positive: it does not say."""
 
 
 def begin_join(core: GroupCore, stream: int, joining: Joining, now_ms: int) -> Outputs:

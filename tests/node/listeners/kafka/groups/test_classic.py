@@ -171,3 +171,27 @@ def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_del
     number = member.on_joined(second, frozenset())
     assert member.on_sync(number, second) == {new: 2}
     assert member.is_settled(number, second)
+
+
+@pytest.mark.parametrize("named_in", ["a heartbeat before", "a heartbeat after", "JoinGroup"])
+def test_a_new_coordinator_knows_by_the_number_that_the_member_reads_a_deleted_topic(named_in: str) -> None:
+    member, (old,), (new,), (other,) = ClassicMember(), parts("t", 0), parts("again", 0), parts("other", 0)
+    first = MemberView(1, {old: 1, other: 1}, frozenset(), is_whole=True)  # as the former coordinator has told it
+    second = MemberView(2, {new: 2, other: 1}, frozenset(), is_whole=True)
+    if named_in == "a heartbeat before":
+        assert member.is_settled(first.number, first)
+    elif named_in == "a heartbeat after":
+        assert not member.is_settled(first.number, second)
+    number = member.on_joined(second, {new, other}, first.number if named_in == "JoinGroup" else -1)
+    assert member.held_back == {new}
+    number = member.on_joined(second, {new, other}, number)  # its SyncGroup was lost
+    assert member.on_sync(number, second) == {other: 1}
+    number = member.on_joined(second, {other}, number)
+    assert member.on_sync(number, second) == {new: 2, other: 1}
+
+
+@pytest.mark.parametrize("named", [-1, 5])
+def test_a_new_coordinator_takes_nothing_from_a_member_that_may_know_its_partitions(named: int) -> None:
+    member, (one,) = ClassicMember(), parts("t", 0)
+    view = MemberView(3, {one: 2}, frozenset(), is_whole=True)
+    assert member.on_sync(member.on_joined(view, {one}, named), view) == {one: 2}
