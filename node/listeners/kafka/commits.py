@@ -9,6 +9,7 @@ from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import GROUP_SUBSCRIBED_TO_TOPIC, group_code, member_code
+from penstock.node.listeners.kafka.join_requests import is_given
 from penstock.node.listeners.kafka.local_groups import (
     FIND_TIMEOUT_S,
     check_instance,
@@ -42,6 +43,8 @@ from penstock.v1 import group_service_pb2 as pb
 
 IDS_SINCE = 10
 """From this version on, OffsetCommit names topics by id."""
+EPOCHS_SINCE = 9
+"""From this version on, members of the newer protocol can commit."""
 DELETE_TIMEOUT_S = 10.0
 
 
@@ -112,7 +115,7 @@ async def _commit(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommi
         if not request.member_id:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
         else:
-            is_classic = members_at(context, request.group_id).is_classic(request.member_id)
+            is_classic = _is_classic(request, context)
             generation = request.generation_id_or_member_epoch
             check_instance(context, request.group_id, request.member_id, request.group_instance_id, generation)
         commit = pb.CommitOffsetsRequest(
@@ -131,6 +134,12 @@ async def _commit(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommi
         _code(from_status(result.error), is_classic=is_classic) if result.HasField("error") else Code.NONE
         for result in results
     ]
+
+
+def _is_classic(request: OffsetCommitRequest, context: Context) -> bool:
+    """Return whether the member speaks the classic protocol. A new coordinator may have had no heartbeat of it yet."""
+    may_be = members_at(context, request.group_id).is_classic(request.member_id)
+    return may_be and (context.version < EPOCHS_SINCE or is_given(request.member_id))
 
 
 def _code(error: PenstockError, *, is_classic: bool) -> Code:

@@ -3,6 +3,7 @@
 Owns the limits of these requests. The names of assignors are those of Kafka's clients.
 """
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -24,6 +25,7 @@ ASSIGNORS = {
     "cooperative-sticky": pb.ASSIGNOR_STICKY,
     "uniform": pb.ASSIGNOR_STICKY,  # KIP-848
 }
+_GIVEN_END = re.compile(r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")
 
 
 class Who(NamedTuple):
@@ -41,6 +43,11 @@ def known_protocol(protocols: Sequence[JoinGroupRequestProtocol]) -> JoinGroupRe
 def new_member_id(client_id: str, unique: str) -> str:
     """Return a member id that people recognize in lists, as Kafka does."""
     return f"{client_id[: MAX_MEMBER_ID - len(unique) - 1]}-{unique}"
+
+
+def is_given(member_id: str) -> bool:
+    """Return whether this is an id that JoinGroup gives. Members of the newer protocol have a bare UUID."""
+    return _GIVEN_END.search(member_id) is not None
 
 
 def check_texts(member_id: str, instance_id: str | None, client_id: str) -> None:

@@ -440,3 +440,27 @@ async def test_what_a_member_does_not_know_yet_it_cannot_have_read(stand: Stand)
     commit = OffsetCommitRequest(GROUP, joined.member_epoch, joined.member_id, topics=[offset])
     (topic,) = (await client.ask(offset_commit, commit, 9)).topics
     assert [one.error_code for one in topic.partitions] == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+
+
+@pytest.mark.parametrize(
+    ("is_classic", "version", "code"),
+    [(True, 8, Code.ILLEGAL_GENERATION), (True, 9, Code.ILLEGAL_GENERATION), (False, 9, Code.STALE_MEMBER_EPOCH)],
+)
+async def test_a_new_coordinator_refuses_a_commit_in_the_members_protocol_before_any_heartbeat(
+    stand: Stand, is_classic: bool, version: int, code: Code
+) -> None:
+    """Java's consumers throw at the code of the other protocol."""
+    former = Client(stand)
+    joined = await (former.join() if is_classic else former.ask(consumer_group_heartbeat, BEAT, 1))
+    successor = Stand(stand.world)
+    client = Client(successor)
+
+    async def refuse(*_: object, **__: object) -> None:
+        raise PenstockError(Reason.STALE_GENERATION, "too old")
+
+    client._services.groups.coordinators.find(GROUP).commit_outside_stream = refuse
+    offset = OffsetCommitRequestTopic("t", partitions=[OffsetCommitRequestPartition(0, 1)])
+    commit = OffsetCommitRequest(GROUP, 1, joined.member_id, topics=[offset])
+    (topic,) = (await client.ask(offset_commit, commit, version)).topics
+    await successor.close()
+    assert [one.error_code for one in topic.partitions] == [code]
