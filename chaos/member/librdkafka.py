@@ -4,6 +4,7 @@ It commits by calls, or copies its records in transactions. The client does not 
 partition. Its clock takes the place of that: who gets a partition later has a later time.
 """
 
+import faulthandler
 import json
 import os
 import socket
@@ -27,6 +28,9 @@ PATIENCE_S = 15.0
 librdkafka asks who coordinates a group only when one of its connections changes. After the death of the coordinator it
 may wait for it until then, however often the call is repeated. A member that went on would keep its partitions.
 """
+STUCK_S = 40.0
+"""A member whose transaction takes longer ends, and says where it stood: `send_offsets_to_transaction` may wait in the
+same way without regard to its timeout (librdkafka's issues 5456 and 5511). Longer than the repetitions of two calls."""
 Place = tuple[str, int]
 """Topic and partition."""
 
@@ -216,6 +220,7 @@ class KafkaMember:
     def _transact(self, producer: Producer, messages: Iterable[Message]) -> None:
         offsets = self._in_hand()
         number = self._begin_commit(offsets)
+        faulthandler.dump_traceback_later(STUCK_S, exit=True)
         try:
             producer.begin_transaction()
             for message in messages:
@@ -227,6 +232,8 @@ class KafkaMember:
         except KafkaException as error:
             self._voice.not_committed(number, "fail" if _is_aborted(producer, error) else "info", error)
             raise TransactionEndedError from error
+        finally:
+            faulthandler.cancel_dump_traceback_later()
         self._end_commit(number, offsets)
 
     # ---- rebalances

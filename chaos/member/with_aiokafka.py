@@ -89,8 +89,8 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         try:
             await self._consumer.start()
             while not self._orders.leaving.is_set():
-                async with self._in_use:
-                    if await self._poll():
+                if await self._poll():  # not under the lock: it may wait for the end of a rebalance
+                    async with self._in_use:
                         await self._orders.handle()
                         await self._commit(self._in_hand(self._positions))
         finally:
