@@ -9,7 +9,7 @@ This module defines the format and writes the file; `checker` judges it. Each li
   A timeout, a cut connection or a "not leader" after sending is `info`. An `invoke` without a completion counts as
   `info`.
 - `f`: the operation. Its own fields are below. A partition is always given by `topic` and `partition`. The names of
-  topics that are written to are used only once in a run.
+  topics whose writes are recorded are used only once in a run.
 
 Writes have two lines with the same `op`, a number unique in the run (completions repeat only `process`, `f` and `op`):
 
@@ -44,6 +44,8 @@ A read has one line, of type `ok`, when it is complete. `began` is the time when
 | `describe_topic` | topic, exists, topic_id, partitions (their number): an answer to a client of the API |
 | `view` | node, version, hash, controller, partitions: [[topic, topic_id, partition, leader, leader_epoch, |
 | | partition_epoch, isr, elr, replicas], …]: the metadata that this node itself has; leader null: there is none |
+| `remade` | topic, written (a number of records), unread: {group: [value, …]}: a topic of this name was made |
+| | again and written to; these groups had not got these records after a long time in a healthy cluster |
 
 Members of consumer groups are separate processes that send their lines to the runner. `time` is when the runner got the
 line; `began` and `at` are times of the member's clock, which is the same one. Each process of a member begins with
@@ -75,6 +77,7 @@ The runner's own actions have type `info` and process `nemesis` or `runner`:
 | `fault` | id, fault, phase (`inject`, `injected`, `heal`, `healed`, `failed`, `skipped`), params, detail, hit, |
 | | evidence; in `injected`: nodes, majority (do a majority and min_insync replicas of each partition work and |
 | | reach each other?), cut_hosts (client hosts that do not reach them) |
+| `remade_told` | line: what a program of the topic that is made again has said, for people; `process` names it |
 | `end_of_log` | topic, partition, offset: where the final reading ended, after everything was healed |
 | `group_drained` | group, drained: true if it committed everything, after `waited_s`; false if it made no progress |
 | | for that long although the cluster was healthy; unread: [[topic, partition, committed, end], …] |

@@ -20,6 +20,7 @@ from penstock.chaos.workload import (
     Members,
     ProgramSenders,
     Readers,
+    Remakers,
     Rereaders,
     Senders,
     TopicPlan,
@@ -62,7 +63,9 @@ class Scenario:
         if not self.kafka:
             return []
         crews = [client for members in self.workload.members if members.kafka for client in members.clients]
-        return sorted({"librdkafka", *crews, *self.workload.program_senders.clients})
+        remakers = self.workload.remakers
+        remaking = [*remakers.writers, *(client for client, _ in remakers.readers)]
+        return sorted({"librdkafka", *crews, *remaking, *self.workload.program_senders.clients})
 
     @property
     def missing(self) -> str | None:
@@ -205,6 +208,7 @@ KAFKA = replace(
         kafka_senders=KafkaSenders(count=2),
     ).only("senders"),
     members=(KAFKA_MEMBERS, KAFKA_MOVERS),
+    remakers=Remakers(("librdkafka",), tuple(("librdkafka", settings) for settings in KAFKA_MEMBERS.kafka)),
 )
 """Producers, consumers of every protocol, and transactions of confluent-kafka."""
 CLIENTS = replace(
@@ -221,6 +225,10 @@ CLIENTS = replace(
             clients=("java", "franz-go", "aiokafka", "librdkafka"),
         ),
         replace(KAFKA_MOVERS, group="client-movers", every_s=6.0, clients=("java", "franz-go", "librdkafka")),
+    ),
+    remakers=Remakers(
+        ("java", "franz-go", "aiokafka"),
+        (*(("java", settings) for settings in KAFKA_MEMBERS.kafka[1:]), ("franz-go", {}), ("aiokafka", {})),
     ),
 )
 """The same with four of Kafka's clients in three languages, in the same groups."""

@@ -81,5 +81,6 @@ def first_of_each_kind(verdict: Json) -> list[tuple[Json, int]]:
 
 def anomaly_line(anomaly: Json) -> str:
     """Describe an anomaly in one line."""
-    where = "" if anomaly.get("topic") is None else f" in {anomaly['topic']}/{anomaly['partition']}"
+    place = [str(part) for part in (anomaly.get("topic"), anomaly.get("partition")) if part is not None]
+    where = f" in {'/'.join(place)}" if place else ""
     return f"{anomaly['kind']}{where}: {anomaly['message']}"

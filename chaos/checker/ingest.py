@@ -16,6 +16,7 @@ from penstock.chaos.checker.ingest_reads import ReadsReader
 from penstock.chaos.checker.ingest_trims import TrimsReader
 from penstock.chaos.checker.ingest_writes import WritesReader
 from penstock.chaos.checker.malformed import Malformed
+from penstock.chaos.checker.remade import Round
 from penstock.chaos.history import Entry, HistoryError
 
 Handler = Callable[[Entry], None]
@@ -65,9 +66,13 @@ def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader) -> dict[st
         reads.poll(entry)
         groups.polled(entry)
 
+    def remade(entry: Entry) -> None:
+        facts.counts["remade"]["ok"] += 1
+        facts.groups.remade.append(Round.of(entry, facts.line))
+
     writes, metadata = WritesReader(facts), MetadataReader(facts)
     transactions = TransactionsReader(facts, writes)
-    own = {"trim": TrimsReader(facts).trim, "poll": poll}
+    own = {"trim": TrimsReader(facts).trim, "poll": poll, "remade": remade, "remade_told": lambda _: None}
     return {**writes.handlers, **reads.handlers, **metadata.handlers, **groups.handlers, **transactions.handlers, **own}
 
 

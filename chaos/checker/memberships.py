@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from penstock.chaos.checker.names import Names
+from penstock.chaos.checker.remade import Round
 from penstock.chaos.checker.writes import NEVER, OPEN
 
 UNKNOWN_POSITION = -1
@@ -142,6 +143,7 @@ class Memberships:
     ran_on: list[RanOn] = field(default_factory=list)
     drains: list[Drain] = field(default_factory=list)
     backward: list[Backward] = field(default_factory=list)
+    remade: list[Round] = field(default_factory=list)
 
     def hand(self, share: Share, first: int, end: int) -> None:
         """Note that a member got these records."""

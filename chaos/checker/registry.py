@@ -24,6 +24,7 @@ from penstock.chaos.checker.polling import (
     PositionError,
     ResetOnAssignment,
 )
+from penstock.chaos.checker.remade import RemadeUnread
 from penstock.chaos.checker.sending import IntSendSkip, NonmonotonicSend, SendSkip
 from penstock.chaos.checker.starts import DroppedUnasked, LogStartBack
 from penstock.chaos.checker.torn import TornAppend
@@ -87,6 +88,7 @@ CHECKS: tuple[type[Check], ...] = (
     GroupLost,
     GroupStalled,
     GenerationBack,
+    RemadeUnread,
 )
 ALLOWANCES: tuple[type[Allowance], ...] = (IntSendSkip, RepeatedSend, UnexplainedGap, Dropped, Compacted)
 KINDS: tuple[str, ...] = tuple(check.kind for check in CHECKS)

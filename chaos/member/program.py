@@ -43,6 +43,11 @@ def live(connection: socket.socket) -> None:
         kind = SenderPlan if asked["job"] == "send" else MemberPlan
         with_aiokafka.live(kind.from_line(line), connection, reader)
         return
+    if asked["job"] == "send":
+        from penstock.chaos.member import librdkafka_sender  # noqa: PLC0415  as above
+
+        librdkafka_sender.live(SenderPlan.from_line(line), connection, reader)
+        return
     plan = MemberPlan.from_line(line)
     if plan.kafka is not None:
         from penstock.chaos.member import librdkafka  # noqa: PLC0415  as above

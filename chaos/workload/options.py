@@ -218,6 +218,23 @@ class Changers:
     timeout_ms: int = 10_000
 
 
+@dataclass(frozen=True, slots=True)
+class Remakers:
+    """A topic that is deleted and made again, while programs with Kafka's clients write and read it."""
+
+    writers: tuple[str, ...] = ()
+    """The client of each, as penstock.chaos.programs.prepare names it. Without any, this part is left out."""
+    readers: tuple[tuple[str, Mapping[str, str]], ...] = ()
+    """The client of each, and its settings."""
+    topic: str = "remade"
+    partitions: int = 2
+    replication: int = 3
+    most_records: int = 30
+    """Maximum number of records of each writer in a round."""
+    pause_s: float = 2.0
+    """Between two rounds, on average."""
+
+
 UPSETS: Mapping[str, float] = {"leave": 3.0, "kill": 2.0, "freeze": 2.0, "stall": 1.0}
 """What happens to members, with relative frequencies."""
 
@@ -281,6 +298,7 @@ class WorkloadOptions:
     """Consumer groups with different names."""
     prefix: str = ""
     """Prefix of all topic names. A cluster that was used in an earlier run needs a new one."""
+    remakers: Remakers = Remakers()
 
     @property
     def rate(self) -> float:

@@ -21,6 +21,7 @@ from penstock.chaos.workload.preparing import Preparer
 from penstock.chaos.workload.process import Common, Process, Progress, WorkloadError
 from penstock.chaos.workload.program_senders import ProgramSender
 from penstock.chaos.workload.readers import Reader
+from penstock.chaos.workload.remakers import Remaker
 from penstock.chaos.workload.rereaders import Rereader
 from penstock.chaos.workload.senders import Sender
 from penstock.chaos.workload.transactors import Transactor
@@ -94,7 +95,7 @@ class Workload:
         """
         self._common.patience_s = patience_s
         self._common.stopping.set()
-        crews = {task for task, process in self._tasks.items() if isinstance(process, Crew)}
+        crews = {task for task, process in self._tasks.items() if isinstance(process, Crew | Remaker)}
         await _wait(self._tasks.keys() - crews, patience_s + 5)
         self._common.is_sound = is_sound
         self._common.settled.set()
@@ -128,6 +129,8 @@ class Workload:
         for index, client in enumerate(options.program_senders.clients):
             host, access = of_kafka[index % len(of_kafka)]
             yield ProgramSender(common, host, index + 1, access, client)
+        if options.remakers.writers:
+            yield Remaker(common, *hosts[0], of_kafka[0][1])
         parts = (
             (Appender, options.appenders.count),
             (Reader, options.readers.count),
