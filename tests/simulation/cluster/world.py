@@ -17,6 +17,7 @@ from penstock.storage import PartitionKey
 from tests.simulation.cluster import cleaning, clocks, frailty, rest
 from tests.simulation.cluster.checks import Checks, Violation
 from tests.simulation.cluster.faults import Faults
+from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.history import Violation as HistoryViolation
 from tests.simulation.cluster.machine import CLIENT_PORT, OTHER_CLIENT_PORT, Machine
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, options_of, plan_of
@@ -34,6 +35,8 @@ EVENTS_PER_S = 8_000
 """Several times what the busiest second of a world has, without programs that copy."""
 EVENTS_PER_COPIER = 2_000
 """So many more for each of these."""
+EVENTS_PER_RECORD = 30
+"""And for each record that is acknowledged in that second: after an outage, hundreds may have waited."""
 
 
 @dataclass
@@ -179,7 +182,7 @@ class World:
         for machine in self.machines.values():
             self.start(machine)
         self.workload.start()
-        self._watch(0)
+        self._watch(0, 0)
         if self.options.link_s:
             self.scheduler.at(START + WARM_UP_S, setattr, self.network.weather, "usual_s", self.options.link_s)
         for action in self.plan:
@@ -212,12 +215,14 @@ class World:
                 raise Violation(f"liveness: {what} {HEAL_BOUND_S} s after healing: {left}")
             self.scheduler.run_until(self.scheduler.now + 0.1)
 
-    def _watch(self, events: int) -> None:
+    def _watch(self, events: int, acked_before: int) -> None:
         """A process that goes round in circles makes events without end."""
         made = self.scheduler.events - events
-        if made > EVENTS_PER_S + EVENTS_PER_COPIER * len(self.workload.copiers):
+        acked = sum(sent.outcome is Outcome.ACKED for sent in self.workload.history.sent)
+        for_work = EVENTS_PER_COPIER * len(self.workload.copiers) + EVENTS_PER_RECORD * (acked - acked_before)
+        if made > EVENTS_PER_S + for_work:
             self.fail(Violation(f"spinning: {made} events in a second"))
-        self.scheduler.after(1.0, self._watch, self.scheduler.events)
+        self.scheduler.after(1.0, self._watch, self.scheduler.events, acked)
 
     def _why_not(self) -> str | None:
         if not self.workload.is_done:
