@@ -86,6 +86,12 @@ class SessionCore:
         """Whether a request is in flight."""
         return self._sent_ms is not None
 
+    @property
+    def heartbeat_timeout_ms(self) -> int:
+        """How long an answer is waited for: a busy controller is late. Two intervals are left for another attempt."""
+        interval_ms = self._heartbeat_interval_ms
+        return max(2 * interval_ms, self._session_timeout_ms - 3 * interval_ms)
+
     def is_serving(self, now_ms: int) -> bool:
         """Return whether this node may lead, follow and answer (rule 26)."""
         return self._may_serve() and self._is_heard(now_ms)

@@ -199,7 +199,7 @@ class Session:
             wall_time_ms=self.wall_clock(),
         )
         sent_ms = self._clock()
-        response = await self._controller.heartbeat(request, 2 * self._limits.heartbeat_interval_ms / 1000)
+        response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)
         if response.wall_time_ms:
             self._call(self.on_cluster_time, response.wall_time_ms, (sent_ms + self._clock()) // 2)
         known = response.status == controller.HEARTBEAT_STATUS_OK

@@ -36,6 +36,8 @@ class FakeController:
         self.start_ids: list[bytes] = []
         self.heartbeats: list[pb.HeartbeatRequest] = []
         self.cluster_ms = 0
+        self.takes_s = 0.0
+        """How long it would take to answer a heartbeat."""
 
     def show(self) -> None:
         self.view.publish(self.world.image)
@@ -58,6 +60,8 @@ class FakeController:
         self.calls.append("drain" if request.draining else "heartbeat")
         if self.failures:
             raise self.failures.popleft()
+        if timeout_s < self.takes_s:
+            raise NO_CONTROLLER
         self.heartbeats.append(request)
         status = pb.HEARTBEAT_STATUS_OK if self.known else pb.HEARTBEAT_STATUS_REGISTER
         leaderships, self.leaderships = self.leaderships, max(0, self.leaderships - 1)
@@ -72,7 +76,7 @@ class FakeController:
 class Stand:
     """A session, its controller and its clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, session_timeout_ms: int = 1_500) -> None:
         self.now_ms = 0
         self.view = View()
         self.controller = FakeController(self.view)
@@ -84,7 +88,7 @@ class Stand:
             lambda: metadata_pb2.Registration(node_id=1, start_ids=[b"old", b"new"]),
             self.controller,
             self.view,
-            Limits(session_timeout_ms=1_500),
+            Limits(session_timeout_ms=session_timeout_ms),
             lambda: self.now_ms,
         )
         self.session.wall_clock = lambda: 1_000_000 + self.now_ms
@@ -120,6 +124,19 @@ async def test_it_registers_and_serves_once_the_view_has_it(stand: Stand) -> Non
     await stand.until(lambda: stand.session.serving)
     node_epoch = stand.session.node_epoch
     assert stand.changes == [(node_epoch, False), (node_epoch, True)]
+
+
+async def test_a_busy_controller_that_answers_late_keeps_the_session() -> None:
+    stand = Stand(Limits().session_timeout_ms)
+    stand.controller.takes_s = 1.4
+    await stand.session.start()
+    await stand.until(lambda: stand.session.serving)
+    stand.pass_time(300)
+    await stand.until(lambda: "heartbeat" in stand.controller.calls)
+    stand.pass_time(2_800)
+    is_serving = stand.session.serving
+    await stand.session.stop()
+    assert is_serving
 
 
 async def test_rule_27_only_an_accepted_registration_lets_the_store_forget_earlier_starts(stand: Stand) -> None:
