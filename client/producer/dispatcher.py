@@ -356,7 +356,7 @@ class Dispatcher:
             oldest_ms = stream.oldest_attempt_ms()
             if oldest_ms is None:
                 continue
-            if now_ms - oldest_ms > self._config.request_timeout_ms + UNANSWERED_GRACE_MS:
+            if stream.silence_ms() > self._config.request_timeout_ms + UNANSWERED_GRACE_MS:
                 stream.break_off()
             elif now_ms - oldest_ms > STUCK_MS:
                 self._session.metadata.refresh_soon()

@@ -1,7 +1,7 @@
 """The Produce stream to one broker. Batches that are ready during a write are sent together in the next request.
 
 Owns the stream's task and the unanswered attempts on the stream. Each attempt ends either with an answer or as `lost`,
-when the stream broke or there was no answer for too long. Attempts are sent only on a connected channel.
+when the stream broke or the server was silent for too long. Attempts are sent only on a connected channel.
 """
 
 import asyncio
@@ -98,6 +98,8 @@ class LeaderStream:
         """The number of unanswered attempts in the last request."""
         self._reads_on_ms = -math.inf
         """Until when the server does not read, because this client is above a limit."""
+        self._heard_ms = -math.inf
+        """When the server has sent something last. A busy one does so while requests wait for their turn."""
         self._served = False
         """The server has sent something on the present call."""
         self._hold: asyncio.TimerHandle | None = None
@@ -123,6 +125,11 @@ class LeaderStream:
         for _, sent_ms, _ in self._attempts.values():
             return max(sent_ms, self._reads_on_ms)
         return None
+
+    def silence_ms(self) -> float:
+        """Return for how long an answer is due and the server has sent nothing at all."""
+        oldest_ms = self.oldest_attempt_ms()
+        return 0.0 if oldest_ms is None else self._clock.monotonic_ms() - max(oldest_ms, self._heard_ms)
 
     def hindrance(self) -> PenstockError | None:
         """Return why batches wait on this stream, if that is known: the broker, or a limit of this client."""
@@ -198,7 +205,7 @@ class LeaderStream:
 
     async def _read(self, call: Any) -> None:
         async for response in call:
-            self._served = True
+            self._served, self._heard_ms = True, self._clock.monotonic_ms()
             if response.throttle_time_ms:
                 self._reads_on_ms = self._clock.monotonic_ms() + response.throttle_time_ms
             for result in response.results:

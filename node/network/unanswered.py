@@ -1,30 +1,48 @@
 """Limits the records of gRPC clients that a node holds until it answers: of Produce streams and Publish together.
 
-Above the limit, nothing more is read from the streams, so that gRPC slows their clients down. A refusal would make them
-send everything again, and the network and the node would be busy with what is refused.
+A request that finds no room waits for its turn, and meanwhile nothing more is read from its stream, so that gRPC slows
+the client down. A refusal would make it send everything again, and the node would be busy with what is refused.
+
+Large requests find room only for as much as the node answers in QUEUE_S. More would add nothing but waiting: followers
+would lag until they leave the in-sync replicas. Little requests pass them, up to the limit.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 PATIENCE_S = 5.0
 """How long a single call waits for room."""
+QUEUE_S = 0.5
+LEAST_BYTES = 8 * 1024 * 1024
+"""The room for large requests, however little was answered lately."""
+LITTLE_BYTES = 64 * 1024
+"""A client with no more than this in its request and unanswered before it is not the cause of an overload."""
+
+_Line = dict["asyncio.Future[None]", int]
+"""Requests that wait for room, the oldest first, and their sizes."""
 
 
 class Unanswered:
     """Counts bytes. Loop thread only."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, now_s: Callable[[], float] = loop_s) -> None:
         self.limit = limit
         self.used = 0
+        self._now_s = now_s
         self._has_room = asyncio.Event()
         self._has_room.set()
-        self._calls: dict[asyncio.Future[None], int] = {}
-        """Calls that wait for room, the oldest first, and their sizes."""
+        self._little: _Line = {}
+        self._large: _Line = {}
+        self._answered = 0
+        """Bytes since `_since_s`."""
+        self._since_s: float | None = None
+        self._pace = 0.0
+        """Bytes in QUEUE_S before that."""
 
     def add(self, size: int) -> None:
         """Count what has been read."""
@@ -34,43 +52,71 @@ class Unanswered:
 
     def remove(self, size: int) -> None:
         """Count what has been answered."""
+        self._answered += size
+        self.release(size)
+
+    def release(self, size: int) -> None:
+        """Give back room that was not used."""
         self.used -= size
         if self.used > self.limit:
             return
         self._has_room.set()
-        while self._calls and self.used <= self.limit:
-            call = next(iter(self._calls))
-            self.add(self._calls.pop(call))
-            call.set_result(None)
+        while self._little and self.used <= self.limit:
+            self._admit(self._little)
+        while self._large and self._is_short():
+            self._admit(self._large)
 
     async def room(self) -> None:
-        """Wait until more may be read."""
+        """Wait until no more than the limit is unanswered."""
         await self._has_room.wait()
+
+    def enter(self, size: int, *, is_little: bool) -> bool:
+        """Count a request if it need not wait. Return whether it was counted."""
+        may = self.used <= self.limit and not self._little if is_little else not self._large and self._is_short()
+        if may:
+            self.add(size)
+        return may
+
+    async def turn(self, size: int, *, is_little: bool, every_s: float, waits_on: Callable[[], None]) -> None:
+        """Wait until a request that could not enter is counted. `waits_on` is called each `every_s`, and may raise."""
+        line, call = self._little if is_little else self._large, asyncio.get_running_loop().create_future()
+        line[call] = size
+        try:
+            while not (await asyncio.wait((call,), timeout=every_s))[0]:
+                waits_on()
+        except BaseException:
+            if line.pop(call, None) is None:
+                self.release(size)
+            raise
 
     @asynccontextmanager
     async def holding(self, size: int) -> AsyncIterator[None]:
         """Count a single call while it is served. Raises OVERLOADED if there is no room for too long."""
-        if self._calls or self.used > self.limit:
-            await self._turn(size)
-        else:
-            self.add(size)
+        is_little = size <= LITTLE_BYTES
+        if not self.enter(size, is_little=is_little):
+            await self.turn(size, is_little=is_little, every_s=PATIENCE_S, waits_on=self._refuse)
         try:
             yield
         finally:
             self.remove(size)
 
-    async def _turn(self, size: int) -> None:
-        """Wait until a call is counted."""
-        call = asyncio.get_running_loop().create_future()
-        self._calls[call] = size
-        try:
-            await asyncio.wait((call,), timeout=PATIENCE_S)
-        except asyncio.CancelledError:
-            if call.done():
-                self.remove(size)
-            raise
-        finally:
-            self._calls.pop(call, None)
-        if not call.done():
-            text = f"this node has {self.used} bytes of unanswered batches, the limit is {self.limit}; try again"
-            raise PenstockError(Reason.OVERLOADED, text)
+    def _refuse(self) -> None:
+        text = f"this node has {self.used} bytes of unanswered batches, and no room for {PATIENCE_S:.0f} s; try again"
+        raise PenstockError(Reason.OVERLOADED, text)
+
+    def _admit(self, line: _Line) -> None:
+        call = next(iter(line))
+        self.add(line.pop(call))
+        call.set_result(None)
+
+    def _is_short(self) -> bool:
+        """Whether a large request may join what is unanswered."""
+        if self.used <= LEAST_BYTES or self.used > self.limit:
+            return self.used <= self.limit
+        now_s = self._now_s()
+        if self._since_s is None:
+            self._since_s, self._answered = now_s, 0
+        elif now_s - self._since_s >= QUEUE_S:
+            self._pace = self._answered * QUEUE_S / (now_s - self._since_s)
+            self._since_s, self._answered = now_s, 0
+        return self.used <= max(self._pace, self._answered)

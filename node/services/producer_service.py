@@ -23,7 +23,7 @@ from penstock.node.guard.access.leases import LEASE
 from penstock.node.guard.quotas.calls import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, Meter, Quotas
 from penstock.node.guard.quotas.rules import PRODUCED
-from penstock.node.network.unanswered import Unanswered
+from penstock.node.network.unanswered import LITTLE_BYTES, Unanswered
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
@@ -41,6 +41,8 @@ from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
 SERVICE = "penstock.v1.ProducerService"
 RESULTS_PER_RESPONSE = 10_000
+ALIVE_S = 1.0
+"""While a request waits for room, an empty response this often tells the client that the node is not dead."""
 
 
 _ACKS = frozenset({common_pb2.ACKS_NONE, common_pb2.ACKS_LEADER, common_pb2.ACKS_ALL})
@@ -115,8 +117,10 @@ class ProduceStream:
         self._lease = LEASE.get()
         if self._lease is not None:
             self._lease.told["last_batch"] = "none"
-        self._unanswered = (Unanswered(limits.produce_stream_bytes), unanswered)
-        """Of this stream, and of the whole node."""
+        self._of_stream, self._of_node = Unanswered(limits.produce_stream_bytes), unanswered
+        self._reserved = 0
+        """Counted for the node: of the present request's batches, those that are not begun."""
+        self._shows_life = False
         self._limits = limits
         self._meter = meter
         self._pause_ms = 0  # which the client has yet to be told
@@ -136,6 +140,7 @@ class ProduceStream:
             await writer
         finally:
             self._ended = True
+            self._of_node.release(self._reserved)
             writer.cancel()
 
     async def _read(self) -> None:
@@ -143,21 +148,33 @@ class ProduceStream:
             request = await self._context.read()
             if request is grpc.aio.EOF:
                 return
+            size = await self._reserve(request)
             began_s = perf_counter()
             if self._lease is not None and request.batches:
                 self._lease.check()
                 self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
             await self._take(request)
             if self._meter.is_noted:
-                await self._note(request, perf_counter() - began_s)
-            for unanswered in self._unanswered:
-                await unanswered.room()
+                await self._note(size, perf_counter() - began_s)
+            await self._of_stream.room()
 
-    async def _note(self, request: twin.ProduceRequest, busy_s: float) -> None:
+    async def _reserve(self, request: twin.ProduceRequest) -> int:
+        """Wait until the node has room for the request. Return the size of its batches."""
+        size = sum([len(item.batch) for item in request.batches])
+        is_little = size + self._of_stream.used <= LITTLE_BYTES
+        if not self._of_node.enter(size, is_little=is_little):
+            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._show_life)
+        self._reserved = size
+        return size
+
+    def _show_life(self) -> None:
+        self._shows_life = True
+        self._changed.set()
+
+    async def _note(self, size: int, busy_s: float) -> None:
         """Read nothing more as long as the client is above a limit, so that its flow control slows it down."""
         meter = self._meter
         meter.count_request()
-        size = sum(len(item.batch) for item in request.batches)
         pause_s = max(meter.charge(PRODUCED, size), meter.charge_time(busy_s))
         if pause_s:
             self._pause_ms = ceil(1000 * pause_s)
@@ -191,8 +208,8 @@ class ProduceStream:
         """Count a batch as unanswered. Return its size."""
         self._in_flight += 1
         size = len(payload)
-        for unanswered in self._unanswered:
-            unanswered.add(size)
+        self._reserved -= size
+        self._of_stream.add(size)
         return size
 
     async def _append_later(
@@ -247,8 +264,8 @@ class ProduceStream:
 
     def _done(self, batch_number: int, size: int, answered: bool, outcome: "AppendResult | PenstockError") -> None:
         self._in_flight -= 1
-        for unanswered in self._unanswered:
-            unanswered.remove(size)
+        self._of_stream.release(size)
+        self._of_node.remove(size)
         if isinstance(outcome, PenstockError):
             self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
         if answered:
@@ -260,10 +277,10 @@ class ProduceStream:
         while not (self._ended and self._in_flight == 0 and not self._results):
             await self._changed.wait()
             self._changed.clear()
-            while self._results or self._pause_ms:
+            while self._results or self._pause_ms or self._shows_life:
                 sending, pause_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms
                 del self._results[:RESULTS_PER_RESPONSE]
-                self._pause_ms = 0
+                self._pause_ms, self._shows_life = 0, False
                 await self._context.write(_response(sending, pause_ms))
 
 

@@ -135,6 +135,19 @@ async def test_while_the_leader_reads_nothing_a_missing_answer_is_no_silence(ben
     assert bench.stream.oldest_attempt_ms() == 6_000
 
 
+async def test_a_leader_that_lets_a_request_wait_and_says_so_is_not_silent(bench: Bench) -> None:
+    """Else all producers of an overloaded cluster give their streams up, and send everything again."""
+
+    async def answers() -> AsyncIterator[pb.ProduceResponse]:
+        yield pb.ProduceResponse()
+
+    bench.clock.now_ms += 60_000
+    assert bench.stream.silence_ms() == 60_000
+    await bench.stream._read(answers())
+    bench.clock.now_ms += 500
+    assert (bench.stream.silence_ms(), bench.stream.hindrance()) == (500, None)
+
+
 async def test_who_is_above_a_limit_is_told_so(bench: Bench) -> None:
     async def answers() -> AsyncIterator[pb.ProduceResponse]:
         yield pb.ProduceResponse(throttle_time_ms=5_000)

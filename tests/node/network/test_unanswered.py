@@ -1,37 +1,126 @@
 """How much clients may have unanswered before a node reads no more."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
+
+import pytest
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.network.unanswered import Unanswered
+from penstock.node.network.unanswered import LEAST_BYTES, LITTLE_BYTES, Unanswered
+from penstock.node.partitions import AppendResult, Done
+from penstock.node.services import producer_service
 from penstock.node.services.producer_service import ProduceStream
 from penstock.node.settings.config import Limits
+from penstock.v1 import producer_service_pb2 as pb
+from penstock.v1.common_pb2 import ACKS_ALL
+
+MIB = 1 << 20
 
 
-async def test_a_node_with_too_much_unanswered_reads_no_stream_until_some_is_answered() -> None:
-    """`unanswered`: what another stream has sent."""
-    unanswered, reads = Unanswered(1000), asyncio.Queue()
-
-    async def read() -> twin.ProduceRequest:
+async def settle() -> None:
+    for _ in range(20):
         await asyncio.sleep(0)
-        reads.put_nowait(None)
-        return twin.ProduceRequest()
 
-    locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
-    stream = ProduceStream(SimpleNamespace(read=read), locator, unanswered, Limits(), UNLIMITED.meter("", ""))
-    unanswered.add(600)
-    unanswered.add(600)
-    running = asyncio.create_task(stream.run())
-    await reads.get()
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert reads.empty()
-    unanswered.remove(600)
-    await reads.get()
-    running.cancel()
-    await asyncio.wait([running])
+
+class Client:
+    """A Produce stream whose batches stay unanswered until the test answers them."""
+
+    def __init__(self, unanswered: Unanswered) -> None:
+        self.appended: list[Done] = []
+        self.responses: asyncio.Queue[pb.ProduceResponse] = asyncio.Queue()
+        self._requests: asyncio.Queue[twin.ProduceRequest] = asyncio.Queue()
+        context = SimpleNamespace(read=self._requests.get, write=self.responses.put)
+        locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
+        stream = ProduceStream(context, locator, unanswered, Limits(), UNLIMITED.meter("", ""))
+        stream._append = lambda _, __, ___, done, is_named: self.appended.append(done)
+        self.task = asyncio.create_task(stream.run())
+
+    async def send(self, size: int) -> None:
+        self._requests.put_nowait(twin.ProduceRequest(acks=ACKS_ALL, batches=[twin.PartitionBatch(batch=bytes(size))]))
+        await settle()
+
+    async def answer(self) -> None:
+        self.appended.pop(0)(AppendResult(0, 0, 0, 0, 0, duplicate=False))
+        await settle()
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[SimpleNamespace]:
+    """A node's limit, its clock, and four clients."""
+    made = SimpleNamespace(now_s=0.0)
+    made.unanswered = Unanswered(64 * MIB, lambda: made.now_s)
+    made.clients = [Client(made.unanswered) for _ in range(4)]
+    yield made
+    for client in made.clients:
+        client.task.cancel()
+    await asyncio.wait([client.task for client in made.clients])
+
+
+def appended(node: SimpleNamespace) -> list[int]:
+    return [len(client.appended) for client in node.clients]
+
+
+async def test_large_requests_take_turns_and_a_little_one_passes_them(node: SimpleNamespace) -> None:
+    first, second, third, small = node.clients
+    for client in (first, third, second, first):
+        await client.send(LEAST_BYTES + 1)
+    await small.send(100)
+    assert appended(node) == [1, 0, 0, 1]
+    node.now_s += 10  # it takes long to answer
+    await first.answer()
+    assert appended(node) == [0, 0, 1, 1]
+    node.now_s += 10
+    await third.answer()
+    assert appended(node) == [0, 1, 0, 1]
+
+
+async def test_many_little_requests_of_one_stream_are_a_large_one(node: SimpleNamespace) -> None:
+    heavy, other, *_ = node.clients
+    await heavy.send(LEAST_BYTES + 1)
+    for _ in range(3):
+        await other.send(LITTLE_BYTES // 2)
+    assert appended(node) == [1, 2, 0, 0]
+
+
+async def test_little_requests_wait_above_the_limit(node: SimpleNamespace) -> None:
+    heavy, small, *_ = node.clients
+    await heavy.send(64 * MIB + 1)
+    await small.send(100)
+    assert appended(node) == [1, 0, 0, 0]
+    await heavy.answer()
+    assert appended(node) == [0, 1, 0, 0]
+
+
+@pytest.mark.parametrize(("answered_mib", "room_mib"), [(4, 8), (40, 20), (400, 64)])
+def test_there_is_room_for_what_the_node_answers_in_half_a_second(answered_mib: int, room_mib: int) -> None:
+    now_s = 0.0
+    unanswered = Unanswered(64 * MIB, lambda: now_s)
+    while unanswered.enter(MIB, is_little=False):
+        pass
+    unanswered.add(answered_mib * MIB)
+    unanswered.remove(answered_mib * MIB)
+    now_s = 1.0
+    while unanswered.enter(MIB, is_little=False):
+        pass
+    assert unanswered.used == (room_mib + 1) * MIB, "the last one may exceed it"
+
+
+async def test_who_waits_hears_that_the_node_lives_and_leaves_nothing_behind(
+    node: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(producer_service, "ALIVE_S", 0.001)
+    heavy, waiting, admitted, _ = node.clients
+    for client in (heavy, waiting, admitted):
+        await client.send(LEAST_BYTES + 1)
+    assert await waiting.responses.get() == pb.ProduceResponse()
+    waiting.task.cancel()
+    await settle()
+    heavy.appended.pop()(AppendResult(0, 0, 0, 0, 0, duplicate=False))
+    admitted.task.cancel()  # in the moment in which its turn has come
+    await settle()
+    assert (appended(node), node.unanswered.used) == ([0, 0, 0, 0], 0)
 
 
 async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for() -> None:
@@ -42,10 +131,6 @@ async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for
         async with unanswered.holding(400):
             served.append(number)
             await ends[number].wait()
-
-    async def settle() -> None:
-        for _ in range(10):
-            await asyncio.sleep(0)
 
     calls = [asyncio.create_task(call(number)) for number in range(6)]
     await settle()

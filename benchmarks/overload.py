@@ -1,0 +1,120 @@
+"""Measures a cluster under more load than it can carry: many producers at full speed, and a small one beside them.
+
+    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--path DIR]
+
+Three nodes, and each producer in a process of its own, with records of 1 KiB. First the best throughput is found, with
+few producers. Then, for each number: the throughput, the latency of a producer of 100 records a second, what has
+happened to nodes and replicas, and the memory of the nodes. Exits with 1 if an acknowledged record is missing.
+"""
+
+import argparse
+import asyncio
+import json
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.cluster import new_cluster
+from benchmarks.memory import Peaks
+from penstock.client import Admin
+from penstock.client.bench.crew import Workers
+from penstock.client.bench.plan import Phase, Plan
+from penstock.client.bench.tally import Tally
+from penstock.client.local.cluster import DevCluster
+
+HEAVY, SMALL = "heavy", "small"
+PARTITIONS = 12
+RETENTION_BYTES = 128 << 20
+FEW, FEW_S = (2, 4), 15.0
+ALL_BUFFERS_BYTES = 50 * (64 << 20)
+"""More than 50 producers share the buffers that 50 have by default. Else their records expire while they wait there."""
+
+
+class Marks(NamedTuple):
+    """What rises when something happens in the cluster."""
+
+    node_epochs: list[int]
+    partition_epochs: int
+    records: int
+
+    @classmethod
+    async def of(cls, admin: Admin) -> "Marks":
+        """Ask the cluster."""
+        brokers = (await admin.describe_cluster()).brokers
+        partitions = (await admin.describe_topic(HEAVY)).partitions
+        ends = await admin.list_offsets(HEAVY, "latest")
+        epochs = sum(partition.partition_epoch for partition in partitions)
+        return cls([broker.node_epoch for broker in brokers], epochs, sum(end.offset for end in ends))
+
+
+async def load(cluster: DevCluster, producers: int, seconds: float) -> tuple[Tally, dict[str, float]]:
+    """Return the tally of the heavy producers, and the latency of the small one."""
+    phase, buffer_bytes = Phase(seconds=seconds), ALL_BUFFERS_BYTES // max(producers, 50)
+    heavy = Plan(HEAVY, PARTITIONS, 1024, phase, options={"buffer_bytes": buffer_bytes}, producers=producers)
+    async with Workers(cluster.bootstrap, heavy) as crew:
+        await crew.warm_up()
+        measured, latency = await asyncio.gather(crew.measure(), small_producer(cluster.bootstrap, seconds))
+    return measured.tally, latency
+
+
+async def small_producer(servers: str, seconds: float) -> dict[str, float]:
+    """Run it in a session of its own, as each node has one: Linux shares the processors between sessions first."""
+    options = f"--topic {SMALL} --rate 100 --record-bytes 100 --linger-ms 0 --warmup 0 --duration {seconds}"
+    command = [sys.executable, "-m", "penstock", "bench", "produce", *options.split(), "--format", "json"]
+    process = await asyncio.create_subprocess_exec(
+        *command, "--bootstrap-server", servers, stdout=asyncio.subprocess.PIPE, start_new_session=True
+    )
+    try:
+        output, _ = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+    latency: dict[str, float] = json.loads(output)["latencies"][0]
+    return latency
+
+
+async def overload(cluster: DevCluster, admin: Admin, producers: int, seconds: float, best: float) -> bool:
+    """Measure with so many producers. Return whether the log has all that was acknowledged."""
+    before, peaks = await Marks.of(admin), Peaks(cluster)
+    watching = asyncio.create_task(peaks.watch())
+    heavy, small = await load(cluster, producers, seconds)
+    watching.cancel()
+    after, speed = await Marks.of(admin), _speed(heavy)
+    left = sum(one != other for one, other in zip(before.node_epochs, after.node_epochs, strict=True))
+    print(f"{producers} producers: {speed:.0f} MB/s, {speed / best:.2f} of the best")
+    print(f"  records: {heavy.done} acknowledged, {heavy.failed} failed, {heavy.unknown} unknown", end=", ")
+    print(f"{after.records - before.records} in the log")
+    print("  small producer: " + ", ".join(f"{name} {small[f'{name}_ms']:.0f} ms" for name in ("p50", "p99", "max")))
+    print(f"  {left} nodes left, {after.partition_epochs - before.partition_epochs} changes of leaders or replicas")
+    print(f"  memory at most: {peaks}", flush=True)
+    return after.records - before.records >= heavy.done
+
+
+def _speed(tally: Tally) -> float:
+    return tally.bytes / tally.seconds / 1e6 if tally.done else 0.0
+
+
+async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> bool:
+    """Run all loads. Return whether nothing was lost."""
+    async with Admin(cluster.bootstrap) as admin:
+        await admin.create_topic(HEAVY, PARTITIONS, config={"retention_bytes": RETENTION_BYTES})
+        await admin.create_topic(SMALL, 1)
+        best = max([_speed((await load(cluster, few, FEW_S))[0]) for few in FEW])
+        print(f"best, with {' or '.join(map(str, FEW))} producers: {best:.0f} MB/s", flush=True)
+        return all([await overload(cluster, admin, count, arguments.seconds, best) for count in arguments.producers])
+
+
+def main() -> None:
+    """Entry point."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--producers", type=int, nargs="+", default=[50, 200])
+    parser.add_argument("--seconds", type=float, default=300)
+    parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
+    arguments = parser.parse_args()
+    with new_cluster(3, arguments.path) as cluster:
+        is_whole = asyncio.run(measure(cluster, arguments))
+    raise SystemExit(not is_whole)
+
+
+if __name__ == "__main__":
+    main()
