@@ -123,7 +123,7 @@ class Crew(Process):
         """Wait until the group has committed everything or makes no progress. Record which."""
         for slot in self._slots:
             slot.hurry()  # slow handlers must not cause a backlog
-        ends, pace = self._ends(), Pace(self.recorder.now())
+        ends, pace = self._ends(), Pace(self.recorder.now(), in_turns=bool(self._options.kafka))
         while pace.goes_on(await ends.unread(), self.recorder.now()):
             await asyncio.sleep(DRAIN_POLL_S)
             await self._fill()  # members that were told to leave have left
@@ -151,7 +151,10 @@ class Crew(Process):
 class Pace:
     """Tracks whether a group makes progress towards the end. Pure."""
 
-    def __init__(self, since: float) -> None:
+    def __init__(self, since: float, *, in_turns: bool = False) -> None:
+        """`in_turns`: members may read all of one partition before the next, as Kafka's clients do with a backlog. Then
+        a partition stands still only from the last progress of any."""
+        self._in_turns = in_turns
         self.unread: Unread | None = None
         self.waited_s = 0.0
         """Longest time without progress of any partition; at the end, how long it took."""
@@ -173,6 +176,8 @@ class Pace:
                 self._moved[topic, partition] = committed, since
         stuck = {(topic, partition) for topic, partition, *_ in unread or []} or {("", 0)}
         oldest = min(self._moved.get(one, (0, self._since))[1] for one in stuck)
+        if self._in_turns:
+            oldest = max((since for _, since in self._moved.values()), default=oldest)
         self.is_too_slow = now - self._since >= DRAIN_PATIENCE_S
         if now - oldest >= DRAIN_BOUND_S:
             self.is_too_slow, self.waited_s = False, now - oldest

@@ -157,3 +157,11 @@ def _is_there(pid: int) -> bool:
     except ProcessLookupError:
         return False
     return True
+
+
+def test_a_partition_that_waits_for_its_turn_stands_still_when_the_others_are_done() -> None:
+    pace = Pace(0.0, in_turns=True)
+    assert all(pace.goes_on([("t", 0, 0, 500), ("t", 1, now, 500)], now) for now in range(0, 101, 10))
+    assert pace.goes_on([("t", 0, 0, 500)], 159.0)
+    assert not pace.goes_on([("t", 0, 0, 500)], 160.0)
+    assert (pace.is_too_slow, pace.waited_s) == (False, 60.0)
