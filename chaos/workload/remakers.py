@@ -9,8 +9,8 @@ No program may end by an error of its client, unless the client does the same wi
 """
 
 import asyncio
-import functools
-from collections.abc import Callable, Mapping
+import math
+from collections.abc import Mapping
 from typing import Any
 
 from penstock.chaos.member.plan import MemberPlan, SenderPlan
@@ -26,6 +26,9 @@ TIMEOUT_MS = 10_000
 SESSION_TIMEOUT_MS = 12_000
 AS_WITH_KAFKA = {"franz-go": ("UNKNOWN_TOPIC_ID", "UNKNOWN_TOPIC_OR_PARTITION")}
 """franz-go keeps the id of a topic on purpose, and leaves it to the program to begin anew with one of the same name."""
+STUCK_S = {"librdkafka": 15.0}
+"""librdkafka ignores the new topic's leaders while their epochs are below those of the former one, with Kafka too. So
+a process that has known that one ends if a round waits for it so long. What it has skipped stays unread."""
 
 
 class _Program:
@@ -40,12 +43,24 @@ class _Program:
         """What a writer has sent without an outcome."""
         self._plan = plan
         self._common = common
+        self._born = 0.0
 
     async def revive(self, nursery: Nursery) -> None:
         """Start its process unless it runs."""
         if self.life is None or self.life.is_over:
             self.under_way.clear()
+            self._born = self._common.recorder.now()
             self.life = await nursery.birth(self._plan, self._told)
+
+    def end_if_stuck(self, round_began: float) -> None:
+        """The round waits for this program. See STUCK_S."""
+        waited_s = self._common.recorder.now() - round_began
+        if self.life is None or self._born >= round_began or waited_s < STUCK_S.get(self._plan.client, math.inf):
+            return
+        if isinstance(self._plan, SenderPlan):
+            self.life.kill()
+        else:
+            self.life.leave()
 
     def send(self, value: int, partition: TopicPartition) -> None:
         """Make a writer send a record."""
@@ -133,28 +148,28 @@ class Remaker(Process):
             for _ in range(count):
                 partition = TopicPartition(self._topic, self.rng.randrange(self._options.partitions))
                 writer.send(self.recorder.next_value(), partition)
-        exists = functools.partial(self._exists, admin, topic_id)
-        if await self._until(lambda: not any(writer.under_way for writer in self._writers), exists):
-            written = set[int]().union(*(writer.values for writer in self._writers))
-            if await self._until(lambda: all(written <= reader.values for reader in self._readers), exists):
-                unread = {one.name: sorted(written - one.values) for one in self._readers if written - one.values}
-                fields = {"topic": self._topic, "written": len(written), "unread": unread}
-                self.recorder.read(self.name, "remade", began, **fields)
-
-    async def _until(self, is_done: Callable[[], bool], exists: Callable[[], Any]) -> bool:
-        """Wait until it is done, or a healthy cluster has had time enough. False: the round shows nothing."""
-        while not is_done():
-            await asyncio.sleep(LOOK_S)
-            if not await exists() or (self.common.settled.is_set() and not self.common.is_sound):
-                return False
-            if self._is_overdue():
-                break
-            for program in (*self._writers, *self._readers):
+        while (busy := self._busy()) and not self._is_overdue():
+            for program in busy:
+                program.end_if_stuck(began)
                 await program.revive(self._nursery)
-        self._sound_since = None
-        return True
+            await asyncio.sleep(LOOK_S)
+            if not await self._exists(admin, topic_id) or (self.common.settled.is_set() and not self.common.is_sound):
+                return  # the round shows nothing
+        written = self._written()
+        unread = {one.name: sorted(written - one.values) for one in self._readers if not written <= one.values}
+        self.recorder.read(self.name, "remade", began, topic=self._topic, written=len(written), unread=unread)
+
+    def _written(self) -> set[int]:
+        return set[int]().union(*(writer.values for writer in self._writers))
+
+    def _busy(self) -> list[_Program]:
+        """Return the writers that wait for outcomes, and the readers that lack records."""
+        written = self._written()
+        lacking = [reader for reader in self._readers if not written <= reader.values]
+        return [writer for writer in self._writers if writer.under_way] + lacking
 
     def _is_overdue(self) -> bool:
+        """Whether a healthy cluster has had time enough."""
         if self._sound_since is None and self.common.settled.is_set():
             self._sound_since = self.recorder.now()
         return self._sound_since is not None and self.recorder.now() - self._sound_since >= DRAIN_BOUND_S
