@@ -215,10 +215,10 @@ async def handle(request: FetchRequest, context: Context) -> FetchResponse:
         state.pop(__name__, None)
         session = None
         if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= MAX_PARTITIONS:
-            session = state[__name__] = FetchSession(_new_id(context))
+            session = state[__name__] = FetchSession(_new_id(context), by_id=by_id)
             session.wanted = changed
     else:
-        problem = Code.FETCH_SESSION_ID_NOT_FOUND if session is None else session.problem(request)
+        problem = Code.FETCH_SESSION_ID_NOT_FOUND if session is None else session.problem(request, by_id=by_id)
         if session is None or problem is not None:
             return FetchResponse(0, problem or Code.NONE)
         session.update(changed, forgotten(request, by_id=by_id))

@@ -38,16 +38,21 @@ class _Shown(NamedTuple):
 class FetchSession:
     """The partitions of a client, in the order in which they are read."""
 
-    def __init__(self, session_id: int) -> None:
+    def __init__(self, session_id: int, *, by_id: bool = False) -> None:
         self.session_id = session_id
+        self._by_id = by_id
         self.epoch = 1
         """Of the next request."""
         self.wanted: dict[Place, FetchPartition] = {}
         self._shown: dict[Place, _Shown] = {}
 
-    def problem(self, request: FetchRequest) -> Code | None:
-        """Return why a request does not continue this session."""
-        if request.session_id != self.session_id:
+    def problem(self, request: FetchRequest, *, by_id: bool = False) -> Code | None:
+        """Return why a request does not continue this session.
+
+        Java's client changes between ids and names within a session while it knows no id of a topic. It begins a new
+        one after any refusal. Kafka has a code of its own for this, which older clients do not know.
+        """
+        if request.session_id != self.session_id or by_id != self._by_id:
             return Code.FETCH_SESSION_ID_NOT_FOUND
         return None if request.session_epoch == self.epoch else Code.INVALID_FETCH_SESSION_EPOCH
 

@@ -72,3 +72,11 @@ def test_who_got_records_is_read_last_the_next_time():
     session = begun()
     session.news({A: found(A, records=[b"r"]), B: found(B)})
     assert list(session.wanted) == [B, A]
+
+
+def test_a_session_goes_by_ids_or_by_names():
+    """Else it answers without the id of a topic, and the client drops the records and asks again, for ever."""
+    request = FetchRequest(session_id=7, session_epoch=1)
+    for by_id in (False, True):
+        assert FetchSession(7, by_id=by_id).problem(request, by_id=by_id) is None
+        assert FetchSession(7, by_id=by_id).problem(request, by_id=not by_id) == Code.FETCH_SESSION_ID_NOT_FOUND
