@@ -9,17 +9,21 @@ nothing of the partitions that its application has just got. Invariants:
   that it was told since, until it names its partitions again (rule 46).
 - A member that reads partitions of deleted topics is told nothing new until it has given them up. Clients keep their
   positions by the topic's name: in a topic that was deleted and made again at once, they would go on at the old offset.
+  A coordinator to which it has named nothing yet does not know whether it does. It waits DOUBTS heartbeats with what
+  was granted after the member's number, and takes no commit for that until the member names its partitions.
 """
 
 from collections.abc import Container, Mapping, Sequence
 
 from penstock.node.coordinators.group.membership.readable_pattern import ReadablePattern
-from penstock.node.listeners.kafka.member_view import MemberView, was_told
+from penstock.node.listeners.kafka.member_view import MemberView, generation_of, was_told
 from penstock.raft.metadata.image import GroupPartition
 
 CALM_INTERVAL_MS = 3_000
 BUSY_INTERVAL_MS = 250
 """While partitions move, since members learn of them by heartbeats only."""
+DOUBTS = 12
+"""A member that has nothing to give up stays silent, so there must be an end."""
 
 
 class ConsumerMember:
@@ -39,6 +43,9 @@ class ConsumerMember:
         self._told: Mapping[GroupPartition, int] | None = None
         self.held_back: frozenset[GroupPartition] = frozenset()
         """Partitions that it has, and was not told yet."""
+        self._came_with = 0
+        """The number that it had from a former coordinator; 0: none."""
+        self._doubts = 0
 
     def on_subscription(self, names: Sequence[str] | None, regex: str | None) -> bool:
         """Take what a heartbeat says about the subscription. Return whether it says anything."""
@@ -73,8 +80,12 @@ class ConsumerMember:
         self._reads, self._unnamed = reads, may_come - reads
         self._unsure = self._unnamed if is_repeat or self._told is None else frozenset()
 
-    def known_part(self, view: MemberView, topics: Container[bytes]) -> MemberView:
-        """Return what the member may know of `view`. `topics`: the ids of those that exist."""
+    def known_part(self, view: MemberView, topics: Container[bytes], number: int = 0) -> MemberView:
+        """Return what the member may know of `view`. `topics`: the ids of those that exist. `number`: the member's."""
+        if self._told is None:
+            self._came_with = max(0, number)
+        if self._reads is None and self._came_with:
+            return self._part_in_doubt(view)
         reads = (self._reads or frozenset()) | (self._told or {}).keys()
         if all(partition.topic_id in topics for partition in reads):
             self.held_back = frozenset()
@@ -82,6 +93,13 @@ class ConsumerMember:
         known = {partition: granted for partition, granted in view.partitions.items() if partition in reads}
         self.held_back = frozenset(view.partitions.keys() - known.keys())
         return view._replace(partitions=known, is_whole=False)
+
+    def _part_in_doubt(self, view: MemberView) -> MemberView:
+        latest = generation_of(self._came_with)
+        known = {partition: granted for partition, granted in view.partitions.items() if granted <= latest}
+        self.held_back = frozenset(view.partitions.keys() - known.keys())
+        self._doubts += bool(self.held_back)
+        return view._replace(partitions=known, is_whole=False) if self.held_back and self._doubts <= DOUBTS else view
 
     def to_tell(self, number: int, view: MemberView, *, is_full: bool) -> Mapping[GroupPartition, int] | None:
         """Return the partitions for the answer; None: the member knows them.

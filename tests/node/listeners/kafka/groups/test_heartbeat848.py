@@ -1,6 +1,12 @@
 """Members of KIP-848, heartbeat by heartbeat."""
 
-from penstock.node.listeners.kafka.heartbeat848 import BUSY_INTERVAL_MS, CALM_INTERVAL_MS, ConsumerMember, interval_ms
+from penstock.node.listeners.kafka.heartbeat848 import (
+    BUSY_INTERVAL_MS,
+    CALM_INTERVAL_MS,
+    DOUBTS,
+    ConsumerMember,
+    interval_ms,
+)
 from penstock.node.listeners.kafka.member_view import MemberView
 from tests.node.coordinators.group.membership.metadata import parts
 
@@ -108,3 +114,19 @@ def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_del
     known = member.known_part(second, {new.topic_id})
     assert (known, member.held_back) == (second, frozenset())
     assert member.to_tell(known.number, known, is_full=True) == second.partitions
+
+
+def test_a_new_coordinator_that_does_not_know_what_the_member_reads_holds_back_what_is_new() -> None:
+    member, (new,) = ConsumerMember(), parts("again", 0)
+    number = view(1, ZERO).number  # from the former coordinator
+    second = MemberView(2, {new: 2}, frozenset(), is_whole=True)
+    answers = []
+    for _ in range(DOUBTS + 1):
+        member.on_heartbeat(second, None)
+        known = member.known_part(second, {new.topic_id}, number)
+        answers.append(member.to_tell(number, known, is_full=False))
+        number = known.number
+        assert member.held_back == {new}, "a commit would be one for the deleted topic"
+    assert answers == [{}, *[None] * (DOUBTS - 1), second.partitions]
+    member.on_heartbeat(second, frozenset({new}))
+    assert (member.known_part(second, {new.topic_id}, number), member.held_back) == (second, frozenset())
