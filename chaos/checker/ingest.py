@@ -16,7 +16,7 @@ from penstock.chaos.checker.ingest_reads import ReadsReader
 from penstock.chaos.checker.ingest_trims import TrimsReader
 from penstock.chaos.checker.ingest_writes import WritesReader
 from penstock.chaos.checker.malformed import Malformed
-from penstock.chaos.checker.remade import Round
+from penstock.chaos.checker.remade_rounds import Round
 from penstock.chaos.history import Entry, HistoryError
 
 Handler = Callable[[Entry], None]

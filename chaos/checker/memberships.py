@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from penstock.chaos.checker.names import Names
-from penstock.chaos.checker.remade import Round
+from penstock.chaos.checker.remade_rounds import Round
 from penstock.chaos.checker.writes import NEVER, OPEN
 
 UNKNOWN_POSITION = -1

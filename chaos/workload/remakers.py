@@ -125,10 +125,10 @@ class Remaker(Process):
                 self.refused(pending, error)
             else:
                 self.ok(pending)
-            sizes = {"partitions": self._options.partitions, "replication": self._options.replication}
-            pending = self.invoke("create_topic", topic=self._topic, **sizes)
+            partitions, replication = self._options.partitions, self._options.replication
+            pending = self.invoke("create_topic", topic=self._topic, partitions=partitions, replication=replication)
             try:
-                made = await admin.create_topic(self._topic, *sizes.values())
+                made = await admin.create_topic(self._topic, partitions, replication)
             except PenstockError as error:
                 self.refused(pending, error)
                 await self.pause(LOOK_S)
