@@ -130,7 +130,7 @@ class KafkaMember:
         while not self._orders.leaving.is_set():
             if self._poll():
                 self._orders.handle()
-                self._commit(self._in_hand())
+            self._commit(self._in_hand())  # also what an earlier commit has left
 
     def _poll(self) -> list[Message]:
         self._began = self._voice.now()

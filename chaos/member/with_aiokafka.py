@@ -89,10 +89,11 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         try:
             await self._consumer.start()
             while not self._orders.leaving.is_set():
-                if await self._poll():  # not under the lock: it may wait for the end of a rebalance
-                    async with self._in_use:
+                has_records = await self._poll()  # not under the lock: it may wait for the end of a rebalance
+                async with self._in_use:
+                    if has_records:
                         await self._orders.handle()
-                        await self._commit(self._in_hand(self._positions))
+                    await self._commit(self._in_hand(self._positions))  # also what an earlier commit has left
         finally:
             self._began = voice.now()
             await self._consumer.stop()

@@ -275,10 +275,10 @@ func (m *member) work() error {
 		}
 		if fetches.NumRecords() > 0 {
 			handle()
-			m.lock.Lock()
-			m.commit(m.inHand(nil))
-			m.lock.Unlock()
 		}
+		m.lock.Lock()
+		m.commit(m.inHand(nil)) // also what an earlier commit has left
+		m.lock.Unlock()
 		m.client.AllowRebalance()
 	}
 	return nil

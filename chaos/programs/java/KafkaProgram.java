@@ -166,9 +166,8 @@ public final class KafkaProgram {
 
         void work() throws InterruptedException {
             while (!leaving) {
-                if (poll().isEmpty()) continue;
-                handle();
-                commit(inHand(positions.keySet()));
+                if (!poll().isEmpty()) handle();
+                commit(inHand(positions.keySet())); // also what an earlier commit has left
             }
         }
 
