@@ -4,7 +4,8 @@ A request that finds no room waits for its turn, and meanwhile nothing more is r
 the client down. A refusal would make it send everything again, and the node would be busy with what is refused.
 
 Large requests find room only for as much as the node answers in QUEUE_S. More would add nothing but waiting: followers
-would lag until they leave the in-sync replicas. Little requests pass them, up to the limit.
+would lag until they leave the in-sync replicas. Little requests pass them, up to the limit. If next to nothing is
+answered, the node is not busy: it waits for replicas of some partitions. What waits then does not keep others out.
 """
 
 import asyncio
@@ -20,6 +21,10 @@ PATIENCE_S = 5.0
 QUEUE_S = 0.5
 LEAST_BYTES = 8 * 1024 * 1024
 """The room for large requests, however little was answered lately."""
+STILL_BYTES = LEAST_BYTES // 8
+"""If less than this is answered in QUEUE_S or longer, what is unanswered counts as stalled."""
+STALL_KEPT = 0.9
+"""The share of that which still counts so after each QUEUE_S with answers."""
 LITTLE_BYTES = 64 * 1024
 """A client with no more than this in its request and unanswered before it is not the cause of an overload."""
 
@@ -43,6 +48,7 @@ class Unanswered:
         self._since_s: float | None = None
         self._pace = 0.0
         """Bytes in QUEUE_S before that."""
+        self._stalled = 0.0
 
     def add(self, size: int) -> None:
         """Count what has been read."""
@@ -82,8 +88,11 @@ class Unanswered:
         line, call = self._little if is_little else self._large, asyncio.get_running_loop().create_future()
         line[call] = size
         try:
-            while not (await asyncio.wait((call,), timeout=every_s))[0]:
-                waits_on()
+            while not call.done():
+                await asyncio.wait((call,), timeout=every_s)
+                self.release(0)  # time alone may make room
+                if not call.done():
+                    waits_on()
         except BaseException:
             if line.pop(call, None) is None:
                 self.release(size)
@@ -111,6 +120,7 @@ class Unanswered:
 
     def _is_short(self) -> bool:
         """Whether a large request may join what is unanswered."""
+        self._stalled = min(self._stalled, self.used)
         if self.used <= LEAST_BYTES or self.used > self.limit:
             return self.used <= self.limit
         now_s = self._now_s()
@@ -118,5 +128,6 @@ class Unanswered:
             self._since_s, self._answered = now_s, 0
         elif now_s - self._since_s >= QUEUE_S:
             self._pace = self._answered * QUEUE_S / (now_s - self._since_s)
+            self._stalled = self.used if self._answered < STILL_BYTES else self._stalled * STALL_KEPT
             self._since_s, self._answered = now_s, 0
-        return self.used <= max(self._pace, self._answered)
+        return self.used - self._stalled <= max(LEAST_BYTES, self._pace, self._answered)

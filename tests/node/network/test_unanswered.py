@@ -144,3 +144,18 @@ async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for
     await asyncio.wait(calls)
     assert served == [0, 1, 2, 4, 5]
     assert unanswered.used == 0
+
+
+async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> None:
+    now_s = 0.0
+    unanswered = Unanswered(64 * MIB, lambda: now_s)
+    assert unanswered.enter(2 * LEAST_BYTES, is_little=False)  # and is never answered
+    assert not unanswered.enter(MIB, is_little=False)
+
+    def wait_on() -> None:
+        nonlocal now_s
+        now_s += 1
+        assert now_s <= 2
+
+    await unanswered.turn(MIB, is_little=False, every_s=0, waits_on=wait_on)
+    assert unanswered.used == 2 * LEAST_BYTES + MIB
