@@ -156,7 +156,10 @@ class JoinStream:
             requests = self._core.take_requests()
             for request in requests:
                 await call.write(request)
-            if not self._core.wants_stream or any(request.HasField("leave") for request in requests):
+            has_left = any(request.HasField("leave") for request in requests)
+            if requests and not has_left and not self._core.wants_stream:
+                continue  # the member has ended during a write, and its leave may wait
+            if has_left or not self._core.wants_stream:
                 await call.done_writing()  # also if the core wants the next stream already
                 return
             await self._wake.wait()
