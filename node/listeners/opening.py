@@ -87,6 +87,7 @@ def _kafka(parts: NodeParts, address: Endpoint) -> Listener:
         room=lambda: parts.store.room.figures,
         access=parts.access,
         quotas=parts.quotas,
+        unanswered=parts.publisher.unanswered,
         first_served_s=parts.first_served_s,
     )
     watch(services)

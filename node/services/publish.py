@@ -52,7 +52,7 @@ class Publisher:
         self._channel_to = channel_to
         self.limit_s = limits.produce_timeout_max_ms / 1000
         self.unanswered = Unanswered(limits.produce_node_bytes)
-        """What all gRPC clients of this node wait for."""
+        """What all clients of this node wait for."""
         self.passed_on = Unanswered(limits.produce_node_bytes)
         """What other nodes have passed on. If it had to share the room, two full nodes would wait for each other."""
         self._forwarded = SharedBatches(self._to_leader)

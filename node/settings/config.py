@@ -74,7 +74,7 @@ class Limits:
     produce_stream_bytes: int = 32 * 1024 * 1024
     """Unanswered batches of one Produce stream. Above this size, the node stops reading from the stream."""
     produce_node_bytes: int = 64 * 1024 * 1024
-    """Unanswered records of all clients of one protocol. Above this size, the node reads no more of them."""
+    """Unanswered records of all clients. Above this size, the node reads no more of them."""
     consume_response_bytes: int = 1024 * 1024
     replication_credit_bytes: int = 8 * 1024 * 1024
     tail_cache_bytes: int = 64 * 1024 * 1024

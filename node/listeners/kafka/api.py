@@ -19,6 +19,7 @@ from penstock.node.guard.quotas.meter import Quotas
 from penstock.node.listeners.kafka.rights import RequestRights
 from penstock.node.listeners.kafka.wire import Layouts
 from penstock.node.partitions.cleanup.cleaner import WallClock
+from penstock.node.network.unanswered import Unanswered
 from penstock.node.partitions.converted import ConvertedBatches
 from penstock.node.partitions.replicas import Replicas
 from penstock.node.parts.access import Access
@@ -54,6 +55,8 @@ class Services:
     access: Access
     quotas: Quotas
     """Limits of users and clients."""
+    unanswered: Unanswered
+    """The records of all clients, gRPC's too, that the node has begun to write."""
     first_served_s: Callable[[], float | None]
     """When the node has served first since its start, by the event loop's clock."""
     state: dict[str, Any] = field(default_factory=dict)

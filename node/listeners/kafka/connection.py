@@ -1,9 +1,10 @@
 """One connection of a Kafka client: requests in, responses out.
 
 Requests are begun in order and answered in order. Produce and OffsetCommit run side by side, so that a client with
-several of them in flight does not wait for each commit; anything else begins when all before it is answered. Reading
-stops while too much is unanswered, here or in the whole node, or while the client does not take its responses. What is
-no request of Kafka's ends the connection, and a gRPC connection is passed on.
+several of them in flight does not wait for each commit; anything else begins when all before it is answered. Produce
+also waits for its turn in a busy node (see turns). Reading stops while too much is unanswered, here or in the whole
+node, or while the client does not take its responses. What is no request of Kafka's ends the connection, and a gRPC
+connection is passed on.
 """
 
 import asyncio
@@ -20,6 +21,7 @@ from penstock.node.listeners.kafka.api import Api, Connection, Context, Disconne
 from penstock.node.listeners.kafka.gathering import Gathering
 from penstock.node.listeners.kafka.guard import Guard
 from penstock.node.listeners.kafka.request_counts import RequestCounts
+from penstock.node.listeners.kafka.turns import Turns
 from penstock.node.listeners.kafka.versions import API_VERSIONS, APIS
 from penstock.node.listeners.kafka.wire import Buffer, MalformedError
 from penstock.node.network.tls.subject import subject_of_connection
@@ -104,6 +106,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._frames = frames.Frames(shared.room)
         self._waiting: deque[Request] = deque()
         self._running: deque[_Answer] = deque()
+        self._turns = Turns(shared.services.unanswered, self._proceed)
         self._unsent: list[Buffer] = []
         self._bytes = 0  # of unanswered requests, and of what has arrived of the next ones
         self._held = 0  # the second part of it
@@ -178,8 +181,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         """The client has taken them."""
         self._may_write = True
-        self._begin_next()
-        self._go_on()
+        self._proceed()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End what runs for this client. Batches that were appended stay so."""
@@ -187,6 +189,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_open = False
         self._forget()
         self._count(-self._bytes)
+        self._turns.close()
         self._waiting.clear()
         for answer in self._running:
             if answer.future is not None:
@@ -231,7 +234,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._enqueue(Request(APIS[API_VERSIONS], 0, header.correlation, None, "", len(frame)))
             return
         client_id, at = frames.client_id_of(frame, flexible=header.version >= api.request.flexible)
-        if self._waiting or not self._may_begin(api):
+        if self._waiting or not self._may_begin(api, len(frame)):
             frame = memoryview(bytes(frame))  # its records are read when it begins
         message = api.request.read(header.version, frame, at)
         self._enqueue(Request(api, header.version, header.correlation, message, client_id, len(frame)))
@@ -243,19 +246,28 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._waiting and self.info.on_next is not None:
             self.info.on_next()
 
-    def _may_begin(self, api: Api) -> bool:
+    def _may_begin(self, api: Api, size: int) -> bool:
+        """Whether the next request may begin now. A Produce that only lacks room in the node gets in line for it."""
         if not self._may_write or self.info.is_held or self._pause is not None:
             return False
-        return not self._running or (api.side_by_side and self._running[-1].request.api.side_by_side)
+        if self._running and not (api.side_by_side and self._running[-1].request.api.side_by_side):
+            return False
+        return api.key != throttling.PRODUCE or self._turns.may_begin(size)
+
+    def _proceed(self) -> None:
+        """What the connection has waited for has happened."""
+        self._begin_next()
+        self._go_on()
 
     def _begin_next(self) -> None:
-        while self._waiting and self._is_open and self._may_begin(self._waiting[0].api):
+        while self._waiting and self._is_open and self._may_begin(self._waiting[0].api, self._waiting[0].size):
             self._begin(self._waiting.popleft())
         self.info.queued = len(self._waiting)
 
     def _begin(self, request: Request) -> None:
         answer = _Answer(request)
         self._running.append(answer)
+        self._turns.begin()
         shared, info = self._shared, self.info
         shared.counts.begin(request.api.name)
         try:
@@ -280,6 +292,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if future.cancelled() or not self._is_open:
             return
         request = answer.request
+        if request.api.key == throttling.PRODUCE:
+            self._turns.answered(request.size)
         if self.is_stranger and self.info.identity is not None:
             self._frames.limit = frames.MAX_FRAME_BYTES
         try:
@@ -300,8 +314,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._count(-done.request.size)
         if sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
             self._send()  # so that the next request begins only if the client takes this
-        self._begin_next()
-        self._go_on()
+        self._proceed()
 
     def _written(self, request: Request, message: Any) -> Sequence[Buffer]:
         """Write a response. It says how long the client must pause, if it is above a limit."""
@@ -380,8 +393,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _resume(self) -> None:
         self._pause = None
-        self._begin_next()
-        self._go_on()
+        self._proceed()
 
     # ---- ends
 

@@ -18,6 +18,7 @@ from penstock.node.listeners.kafka.api import Api, DisconnectError, Encoded
 from penstock.node.listeners.kafka.connection import MAX_WAITING, KafkaConnection, Shared
 from penstock.node.listeners.kafka.messages.heartbeat import HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, HeartbeatResponse
 from penstock.node.listeners.kafka.versions import APIS
+from penstock.node.network.unanswered import LEAST_BYTES, LITTLE_BYTES, Unanswered
 from penstock.node.process.counters import Counters
 from penstock.node.settings.config import Limits
 from penstock.raft.metadata.quota_image import QuotaEntity
@@ -43,6 +44,7 @@ class Server:
             config=SimpleNamespace(limits=Limits(produce_stream_bytes=1000, kafka_connections=3)),
             access=SimpleNamespace(audit=NoAuditLog()),
             locator=SimpleNamespace(counters=Counters()),
+            unanswered=Unanswered(64 << 20, now_s=lambda: 0.0),
             quotas=Quotas(lambda: self.limits, now_s=lambda: 1000.0),
         )
         self.shared = Shared(services, self._pass_on)
@@ -72,7 +74,8 @@ class Server:
 async def server(monkeypatch) -> AsyncIterator[Server]:
     found = Server()
     single = Api(12, "Heartbeat", 0, 4, HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, found.handle)
-    monkeypatch.setattr(module, "APIS", {**APIS, 12: single, 8: single._replace(key=8, side_by_side=True)})
+    side_by_side = {key: single._replace(key=key, side_by_side=True) for key in (0, 8)}
+    monkeypatch.setattr(module, "APIS", {**APIS, 12: single, **side_by_side})
     listener = await asyncio.get_running_loop().create_server(lambda: KafkaConnection(found.shared), "127.0.0.1", 0)
     found.port = listener.sockets[0].getsockname()[1]
     yield found
@@ -81,6 +84,7 @@ async def server(monkeypatch) -> AsyncIterator[Server]:
         open_one.abort()
     await until(lambda: not found.shared.connections)
     assert found.shared.unanswered_bytes == 0
+    await until(lambda: found.shared.services.unanswered.used == 0)
 
 
 def request(key: int, name: str, number: int = 0, *, version: int = 0) -> bytes:
@@ -138,6 +142,57 @@ async def test_reading_stops_while_much_is_unanswered(server):
         await server.has_begun(*names[: place + 1])
         server.gates[name].set_result(0)
         assert await answer(reader) == (place, 0)
+    writer.close()
+
+
+def large(name: str, number: int = 0) -> bytes:
+    """A request that counts as Produce, and that is not little behind two others of its kind."""
+    return request(0, name.ljust(LITTLE_BYTES // 2 - 100, "."), number)
+
+
+async def test_large_produce_requests_wait_for_their_turn_in_a_busy_node_and_little_ones_pass(server):
+    services = server.shared.services
+    services.config.limits = Limits()
+    services.unanswered.add(LEAST_BYTES + 1)  # of other clients
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(large("a", 1) + large("b", 2) + large("c", 3) + request(0, "d", 4))
+    await until(lambda: server.shared.connections and next(iter(server.shared.connections.values())).info.queued == 2)
+    small_reader, small_writer = await asyncio.open_connection("127.0.0.1", server.port)
+    small_writer.write(request(0, "e", 5))
+    await until(lambda: "e" in server.gates)
+    server.gates["e"].set_result(0)
+    assert await answer(small_reader) == (5, 0)
+    assert [name[0] for name in server.begun] == ["a", "b", "e"]
+
+    services.unanswered.remove(LEAST_BYTES + 1)
+    await until(lambda: "d" in server.gates)
+    assert [name[0] for name in server.begun] == ["a", "b", "e", "c", "d"]
+    for gate in server.gates.values():
+        if not gate.done():
+            gate.set_result(0)
+    assert [(await answer(reader))[0] for _ in range(4)] == [1, 2, 3, 4]
+    assert services.unanswered.used == 0
+    writer.close()
+    small_writer.close()
+
+
+@pytest.mark.parametrize("has_turn", [False, True])
+async def test_a_client_that_leaves_while_it_waits_for_its_turn_keeps_no_room(server, has_turn):
+    services = server.shared.services
+    services.config.limits = Limits()
+    services.unanswered.add(LEAST_BYTES + 1)
+    _, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(large("a") + large("b") + large("c"))
+    await until(lambda: services.unanswered._large)
+    held = next(iter(server.shared.connections.values()))
+    held.abort()
+    if has_turn:
+        services.unanswered.remove(LEAST_BYTES + 1)
+    await until(lambda: not server.shared.connections and not services.unanswered._large)
+    if not has_turn:
+        services.unanswered.remove(LEAST_BYTES + 1)
+    await until(lambda: services.unanswered.used == 0)
+    assert len(server.begun) == 2
     writer.close()
 
 

@@ -16,6 +16,7 @@ from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.listeners.kafka.listener import KafkaListener
 from penstock.node.network.tls.credentials import ClientSecurity
+from penstock.node.network.unanswered import Unanswered
 from penstock.node.process.counters import Counters
 from penstock.node.schemas.rest.listener import SchemaListener
 from penstock.node.settings.config import Endpoint, Limits
@@ -32,6 +33,7 @@ def kafka(address: Endpoint, tls: ClientSecurity) -> KafkaListener:
         access=SimpleNamespace(audit=NoAuditLog()),
         locator=SimpleNamespace(counters=Counters()),
         quotas=UNLIMITED,
+        unanswered=Unanswered(Limits().produce_node_bytes),
     )
     return KafkaListener(services, address, tls)
 
