@@ -174,10 +174,8 @@ class Partition(ReadablePartition):
     def _wait(self, request: AppendRequest, last_offset: int, item: PendingAppend) -> None:
         if request.acks == common_pb2.ACKS_ALL:
             self._in_sync.add_waiter(last_offset + 1, request.deadline_ms, item)
-        elif request.acks == common_pb2.ACKS_LEADER:
+        else:  # with acks NONE too: until `done`, the caller counts the batch's memory and slows its client down
             self._local.add_waiter(last_offset + 1, request.deadline_ms, item)
-        else:
-            self._succeed([item])
 
     def _succeed(self, items: list[PendingAppend]) -> None:
         """Answer batches whose acks are met. Transactional ones also wait for their registration (rule 33)."""

@@ -88,7 +88,8 @@ class _Produce:
         self._keeps_epoch = bool(request.transactional_id) and context.version < EPOCHS_RISE_SINCE
         self._now_ms = wall_ms()
         longest = self._services.config.limits.produce_timeout_max_ms
-        self._deadline_ms = monotonic_ms() + max(1, min(longest, request.timeout_ms))
+        asked = request.timeout_ms if request.acks else longest  # without acknowledgements nobody waits
+        self._deadline_ms = monotonic_ms() + max(1, min(longest, asked))
 
     def begin(self) -> None:
         """Append the batches, at once unless one takes long to check."""
