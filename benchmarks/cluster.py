@@ -3,6 +3,7 @@
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from penstock.client.local.cluster import DevCluster
@@ -11,10 +12,18 @@ from penstock.client.local.ports import free_ports
 
 
 @contextmanager
-def new_cluster(nodes: int, path: Path | None) -> Iterator[DevCluster]:
-    """Run a new cluster in a directory of its own below `path`. Both are gone at the end."""
+def new_cluster(nodes: int, path: Path | None, *, kafka: bool = False) -> Iterator[DevCluster]:
+    """Run a new cluster in a directory of its own below `path`. Both are gone at the end.
+
+    `kafka`: with ports for Kafka's clients.
+    """
     with tempfile.TemporaryDirectory(prefix="penstock-bench-", dir=path) as folder:
-        cluster = DevCluster.create(Path(folder), make_plan(free_ports(2 * nodes)))
+        ports = free_ports(3 * nodes if kafka else 2 * nodes)
+        plan = make_plan(ports[: 2 * nodes])
+        if kafka:
+            pairs = zip(plan.nodes, ports[2 * nodes :], strict=True)
+            plan = replace(plan, nodes=tuple(replace(node, kafka_port=port) for node, port in pairs))
+        cluster = DevCluster.create(Path(folder), plan)
         try:
             cluster.start()
             cluster.wait_serving()

@@ -1,6 +1,6 @@
 """Measures a cluster under more load than it can carry: many producers at full speed, and a small one beside them.
 
-    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--path DIR]
+    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--kafka] [--path DIR]
 
 Three nodes, and each producer in a process of its own, with records of 1 KiB. First the best throughput is found, with
 few producers. Then, for each number: the throughput, the latency of a producer of 100 records a second, what has
@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.cluster import new_cluster
+from benchmarks.kafka_flood import Flooded, flood
 from benchmarks.memory import Peaks
 from penstock.client import Admin
 from penstock.client.bench.crew import Workers
 from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.tally import Tally
 from penstock.client.local.cluster import DevCluster
 
 HEAVY, SMALL = "heavy", "small"
@@ -47,14 +47,18 @@ class Marks(NamedTuple):
         return cls([broker.node_epoch for broker in brokers], epochs, sum(end.offset for end in ends))
 
 
-async def load(cluster: DevCluster, producers: int, seconds: float) -> tuple[Tally, dict[str, float]]:
-    """Return the tally of the heavy producers, and the latency of the small one."""
+async def load(cluster: DevCluster, producers: int, seconds: float) -> tuple[Flooded, dict[str, float]]:
+    """Return what the heavy producers have written, and the latency of the small one."""
     phase, buffer_bytes = Phase(seconds=seconds), ALL_BUFFERS_BYTES // max(producers, 50)
+    if cluster.plan.nodes[0].kafka_port:
+        ready = await flood(cluster.bootstrap, HEAVY, producers, seconds, buffer_bytes)
+        return await asyncio.gather(ready.measure(), small_producer(cluster.bootstrap, seconds))
     heavy = Plan(HEAVY, PARTITIONS, 1024, phase, options={"buffer_bytes": buffer_bytes}, producers=producers)
     async with Workers(cluster.bootstrap, heavy) as crew:
         await crew.warm_up()
         measured, latency = await asyncio.gather(crew.measure(), small_producer(cluster.bootstrap, seconds))
-    return measured.tally, latency
+    tally = measured.tally
+    return Flooded(tally.done, tally.failed + tally.unknown, tally.bytes / tally.seconds if tally.done else 0), latency
 
 
 async def small_producer(servers: str, seconds: float) -> dict[str, float]:
@@ -79,19 +83,15 @@ async def overload(cluster: DevCluster, admin: Admin, producers: int, seconds: f
     watching = asyncio.create_task(peaks.watch())
     heavy, small = await load(cluster, producers, seconds)
     watching.cancel()
-    after, speed = await Marks.of(admin), _speed(heavy)
+    after, speed = await Marks.of(admin), heavy.bytes_s / 1e6
     left = sum(one != other for one, other in zip(before.node_epochs, after.node_epochs, strict=True))
     print(f"{producers} producers: {speed:.0f} MB/s, {speed / best:.2f} of the best")
-    print(f"  records: {heavy.done} acknowledged, {heavy.failed} failed, {heavy.unknown} unknown", end=", ")
+    print(f"  records: {heavy.acknowledged} acknowledged, {heavy.failed} failed or unknown", end=", ")
     print(f"{after.records - before.records} in the log")
     print("  small producer: " + ", ".join(f"{name} {small[f'{name}_ms']:.0f} ms" for name in ("p50", "p99", "max")))
     print(f"  {left} nodes left, {after.partition_epochs - before.partition_epochs} changes of leaders or replicas")
     print(f"  memory at most: {peaks}", flush=True)
-    return after.records - before.records >= heavy.done
-
-
-def _speed(tally: Tally) -> float:
-    return tally.bytes / tally.seconds / 1e6 if tally.done else 0.0
+    return after.records - before.records >= heavy.acknowledged
 
 
 async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> bool:
@@ -99,7 +99,7 @@ async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> bool:
     async with Admin(cluster.bootstrap) as admin:
         await admin.create_topic(HEAVY, PARTITIONS, config={"retention_bytes": RETENTION_BYTES})
         await admin.create_topic(SMALL, 1)
-        best = max([_speed((await load(cluster, few, FEW_S))[0]) for few in FEW])
+        best = max([(await load(cluster, few, FEW_S))[0].bytes_s / 1e6 for few in FEW])
         print(f"best, with {' or '.join(map(str, FEW))} producers: {best:.0f} MB/s", flush=True)
         return all([await overload(cluster, admin, count, arguments.seconds, best) for count in arguments.producers])
 
@@ -109,9 +109,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--producers", type=int, nargs="+", default=[50, 200])
     parser.add_argument("--seconds", type=float, default=300)
+    parser.add_argument("--kafka", action="store_true", help="the many producers use Kafka's client and protocol")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     arguments = parser.parse_args()
-    with new_cluster(3, arguments.path) as cluster:
+    with new_cluster(3, arguments.path, kafka=arguments.kafka) as cluster:
         is_whole = asyncio.run(measure(cluster, arguments))
     raise SystemExit(not is_whole)
 
