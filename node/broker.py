@@ -115,6 +115,7 @@ class Broker:
             )
             await self._stopping.wait()
             await self._drain()
+        _log.info("stopped")
         return self._to_compact
 
     def stop(self) -> None:

@@ -25,7 +25,7 @@ import grpc
 import grpc.aio
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
-from penstock.protocol.connecting import plain_reason
+from penstock.protocol.connecting import Outage, plain_reason
 from penstock.raft import messages
 from penstock.raft.journal_records import Identity
 from penstock.raft.machine import Connected, Disconnected, Event, Received
@@ -175,6 +175,7 @@ class Link:
         self.peer = peer
         self.address = address
         self._misses = 0  # attempts since the last greeting
+        self._outage = Outage()
         self._transport = transport
         self._hint = asyncio.Event()
         self._closing = False
@@ -191,7 +192,7 @@ class Link:
         await asyncio.wait([self._task])
 
     async def _keep(self) -> None:
-        wait, known = BACKOFF_S[0], dict[str, str]()
+        wait = BACKOFF_S[0]
         while True:
             self._hint.clear()
             addresses = self._transport.addresses(self.peer, self.address)
@@ -206,9 +207,8 @@ class Link:
             except Exception as error:  # noqa: BLE001  after any error, the link connects again
                 details = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
                 problem = plain_reason(details or type(error).__name__)
-            if problem != known.get(address):
+            if self._outage.is_news(f"{address} {problem}", asyncio.get_running_loop().time()):
                 log.info("no consensus stream to node %d at %s, trying again: %s", self.peer, address, problem)
-                known[address] = problem
             if self._misses >= MISSES:
                 await self._transport.answer(self.peer)
             try:
@@ -224,6 +224,8 @@ class Link:
             try:
                 await self._greet(call)
                 self._misses = 0
+                if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
+                    log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
                 await self._exchange(call)
             finally:
                 call.cancel()

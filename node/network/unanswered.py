@@ -1,7 +1,7 @@
 """Limits the records that a node has begun to write and has not answered: of Produce streams, Publish and Kafka's port.
 
-A request that finds no room waits for its turn, and meanwhile nothing more is read from its stream, so that flow control
-slows the client down. A refusal would make it send everything again, and the node would be busy with what is refused.
+A request that finds no room waits for its turn, and meanwhile nothing more is read from its stream, so that flow
+control slows the client down. A refusal would make it send everything again, and keep the node busy with refusing.
 
 Large requests find room only for as much as the node answers in QUEUE_S. More would add nothing but waiting: followers
 would lag until they leave the in-sync replicas. Little requests pass them, up to the limit. If next to nothing is

@@ -18,6 +18,7 @@ from penstock.node.services.locate import Locator
 from penstock.node.services.paging import page
 from penstock.node.services.reader import MetadataReader
 from penstock.node.services.status import Context
+from penstock.node.services.trims import tell_trimmed
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
@@ -84,6 +85,13 @@ class TopicService(services.TopicServiceServicer):
         if timeout_s <= 0:
             raise PenstockError(Reason.INVALID_ARGUMENT, "timeout must be greater than 0")
         results = await asyncio.gather(*(self._trim(asked, timeout_s) for asked in request.partitions))
+        done = [
+            (asked, result.log_start_offset)
+            for asked, result in zip(request.partitions, results, strict=True)
+            if not result.HasField("error")
+        ]
+        if done and (topic := self._locator.image.topics.get(done[0][0].topic_id)) is not None:
+            tell_trimmed(topic.name, [(asked.partition, start) for asked, start in done])
         return pb.TrimPartitionsResponse(results=results)
 
     async def _trim(self, asked: pb.PartitionTrim, timeout_s: float) -> pb.PartitionTrimResult:

@@ -71,6 +71,8 @@ async def test_a_trim_inside_a_batch_is_exact_on_every_replica_and_under_the_nex
         (done,) = await admin.trim_topic("trimmed", 14)
         assert (done.log_start_offset, done.error) == (14, None)
         assert await starts_of(admin, "trimmed") == [14, 14, 14]  # durable on each before it was answered
+        logs = "".join(cluster.log_path(node_id).read_text() for node_id in cluster.node_ids)
+        assert logs.count("a client has trimmed partition 0 of 'trimmed' to begin at offset 14") == 1
         assert await offsets(cluster.bootstrap, "trimmed") == list(range(14, 30))
         refused = await refusal_at(cluster.bootstrap, "trimmed", 13)
         assert refused is not None

@@ -48,6 +48,7 @@ async def test_a_rolling_restart_loses_nothing_and_leaders_move_before_their_nod
             log = last_run(cluster, node_id)
             assert "stopping: moving leaderships to other nodes" in log
             assert "not all leaderships moved away in time" not in log
+            assert log.endswith('msg="stopped"\n')
             await left(admin, node_id)
             await writer.more(300)
             cluster.start([node_id])

@@ -1,5 +1,6 @@
 """The controller's answers to requests about nodes, partitions and groups; `topic_requests` has those about topics."""
 
+import logging
 from collections.abc import Callable
 
 from penstock.internal.v1 import controller_pb2 as pb
@@ -23,6 +24,8 @@ from penstock.raft.metadata.command import (
     VOTERS_LEVEL,
 )
 from penstock.raft.metadata.image import MetadataImage
+
+_log = logging.getLogger(__name__)
 
 MAX_CHANGES = 10_000
 """Partition changes in one request."""
@@ -68,7 +71,9 @@ class Controller(TopicRequests):
         """Fence a node that no longer serves, unless it has registered again since."""
         self.active_core()
         fence = metadata.FenceNode(node_id=request.node_id, node_epoch=request.node_epoch)
-        await self.submit(metadata.MetadataCommand(fence_node=fence), timeout_s)
+        outcome = await self.submit(metadata.MetadataCommand(fence_node=fence), timeout_s)
+        if not outcome.result.refusal:
+            _log.info("node %d has stopped in an orderly way", request.node_id)
         return pb.LeaveResponse()
 
     async def retire_node(self, request: pb.RetireNodeRequest, timeout_s: float) -> pb.RetireNodeResponse:

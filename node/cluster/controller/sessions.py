@@ -80,7 +80,7 @@ class SessionTable:
         if session is not None and session.refused_ms is not None:
             return "its address refuses connections"
         if session is None or session.heard_ms is None:
-            return f"no heartbeat for {self.session_timeout_ms / 1000:g} s"
+            return f"no heartbeat for {self.session_timeout_ms / 1000:.1f} s"
         return f"no heartbeat for {(now_ms - session.heard_ms) / 1000:.1f} s"
 
     def is_late(self, node_id: int, now_ms: int) -> bool:

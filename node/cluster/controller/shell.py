@@ -16,6 +16,7 @@ from typing import Protocol
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller.controller_term import TICK_S, ControllerTerm
 from penstock.node.cluster.controller.core import ControllerCore, Timing
+from penstock.node.cluster.controller.news import news
 from penstock.node.cluster.controller.voter_keeper import Configuration, VoterKeeper
 from penstock.node.process.clock import monotonic_ms, occasion, wall_ms
 from penstock.node.settings.config import Limits
@@ -150,19 +151,23 @@ class ControllerShell:
         """
         if self._term is None:
             raise PenstockError(Reason.NO_CONTROLLER, "this node is no longer the controller")
+        before = self.view.image
         try:
             applied = await self.raft.submit(encode(command), timeout_s, self._term.number)
         except SubmitRefused as error:
             raise PenstockError(Reason.NO_CONTROLLER, f"the command was not applied: {error}") from error
         except OutcomeUnknown as error:
             raise PenstockError(Reason.OUTCOME_UNKNOWN, str(error)) from error
+        result = decode_result(applied.result)
+        for line in news(command, result, before):
+            _log.log(line.level, "%s", line.text)
         try:
             image = await self.view.wait_for(applied.index, timeout_s)
         except TimeoutError as error:
             raise PenstockError(
                 Reason.OUTCOME_UNKNOWN, "the command was applied, but this node's metadata did not show it in time"
             ) from error
-        return Outcome(applied.index, decode_result(applied.result), image)
+        return Outcome(applied.index, result, image)
 
     async def catch_up(self, timeout_s: float) -> None:
         """Return when the image has all that was committed before this call. Raises NO_CONTROLLER.

@@ -18,8 +18,8 @@ from penstock.node.guard.access.identity import Identity
 from penstock.node.guard.quotas.meter import Quotas
 from penstock.node.listeners.kafka.rights import RequestRights
 from penstock.node.listeners.kafka.wire import Layouts
-from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.network.unanswered import Unanswered
+from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.converted import ConvertedBatches
 from penstock.node.partitions.replicas import Replicas
 from penstock.node.parts.access import Access

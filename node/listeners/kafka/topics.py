@@ -49,6 +49,7 @@ from penstock.node.listeners.kafka.settings import shown
 from penstock.node.listeners.kafka.submitting import seconds, shows
 from penstock.node.listeners.kafka.topic_settings import change
 from penstock.node.services.admission import refuse_internal
+from penstock.node.services.trims import tell_trimmed
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.topic_config import initial
@@ -191,6 +192,7 @@ async def delete_records(request: DeleteRecordsRequest, context: Context) -> Del
         results = await asyncio.gather(
             *(_trim(topic.name, partition, timeout_s, context) for partition in topic.partitions)
         )
+        tell_trimmed(topic.name, [(one.partition_index, one.low_watermark) for one in results if not one.error_code])
         topics.append(DeleteRecordsTopicResult(topic.name, results))
     return DeleteRecordsResponse(0, topics)
 

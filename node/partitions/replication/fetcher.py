@@ -18,7 +18,7 @@ from penstock.internal.v1 import replication_pb2_grpc as pb_grpc
 from penstock.node.partitions.replication.events import Position, SessionKey
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.wire import SLOTS_PER_STREAM, put_position, seed_of
-from penstock.protocol.connecting import plain_reason
+from penstock.protocol.connecting import Outage, plain_reason
 from penstock.storage import PartitionKey
 
 LOG = logging.getLogger(__name__)
@@ -76,7 +76,7 @@ class LeaderLink:
         self._last_slot = 0
         self._connected = False
         self._changed = asyncio.Event()
-        self._logged_break: tuple[grpc.StatusCode, str] | None = None
+        self._outage = Outage()
         self._wanted = asyncio.Event()
         self._call: Call = None
         self._task: asyncio.Task[None] | None = None
@@ -222,6 +222,8 @@ class LeaderLink:
             if welcome is grpc.aio.EOF or not welcome.HasField("welcome"):
                 return False
             welcomed = True
+            if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
+                LOG.info("the replication stream from node %d is open, after %.1f s without one", self.leader, lasted_s)
             await self._exchange(call, welcome)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the latter: a write after the end of the call
             await self._note_break(call)
@@ -303,9 +305,9 @@ class LeaderLink:
 
     async def _note_break(self, call: Call) -> None:
         code, details = await call.code(), await call.details() or ""
-        if self._connected or (code, details) != self._logged_break:  # repeated failures to connect are logged once
-            LOG.info("no replication stream from node %d, trying again: %s", self.leader, plain_reason(details))
-        self._logged_break = (code, details)
+        cause = plain_reason(details)
+        if self._outage.is_news(cause, asyncio.get_running_loop().time()):
+            LOG.info("no replication stream from node %d, trying again: %s", self.leader, cause)
         if code is grpc.StatusCode.UNAVAILABLE and "onnection refused" in details:
             self._dependencies.connection_refused(self.leader)
 

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.node.partitions.replication.events import IsrProposal
 from penstock.node.partitions.replication.shell import ReplicaShell
+from penstock.protocol.connecting import Outage
 from penstock.protocol.errors import PenstockError
 
 LOG = logging.getLogger(__name__)
@@ -68,6 +69,7 @@ class Proposals:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
+        outage, now_s = Outage(), asyncio.get_running_loop().time
         while True:
             await self._due.wait()
             self._due.clear()
@@ -78,10 +80,13 @@ class Proposals:
             try:
                 response = await self._alter(_request(changes, resignations))
             except (PenstockError, TimeoutError) as error:
-                LOG.info("cannot send partition changes to the controller, retrying: %s", error)
+                cause = error.message if isinstance(error, PenstockError) else "it does not answer"
+                if outage.is_news(cause, now_s()):
+                    LOG.info("cannot send partition changes to the controller, retrying: %s", cause)
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
                 self._due.set()
                 continue
+            outage.end(now_s())
             refused = [
                 f"partition {replica.name}: {result.detail}"
                 for (replica, proposal), result in zip(changes, response.changes, strict=True)

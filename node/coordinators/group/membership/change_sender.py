@@ -91,14 +91,19 @@ class ChangeSender:
         try:
             results = await self._dependencies.propose([change for _, change in asked])
         except PenstockError as error:
-            _log.info("sending the changes of %d groups failed: %s", len(asked), error)
+            _log.info("sending the changes of %s failed: %s", _groups(asked), error.message)
             refused = error if error.outcome is Outcome.DEFINITE else None
         except TimeoutError:
-            _log.info("the changes of %d groups were not confirmed in time; they are retried", len(asked))
+            _log.info("the changes of %s were not confirmed in time; they are retried", _groups(asked))
         except Exception:  # noqa: BLE001  the loop must go on, or no group could change any more
-            _log.exception("sending the changes of %d groups failed; they are retried", len(asked))
+            _log.exception("sending the changes of %s failed; they are retried", _groups(asked))
         for (core, change), result in zip(asked, results, strict=True):
             if result is not None:
                 self._tell(change.group_id, result)
             outputs = core.on_answer(result, self._dependencies.now_ms())
             self._perform(core, outputs if refused is None else [*outputs, *core.on_refused(refused)])
+
+
+def _groups(asked: _Asked) -> str:
+    first = f"group {asked[0][1].group_id!r}"
+    return first if len(asked) == 1 else f"{first} and {len(asked) - 1} more"

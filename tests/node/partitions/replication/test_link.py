@@ -44,6 +44,38 @@ def test_a_leader_that_does_not_welcome_the_stream_does_not_keep_it() -> None:
     SimWorld().run(scenario)
 
 
+def test_the_log_tells_once_that_a_stream_is_missing_and_when_it_is_open_again(caplog) -> None:
+    calls: list[Any] = []
+
+    async def replicate(_: Any, context: Any) -> None:
+        calls.append(await context.read())
+        if len(calls) <= 4:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, f"ipv4:127.0.0.1:{len(calls)}: Socket closed")
+        await context.write(pb.ReplicateResponse(welcome=pb.Welcome(node_id=1)))
+        calls.append(await context.read())
+        await context.read()
+
+    async def scenario(world: SimWorld) -> None:
+        codec = (pb.ReplicateRequest.FromString, pb.ReplicateResponse.SerializeToString)
+        method = grpc.stream_stream_rpc_method_handler(replicate, *codec)
+        await world.start(
+            grpc.method_handlers_generic_handler("penstock.internal.v1.ReplicationService", {"Replicate": method})
+        )
+        dependencies: Any = SimpleNamespace(
+            node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: world.channel()
+        )
+        link, follower = LeaderLink(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__), Follower()
+        link.add_replica(follower)  # type: ignore[arg-type]
+        await until(lambda: bool(follower.sessions))
+        await link.close()
+
+    with caplog.at_level("INFO", fetcher.LOG.name):
+        SimWorld().run(scenario)
+    missing, back = caplog.messages
+    assert missing == "no replication stream from node 1, trying again: the connection was closed"
+    assert back.startswith("the replication stream from node 1 is open, after 0.")
+
+
 KEY = PartitionKey(bytes(16), 0)
 
 
