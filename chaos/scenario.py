@@ -199,8 +199,10 @@ KAFKA_MOVERS = replace(
     commits=("transactions",),
     static=0,
     moves_to=MOVED,
+    most_records=(1_000, 400),
     kafka=KAFKA_MEMBERS.kafka[:2],
 )
+"""Their transactions may be large: with small ones they never catch up with what faults have left."""
 KAFKA = replace(
     WorkloadOptions(
         topics=(TopicPlan(ORDERS, 6), TopicPlan(MOVED, 4)),
