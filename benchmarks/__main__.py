@@ -28,8 +28,6 @@ from benchmarks.summary import Summary
 from benchmarks.workloads import Workload, workloads
 
 RESULTS = "results.json"
-PREFERRED = ("penstock", "limit")
-"""These are always listed first."""
 
 
 class UsageError(Exception):
@@ -91,7 +89,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _run(asked: argparse.Namespace) -> int:
     short = asked.short or asked.quick
-    systems = _chosen(asked.systems, list(dict.fromkeys((*PREFERRED, *registry.MODULES))), "system")
+    systems = _chosen(asked.systems, list(dict.fromkeys((*plan.COMPARED, *registry.MODULES))), "system")
     every = workloads(short=short)
     names = [w.name for w in every if not (asked.quick and w.name in plan.QUICK_LEFT_OUT)]
     wanted = _chosen(asked.workloads, [w.name for w in every], "workload") if asked.workloads else names
@@ -99,7 +97,7 @@ def _run(asked: argparse.Namespace) -> int:
     check_disk(asked.folder)
     asked.out.mkdir(parents=True, exist_ok=True)
     results = _results(asked, chosen, short=short)
-    turns = plan.turns(systems, chosen, asked.repeats or (1 if short else 5))
+    turns = plan.turns(systems, chosen, asked.repeats or (1 if short else 5), quick=asked.quick and not asked.workloads)
     dependencies = SuiteDependencies(asked.folder, asked.out / RESULTS, registry.system)
     suite = Suite(dependencies, results, turns, limit_s=asked.minutes * 60)
     interrupted = False
@@ -135,6 +133,7 @@ def _results(asked: argparse.Namespace, chosen: list[Workload], *, short: bool) 
         known = {w.name for w in before.workloads}
         before.workloads += [w for w in chosen if w.name not in known]
         before.skipped.clear()  # it is repeated
+        before.skipped_workloads.clear()
         before.left_out.clear()
         return before
     if file.exists():
@@ -177,6 +176,10 @@ def _list(_: argparse.Namespace) -> int:
 
 def _describe(workload: Workload) -> str:
     amount = f"{workload.rate}/s for {workload.seconds:g} s" if workload.rate else f"{workload.records} records"
+    if workload.seconds and not workload.rate:
+        amount = f"{workload.seconds:g} s with records"
+    if workload.clients > 1:
+        amount = f"{workload.clients} clients, {amount}"
     topic = f"{workload.partitions} partitions, RF{workload.replication} acks={workload.acks}"
     return f"{workload.kind}, {amount} of {workload.record_bytes} B, {topic}, seen as {workload.form}"
 

@@ -82,6 +82,8 @@ class Results:
     """Systems that are not available here, and why."""
     left_out: list[str] = field(default_factory=list)
     """Descriptions of runs that were left out for lack of time."""
+    skipped_workloads: dict[str, dict[str, str]] = field(default_factory=dict)
+    """By system: the workloads whose client is not available here, and why."""
 
     def done(self, system: str, workload: str, repeat: int) -> bool:
         """Whether there is a successful result of this run."""
@@ -110,6 +112,7 @@ class Results:
             "machine": self.machine,
             "workloads": [workload.to_json() for workload in self.workloads],
             "skipped": self.skipped,
+            "skipped_workloads": self.skipped_workloads,
             "left_out": self.left_out,
             "runs": [run.to_json() for run in self.runs],
         }
@@ -132,6 +135,7 @@ def load(path: Path) -> Results:
             [Run.from_json(run) for run in content["runs"]],
             content["skipped"],
             content["left_out"],
+            content.get("skipped_workloads", {}),
         )
     except (ValueError, KeyError, TypeError) as error:
         raise ArchiveError(f"{path} is not a file of results: {error!r}") from error
@@ -161,7 +165,20 @@ def merge(parts: Sequence[Results]) -> Results:
     whole.left_out = [text for part in parts for text in part.left_out]
     ran = {run.system for run in whole.runs}
     whole.skipped = {name: why for part in parts for name, why in part.skipped.items() if name not in ran}
+    whole.skipped_workloads = _skipped_workloads(parts)
     return whole
+
+
+def _skipped_workloads(parts: Sequence[Results]) -> dict[str, dict[str, str]]:
+    """Return those that no part has run."""
+    ran = {(run.system, run.workload) for part in parts for run in part.runs}
+    skipped: dict[str, dict[str, str]] = {}
+    for part in parts:
+        for system, reasons in part.skipped_workloads.items():
+            for workload, why in reasons.items():
+                if (system, workload) not in ran:
+                    skipped.setdefault(system, {})[workload] = why
+    return skipped
 
 
 def _all_workloads(parts: Iterable[Results]) -> list[Workload]:

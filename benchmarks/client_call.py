@@ -9,11 +9,11 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from benchmarks.archive import ProcessCost
-from benchmarks.procfs import usages
+from benchmarks.procfs import SERVERS_VARIABLE, usages
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload
@@ -43,7 +43,7 @@ def measured(servers: System, workload: Workload, drive: Sequence[str] = DRIVE) 
     try:
         before = usages(pids)
         began = time.perf_counter()
-        answer = call([*drive, servers.name, servers.bootstrap], workload)
+        answer = call([*drive, servers.name, servers.bootstrap], workload, pids=pids.values())
         call_s = time.perf_counter() - began
         after = usages(pids)
     except ProcessLookupError as error:
@@ -60,9 +60,14 @@ def fill(servers: System, workload: Workload, drive: Sequence[str] = DRIVE) -> N
     call([*drive, servers.name, servers.bootstrap, "--fill"], workload)
 
 
-def call(command: Sequence[str], workload: Workload, timeout_s: float = CALL_TIMEOUT_S) -> str:
-    """Run a client and return its standard output. Raises CallError. No process is left behind."""
-    environment = {"GRPC_VERBOSITY": "ERROR", **os.environ}
+def call(
+    command: Sequence[str], workload: Workload, timeout_s: float = CALL_TIMEOUT_S, pids: Iterable[int] = ()
+) -> str:
+    """Run a client and return its standard output. Raises CallError. No process is left behind.
+
+    `pids`: the servers whose CPU time the client measures.
+    """
+    environment = {"GRPC_VERBOSITY": "ERROR", **os.environ, SERVERS_VARIABLE: " ".join(map(str, pids))}
     pipe = subprocess.PIPE
     process = subprocess.Popen(  # noqa: S603 - the benchmark's own programs
         command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment, start_new_session=True

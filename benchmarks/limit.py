@@ -14,7 +14,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benchmarks.registry import MODULES, system
+from benchmarks.plan import can
+from benchmarks.registry import MODULES, prepare_client, system
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
@@ -71,7 +72,8 @@ def main() -> None:
     parser.add_argument("--system", default="limit", choices=list(MODULES), help="measure another system instead")
     arguments = parser.parse_args()
     for workload in workloads(short=arguments.short):
-        if not arguments.workload or workload.name in arguments.workload:
+        if workload.name in arguments.workload or (not arguments.workload and can(arguments.system, workload)):
+            prepare_client(arguments.system, workload)
             load = run(arguments.system, workload, arguments.path)
             sys.stdout.write(json.dumps(summary(arguments.system, workload, load)) + "\n")
             sys.stdout.flush()

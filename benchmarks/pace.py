@@ -10,6 +10,7 @@ import resource
 import time
 from collections.abc import AsyncIterator, Callable
 
+from benchmarks.procfs import servers_cpu_s
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
 from penstock.client.bench.histogram import Histogram
@@ -32,26 +33,28 @@ def cpu_seconds() -> float:
 
 
 class Stopwatch:
-    """Time and CPU from `start` to `stop`."""
+    """Time, and CPU of this process and of the servers, from `start` to `stop`."""
 
     def __init__(self) -> None:
         self.start()
 
     def start(self) -> None:
         """Start, or start again."""
+        self._server_cpu_s = servers_cpu_s()
         self._cpu_s = cpu_seconds()
         self._began = time.perf_counter()
-        self.seconds = self.cpu_s = 0.0
+        self.seconds = self.cpu_s = self.server_cpu_s = 0.0
 
     def stop(self) -> None:
-        """Stop, and set `seconds` and `cpu_s`."""
+        """Stop, and set `seconds`, `cpu_s` and `server_cpu_s`."""
         self.seconds = time.perf_counter() - self._began
         self.cpu_s = cpu_seconds() - self._cpu_s
+        self.server_cpu_s = servers_cpu_s() - self._server_cpu_s
 
     def load(self, workload: Workload, records: int, histogram: Histogram | None = None) -> Load:
         """Return what was measured between start and stop."""
         latency = histogram.to_json() if histogram is not None else []
-        return Load(records, records * workload.record_bytes, self.seconds, latency, self.cpu_s)
+        return Load(records, records * workload.record_bytes, self.seconds, latency, self.cpu_s, self.server_cpu_s)
 
 
 class Pace:

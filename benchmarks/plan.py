@@ -8,17 +8,31 @@ partitions come last: their topics stay in the cluster, and idle partitions cost
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from benchmarks.registry import KAFKA_PROTOCOL
 from benchmarks.summary import CEILING, PRODUCT
 from benchmarks.workloads import ROUNDS, Workload
 
 MANY_PARTITIONS = 100
+COMPARED = (PRODUCT, CEILING, "penstock-kafka", "kafka-synced", "jetstream-synced")
+"""The systems that the aims are about. They run first, so that a lack of time hits the others."""
 QUICK_LEFT_OUT = {
     "small-rf1-leader": "a weaker promise",
     "small-rf3-leader": "a weaker promise",
-    "one-1k": "much like one-100b",
+    "small-rf3-all-batches": "much like small-rf3-all",
+    "open-10k": "much like open-5k",
+    "one-100b": "much like small-rf3-all",
+    "one-1k": "much like batch-64k",
     "batch-256k": "lies between its neighbours",
     "tail-5k": "much like open-5k",
     "open-5k-keyless": "for the comparison with Kafka, whose JVMs are not warm in this form",
+    "partitions-10": "much like open-5k",
+    "consume-records": "much like consume-batches",
+    "consume-cold": "needs a restart",
+    "rounds-1000": "only the base of transactions-1000",
+    "rounds-100": "only the base of transactions-100",
+    "rounds-1": "much like series",
+    "transactions-1000": "transactions-1 shows what a transaction costs",
+    "transactions-100": "transactions-1 shows what a transaction costs",
 }
 """Workloads that `make bench` leaves out to save time, and why they matter least."""
 WITH_TRANSACTIONS = (PRODUCT, "kafka", "kafka-synced")
@@ -34,6 +48,9 @@ RUN_S = {
     "tail": 10.0,
     "rounds": 5.0,
     "transactions": 8.0,
+    "senders": 5.0,
+    "commits": 15.0,
+    "producers": 8.0,
 }
 """First estimate of how long a workload of each kind takes in its short form; a little too high."""
 FULL_FACTOR = 2.2
@@ -49,11 +66,14 @@ class Turn:
     workloads: tuple[Workload, ...]
 
 
-def turns(systems: Sequence[str], chosen: Sequence[Workload], repeats: int) -> list[Turn]:
-    """Return all turns of all repeats, in order."""
-    ordered = tuple(sorted(chosen, key=lambda workload: workload.partitions > MANY_PARTITIONS))
+def turns(systems: Sequence[str], chosen: Sequence[Workload], repeats: int, *, quick: bool = False) -> list[Turn]:
+    """Return all turns of all repeats, in order. `quick`: only Penstock and the ceiling get very many partitions."""
+    ordered = sorted(chosen, key=lambda workload: workload.partitions > MANY_PARTITIONS)
+    for_peers = [workload for workload in ordered if not quick or workload.partitions <= MANY_PARTITIONS]
     return [
-        Turn(repeat, system, tuple(workload for workload in ordered if can(system, workload)))
+        Turn(
+            repeat, system, tuple(w for w in (ordered if system in (PRODUCT, CEILING) else for_peers) if can(system, w))
+        )
         for repeat in range(1, repeats + 1)
         for system in order_of(systems, repeat)
     ]
@@ -61,6 +81,10 @@ def turns(systems: Sequence[str], chosen: Sequence[Workload], repeats: int) -> l
 
 def can(system: str, workload: Workload) -> bool:
     """Whether a system can run a workload."""
+    if workload.kind == "commits":
+        return system in KAFKA_PROTOCOL
+    if workload.kind in ("senders", "producers"):
+        return system != CEILING
     return workload.kind not in ROUNDS or system in WITH_TRANSACTIONS
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from benchmarks.plan import can
 from benchmarks.summary import CEILING, LATENCY_KINDS, PRODUCT, Spread, Summary
 from penstock.client.bench.histogram import Histogram
 
@@ -85,7 +86,7 @@ def _figure(width: float, height: float) -> "Figure":
 def _throughput(summary: Summary) -> "Figure | None":
     """Plot records a second (top) and megabytes a second (bottom), since small and large records need own scales."""
     small = [w.name for w in summary.workloads("throughput", "consume") if w.record_bytes < 1024]
-    large = [w.name for w in summary.workloads("throughput", "consume") if w.record_bytes >= 1024]
+    large = [w.name for w in summary.workloads("throughput", "producers", "consume") if w.record_bytes >= 1024]
     parts = [
         (small, "records_s", 1e3, "thousand records of 100 B a second"),
         (large, "mb_s", 1, "MB/s, records of 1 KiB"),
@@ -109,7 +110,7 @@ def _throughput(summary: Summary) -> "Figure | None":
 def _ratio(summary: Summary) -> "Figure | None":
     """Plot the ratio to the ceiling: throughput (top) and p99 (bottom)."""
     rates = [w.name for w in summary.workloads("throughput", "consume")]
-    paced = [w.name for w in summary.workloads(*LATENCY_KINDS)]
+    paced = [w.name for w in summary.workloads(*LATENCY_KINDS) if can(CEILING, w)]
     others = [system for system in summary.systems if system != CEILING]
     parts = [
         (rates, "records_s", "throughput, of the ceiling's\n(more is better)"),

@@ -6,6 +6,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 PROC = Path("/proc")
+SERVERS_VARIABLE = "BENCHMARK_SERVER_PIDS"
+"""Tells a client the servers' process ids, separated by spaces. Only the client knows when its warm-up ends."""
 _FIELDS = {"VmRSS": "rss", "RssAnon": "rss_anon", "RssFile": "rss_file", "VmHWM": "rss_peak"}
 
 
@@ -37,6 +39,11 @@ def usage(pid: int, proc: Path = PROC) -> Usage:
     fields = stat.rpartition(")")[2].split()
     ticks = int(fields[11]) + int(fields[12])
     return Usage(ticks / os.sysconf("SC_CLK_TCK"), **memory)
+
+
+def servers_cpu_s() -> float:
+    """Return the CPU time so far of the servers in SERVERS_VARIABLE. Raises ProcessLookupError if one has ended."""
+    return sum(usage(int(pid)).cpu_s for pid in os.environ.get(SERVERS_VARIABLE, "").split())
 
 
 def usages(pids: Mapping[str, int]) -> dict[str, Usage]:

@@ -4,7 +4,9 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
+from benchmarks.go_programs import KAFKA_CLIENT, PUBLISH_CLIENT
 from benchmarks.system import Driver, System
+from benchmarks.workloads import Kind, Workload
 
 MODULES = {
     "limit": "benchmarks.systems.limit",
@@ -18,6 +20,9 @@ MODULES = {
 """Each module has two functions, `system(name) -> System` and `driver(name) -> Driver`, and may have several names.
 Importing it needs only packages that Penstock needs itself. `System.prepare` raises UnavailableError if others are
 missing, and `driver` may import them."""
+KAFKA_PROTOCOL = ("penstock-kafka", "kafka", "kafka-synced")
+"""The systems that are driven by Kafka's protocol."""
+KAFKA_KINDS_IN_GO: tuple[Kind, ...] = ("senders", "commits")
 
 
 def system(name: str) -> System:
@@ -30,6 +35,14 @@ def driver(name: str) -> Driver:
     """Return the client of a system. Raises KeyError for an unknown name."""
     made: Driver = _function(name, "driver")(name)
     return made
+
+
+def prepare_client(name: str, workload: Workload) -> None:
+    """Build the client in Go, if this workload needs one that the system's others do not. Raises UnavailableError."""
+    if name == "penstock" and workload.kind == "senders":
+        PUBLISH_CLIENT.build()
+    elif name in KAFKA_PROTOCOL and workload.kind in KAFKA_KINDS_IN_GO:
+        KAFKA_CLIENT.build()
 
 
 def _function(name: str, function: str) -> Callable[[str], Any]:

@@ -9,7 +9,7 @@ class Load:
     """What the client process measured."""
 
     records: int
-    """Records acknowledged (or read) in the measured time."""
+    """Records acknowledged (or read, or offsets committed) in the measured time."""
     bytes: int
     """Size of the records' values."""
     seconds: float
@@ -17,6 +17,8 @@ class Load:
     """Histogram.to_json(): upper bound of each bucket in microseconds, and count. Empty if the kind measures none."""
     client_cpu_s: float = 0.0
     """User and system time of the client process in the measured time."""
+    server_cpu_s: float | None = None
+    """The same of all servers together. None in files from before it was measured."""
 
     def to_json(self) -> dict[str, Any]:
         """As a JSON object."""

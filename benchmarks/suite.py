@@ -1,7 +1,7 @@
 """Runs the plan: starts the systems, runs the client with each workload, and saves each result at once.
 
-No process or file of a system stays behind, even after errors. A system that is not available is skipped, and a
-workload that fails is recorded. Neither ends the run.
+No process or file of a system stays behind, even after errors. A system or client that is not available is
+skipped, and a workload that fails is recorded. Neither ends the run.
 """
 
 import contextlib
@@ -20,6 +20,7 @@ from benchmarks.archive import Results, Run
 from benchmarks.client_call import DRIVE, CallError, fill, measured
 from benchmarks.plan import Estimate, Turn
 from benchmarks.quiet import wait_quiet
+from benchmarks.registry import prepare_client
 from benchmarks.summary import figures
 from benchmarks.system import System, UnavailableError
 from benchmarks.warmth import WarmUp, describe
@@ -37,6 +38,7 @@ class SuiteDependencies:
     make: Callable[[str], System]
     drive: Sequence[str] = DRIVE
     say: Callable[[str], None] = lambda text: print(text, file=sys.stderr, flush=True)
+    prepare_client: Callable[[str, Workload], None] = prepare_client
 
 
 class Suite:
@@ -64,12 +66,22 @@ class Suite:
                 self._turn(turn)
 
     def prepare(self, systems: Sequence[str]) -> None:
-        """Install what the systems need. Systems for which this fails are skipped from now on."""
+        """Install what the systems need. Systems and workloads for which this fails are skipped from now on."""
         for name in systems:
             try:
                 self._dependencies.make(name).prepare()
             except UnavailableError as error:
                 self._skip(name, error)
+            else:
+                self._prepare_clients(name)
+
+    def _prepare_clients(self, name: str) -> None:
+        for workload in dict.fromkeys(w for turn in self._plan if turn.system == name for w in turn.workloads):
+            try:
+                self._dependencies.prepare_client(name, workload)
+            except UnavailableError as error:
+                self._results.skipped_workloads.setdefault(name, {})[workload.name] = str(error)
+                self._dependencies.say(f"{name}, {workload.name} is skipped: {error}")
 
     def _skip(self, name: str, error: UnavailableError) -> None:
         self._results.skipped[name] = str(error)
@@ -78,6 +90,7 @@ class Suite:
 
     def _turn(self, turn: Turn) -> None:
         left = [w for w in turn.workloads if not self._results.done(turn.system, w.name, turn.repeat)]
+        left = [w for w in left if w.name not in self._results.skipped_workloads.get(turn.system, {})]
         for workload in turn.workloads:
             if workload not in left:
                 self._estimate.done(turn.system, workload, None)

@@ -17,7 +17,7 @@ CEILING = "limit"
 PRODUCT = "penstock"
 ON_JVM = ("kafka", "kafka-synced")
 """The systems whose servers run on a JVM."""
-LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", *ROUNDS}
+LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", "senders", "commits", *ROUNDS}
 PERCENTS = {"p50_ms": 50.0, "p99_ms": 99.0, "p99.9_ms": 99.9}
 
 
@@ -44,8 +44,9 @@ def spread(values: Iterable[float]) -> Spread | None:
 def figures(run: Run) -> dict[str, float]:
     """Return all figures of a run, by name; none if it failed.
 
-    records_s and mb_s; pXX_ms and max_ms if latency was measured; server_cpu_s of all servers together, cpu_us the same
-    per record, and client_cpu_s; anon_mb: memory of all servers together, without mapped files.
+    records_s and mb_s; pXX_ms and max_ms if latency was measured; server_cpu_s: of all servers during the client's
+    whole call; cpu_us: of all servers in the measured time, for each record of that time, if the file has it;
+    client_cpu_s; anon_mb: memory of all servers together, without mapped files.
     """
     load = run.load
     if load is None:
@@ -56,10 +57,16 @@ def figures(run: Run) -> dict[str, float]:
         "mb_s": load.bytes / load.seconds / 1e6 if load.seconds else 0.0,
         **_latency(load),
         "server_cpu_s": server_cpu_s,
-        "cpu_us": server_cpu_s / load.records * 1e6 if load.records else 0.0,
+        **_cpu_for_each(load),
         "client_cpu_s": load.client_cpu_s,
         "anon_mb": sum(cost.rss_anon for cost in run.servers.values()) / 1e6,
     }
+
+
+def _cpu_for_each(load: Load) -> dict[str, float]:
+    if load.server_cpu_s is None or not load.records:
+        return {}
+    return {"cpu_us": load.server_cpu_s / load.records * 1e6}
 
 
 def _latency(load: Load) -> dict[str, float]:

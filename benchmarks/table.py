@@ -13,7 +13,7 @@ from benchmarks.warmth import describe
 from benchmarks.workloads import ROUNDS
 
 NOTHING = "-"
-RATES = ("throughput", "parallel", "consume", *ROUNDS)
+RATES = ("throughput", "parallel", "consume", "senders", "producers", "commits", *ROUNDS)
 REFERENCES = {CEILING: "the ceiling", "kafka-synced": "Kafka synced"}
 
 
@@ -83,8 +83,9 @@ def _plain(summary: Summary) -> list[Table]:
     volume = [(w.name, w.name, "mb_s") for w in rates if w.record_bytes >= 1024]
     latency = [(f"{w.name} {figure.removesuffix('_ms')}", w.name, figure) for w in paced for figure in _LATENCIES]
     grid = summary.systems
+    commits = "For commits-*: commits a second." if summary.workloads("commits") else ""
     return [
-        Table("Records a second", "", header, _grid(grid, records, summary.value)),
+        Table("Records a second", commits, header, _grid(grid, records, summary.value)),
         Table("Megabytes of values a second", "", header, _grid(grid, volume, summary.value)),
         Table("Latency in milliseconds", "", header, _grid(grid, latency, summary.value)),
     ]
@@ -116,8 +117,8 @@ def _costs(summary: Summary) -> Table:
         name = workload.name
         lines += [(f"{name}: {unit}", name, figure), (f"{name}: own MB", name, "anon_mb")]
     note = (
-        "All servers together, during the client's whole call (warm-up, and the filling of a topic that is then read, "
-        "included). Own MB: resident memory that no file backs, at the end of it."
+        "All servers together. µs CPU/record: in the measured time. CPU s: during the client's whole call, warm-up "
+        "included. Own MB: resident memory that no file backs, at the end of the call."
     )
     return Table("What it takes", note, ["workload", *summary.systems], _grid(summary.systems, lines, summary.value))
 
@@ -134,6 +135,8 @@ def _problems(summary: Summary) -> Table:
     rows = [[system, "all", "skipped: " + _one_line(why)] for system, why in results.skipped.items()]
     rows += [[run.system, f"{run.workload}, repeat {run.repeat}", _one_line(run.error)] for run in results.failed]
     rows += [[*text.split(": ", 1), "there was no time left"] for text in results.left_out]
+    for system, reasons in results.skipped_workloads.items():
+        rows += [[system, workload, "skipped: " + _one_line(why)] for workload, why in reasons.items()]
     return Table("What is missing", "", ["system", "workload", "reason"], rows)
 
 

@@ -16,6 +16,12 @@ A workload has one topic (named after it and newly created), one client process 
                   acknowledgements; again until `records` are sent
     transactions  `rounds`, each round in a transaction                       the same
     tail          `open_loop`, with a consumer in the same process                  latency from due to consumed
+    senders       `clients` senders, each with its own connection and one record    records a second, latency of each
+                  in flight, for `seconds`
+    commits       `clients` members, in groups with one for each partition, each    commits a second, latency of each
+                  with one commit in flight, for `seconds`; the topic has `records`
+    producers     `throughput`, shared evenly by `clients` producers, each with     as `throughput`
+                  its own connections and a buffer of `buffer_bytes`
 
 The throughput kinds have no keys, so the client chooses partitions by its defaults: records that come close together go
 to one partition, later ones to another. Open loops do the same with `keyless`. Every kind has a warm-up of the same
@@ -25,7 +31,19 @@ work, which is not counted. If an operation fails, the run fails.
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal
 
-Kind = Literal["throughput", "open_loop", "series", "parallel", "consume", "tail", "rounds", "transactions"]
+Kind = Literal[
+    "throughput",
+    "open_loop",
+    "series",
+    "parallel",
+    "consume",
+    "tail",
+    "rounds",
+    "transactions",
+    "senders",
+    "commits",
+    "producers",
+]
 ROUNDS: tuple[Kind, ...] = ("rounds", "transactions")
 Form = Literal["records", "batches"]
 """How the application learns of results: one callback (or loop iteration) per record, or one per batch."""
@@ -53,7 +71,7 @@ class Workload:
     warm_records: int = 0
     """Warm-up of the kinds that count records."""
     warm_seconds: float = 0.0
-    """Warm-up of the kinds that have a rate."""
+    """Warm-up of the kinds that run for `seconds`."""
     batch_bytes: int = 64 * KIB
     """The largest batch that the client makes."""
     fixed_batches: bool = False
@@ -67,6 +85,10 @@ class Workload:
     spreads records as evenly as many keys do."""
     cold: bool = False
     """For `consume`: restart the servers before reading, so that they have nothing in memory."""
+    clients: int = 1
+    """Senders, members or producers."""
+    buffer_bytes: int = 0
+    """How much a producer holds that is not acknowledged yet. 0: as the client's settings say."""
 
     def to_json(self) -> dict[str, Any]:
         """As a JSON object."""
@@ -100,6 +122,9 @@ def workloads(*, short: bool) -> list[Workload]:
         counted(replace(rounds, name=f"rounds-{per_round}", per_round=per_round), records)
         for per_round, records in ((1_000, 400_000), (100, 80_000), (1, 1_000))
     ]
+    many = Workload("many", "senders", 6, 3, ACKS_ALL, 100, linger_ms=0.0)
+    many = replace(many, seconds=2.0, warm_seconds=1.0) if short else replace(many, seconds=5.0, warm_seconds=2.0)
+    producers = Workload("producers-50", "producers", 6, 3, ACKS_ALL, KIB, clients=50, batch_bytes=256 * KIB)
     return [
         # (a) a million small records
         replace(small, name="small-rf1-leader", replication=1, acks=ACKS_LEADER),
@@ -129,4 +154,8 @@ def workloads(*, short: bool) -> list[Workload]:
         # (g) rounds of 1,000, 100 and one record over four partitions, without and with transactions
         *together,
         *(replace(w, name=f"transactions-{w.per_round}", kind="transactions") for w in together),
+        # (h) many clients. The buffers are small, so that they hold only a part of the records.
+        *(replace(many, name=f"senders-{clients}", clients=clients) for clients in (1, 32, 128)),
+        replace(many, name="commits-500", kind="commits", partitions=10, clients=500, records=20_000),
+        replace(counted(producers, 600_000), buffer_bytes=1024 * KIB),
     ]

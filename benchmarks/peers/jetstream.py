@@ -22,21 +22,18 @@ control by the server. `open_loop` and `tail` use PublishAsync, with an acknowle
 Publish. The client does not form batches: each record is a message, on the wire and in the log, so `batch_bytes` and
 `linger_ms` have no effect. It chooses no streams either: with `keyless`, records go to them by turns, as without.
 `consume` and `tail` use ordered consumers with prefetching. They deliver single messages, so the form `batches` is the
-same as `records`.
+same as `records`. In `senders` (Publish) and `producers` (fast ingest), client i writes to stream i mod P.
 """
 
-import contextlib
-import json
-import subprocess
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
+from benchmarks.go_programs import ClientError, load_of, run
 from benchmarks.peers.jetstream_servers import Servers
 from benchmarks.peers.jetstream_tools import CLIENT, prepare
 from benchmarks.result import Load
 from benchmarks.system import UnavailableError
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import Histogram
 
 Publish = Literal["fast", "async"]
 """How `throughput` publishes: see the client's throughput.go."""
@@ -77,7 +74,7 @@ class JetStream:
     def create(self, workload: Workload) -> None:
         """Create the streams and wait until each has a leader. Raises UnavailableError if the servers refuse."""
         try:
-            _client("create", self.bootstrap, workload.to_json())
+            run(CLIENT, ["create", self.bootstrap], workload.to_json())
         except ClientError as error:
             raise UnavailableError(f"{workload.partitions} streams could not be created: {error}") from error
         self._created = workload
@@ -106,44 +103,8 @@ class JetStreamDriver:
 
     def drive(self, bootstrap: str, workload: Workload) -> Load:
         """Run the workload. Raises ClientError on any failure."""
-        content = json.loads(_client("drive", bootstrap, {**workload.to_json(), "publish": self._publish}))
-        # the program reports exact microseconds
-        latency = Histogram(map(tuple, content["latency"])).to_json()
-        return Load.from_json({**content, "latency": latency})
+        return load_of(run(CLIENT, ["drive", bootstrap], {**workload.to_json(), "publish": self._publish}))
 
     def fill(self, bootstrap: str, workload: Workload) -> None:
         """Write `records` records to the streams."""
-        _client("fill", bootstrap, workload.to_json())
-
-
-class ClientError(Exception):
-    """The Go program failed; the message is its error output."""
-
-
-def _client(action: str, bootstrap: str, workload: dict[str, Any]) -> str:
-    """Run the Go program and return its output. The program also ends if this process does: its input closes."""
-    if not CLIENT.exists():
-        raise UnavailableError("the JetStream client is not built: call prepare() first")
-    pipe, command = subprocess.PIPE, [str(CLIENT), action, bootstrap]
-    # Unbuffered: otherwise closing the pipe raises an error if the program failed before it read its input.
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, bufsize=0) as process:  # noqa: S603 - built here
-        try:
-            printed, said = _talk(process, json.dumps(workload).encode() + b"\n")
-        except BaseException:
-            process.kill()
-            raise
-    if process.returncode:
-        raise ClientError(said.decode().strip() or f"exit code {process.returncode}")
-    return printed.decode()
-
-
-def _talk(process: subprocess.Popen[bytes], line: bytes) -> tuple[bytes, bytes]:
-    """Write the line and keep the input open until the program ends. Return its output and error output."""
-    if process.stdin is None or process.stdout is None or process.stderr is None:
-        raise ClientError("the program has no pipes")
-    with contextlib.suppress(BrokenPipeError):  # the program has failed and reports why
-        process.stdin.write(line)
-    # Errors are a single line, which fits into the pipe while the output is read.
-    printed, said = process.stdout.read(), process.stderr.read()
-    process.wait()
-    return printed, said
+        run(CLIENT, ["fill", bootstrap], workload.to_json())

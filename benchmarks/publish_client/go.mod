@@ -1,6 +1,6 @@
 module publish_client
 
-go 1.25.0
+go 1.26.0
 
 require google.golang.org/grpc v1.81.0
 
@@ -10,4 +10,7 @@ require (
 	golang.org/x/text v0.34.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260226221140-a57be14db171 // indirect
 	google.golang.org/protobuf v1.36.11 // indirect
+	penstock/benchmarks/harness v0.0.0
 )
+
+replace penstock/benchmarks/harness => ../go_harness

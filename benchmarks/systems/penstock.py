@@ -1,6 +1,7 @@
 """Penstock as a system under test: three nodes with default settings, and only the client's public API."""
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable
 from functools import partial
@@ -12,6 +13,7 @@ from benchmarks.lanes import Lanes
 from benchmarks.pace import Pace, Stopwatch, payload
 from benchmarks.result import Load
 from benchmarks.system import Driver, System, UnavailableError
+from benchmarks.systems import penstock_senders
 from benchmarks.workloads import Workload
 from penstock.client import (
     Admin,
@@ -34,6 +36,8 @@ POLL_S = 0.05
 RECORD_OVERHEAD = 26
 """Approximate size of a record in a batch without its value. It decides only how often the event loop gets a turn."""
 POLL_RECORDS = 5_000
+BUFFER_BYTES = 64 * 1024 * 1024
+"""The producer's default."""
 
 
 def system(_: str) -> System:
@@ -133,7 +137,10 @@ class PenstockDriver:
 
     def drive(self, bootstrap: str, workload: Workload) -> Load:
         """See Driver."""
+        if workload.kind == "senders":
+            return penstock_senders.drive(bootstrap, workload)
         kinds = {
+            "producers": _producers,
             "throughput": _throughput,
             "open_loop": _open_loop,
             "series": _series,
@@ -167,6 +174,7 @@ class Sender:
             acks=workload.acks,
             linger_ms=workload.linger_ms,
             batch_bytes=workload.batch_bytes,
+            buffer_bytes=workload.buffer_bytes or BUFFER_BYTES,
             on_batch=self._batch_delivered if batches else None,
         )
 
@@ -222,6 +230,26 @@ async def _throughput(bootstrap: str, workload: Workload) -> Load:
         await sender.send(workload.records)
         watch.stop()
     return watch.load(workload, workload.records)
+
+
+async def _producers(bootstrap: str, workload: Workload) -> Load:
+    senders = [Sender(bootstrap, workload) for _ in range(workload.clients)]
+
+    async def send(records: int) -> int:
+        share = records // len(senders)
+        async with asyncio.TaskGroup() as group:
+            for sender in senders:
+                group.create_task(sender.send(share))
+        return share * len(senders)
+
+    async with contextlib.AsyncExitStack() as stack:
+        for sender in senders:
+            await stack.enter_async_context(sender.producer)
+        await send(workload.warm_records)
+        watch = Stopwatch()
+        sent = await send(workload.records)
+        watch.stop()
+    return watch.load(workload, sent)
 
 
 async def _fill(bootstrap: str, workload: Workload) -> None:

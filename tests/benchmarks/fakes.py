@@ -91,8 +91,11 @@ class FakeSystem:
 
 
 def run(system: str, name: str, repeat: int, *, rate: float = 1000.0, us: int = 1000, cpu_s: float = 1.0) -> Run:
-    """A run of 1,000 records of 1,024 B: `rate` records a second, each after `us`."""
-    load = Load(1000, 1000 * 1024, 1000 / rate, [(us, 1000)], 0.5)
+    """A run of 1,000 records of 1,024 B: `rate` records a second, each after `us`.
+
+    The servers use a quarter of `cpu_s` before the measured time.
+    """
+    load = Load(1000, 1000 * 1024, 1000 / rate, [(us, 1000)], 0.5, server_cpu_s=cpu_s * 0.75)
     return Run(system, name, repeat, load, servers={"a": ProcessCost(cpu_s, 30_000_000, 20_000_000)})
 
 

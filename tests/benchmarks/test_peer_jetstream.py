@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.go_programs import ClientError
 from benchmarks.peers import jetstream, jetstream_servers, jetstream_tools
 from benchmarks.peers.jetstream_servers import Server, Servers
 from benchmarks.registry import driver, system
@@ -74,7 +75,7 @@ def test_a_build_that_fails_is_told_with_what_go_said(monkeypatch: pytest.Monkey
 
 def test_a_client_that_is_not_built_is_unavailable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(jetstream, "CLIENT", tmp_path / "client")
-    with pytest.raises(UnavailableError, match="prepare"):
+    with pytest.raises(UnavailableError, match="not built"):
         driver("jetstream").drive("nats://127.0.0.1:1", WORKLOAD)
 
 
@@ -90,7 +91,7 @@ def test_exact_microseconds_of_the_client_become_buckets(monkeypatch: pytest.Mon
 
 def test_what_the_client_says_of_its_failure_is_raised(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(jetstream, "CLIENT", program(tmp_path / "client", "echo no responders >&2; exit 1"))
-    with pytest.raises(jetstream.ClientError, match="no responders"):
+    with pytest.raises(ClientError, match="no responders"):
         driver("jetstream").fill("nats://127.0.0.1:1", WORKLOAD)
     with pytest.raises(UnavailableError, match="1 streams could not be created: no responders"):
         system("jetstream").create(WORKLOAD)

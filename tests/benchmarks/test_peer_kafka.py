@@ -80,6 +80,11 @@ def test_batches_are_as_large_as_librdkafka_likes_where_their_size_is_not_what_i
     assert (own["batch.size"], fixed["batch.size"]) == (settings.DEFAULT_BATCH_BYTES, 65_536)
 
 
+def test_the_buffer_is_limited_only_where_the_workload_says_so() -> None:
+    assert settings.producer_settings("b", workload(buffer_bytes=2**20))["queue.buffering.max.kbytes"] == 1024
+    assert "queue.buffering.max.kbytes" not in settings.producer_settings("b", workload())
+
+
 def test_the_command_line_has_the_heap_and_the_collector_of_kafkas_scripts() -> None:
     command = config.java_command("java", Path("/jars"), Path("/log4j2"), config.MAIN, ["x"])
     assert command[0] == "java"

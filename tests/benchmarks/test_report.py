@@ -41,7 +41,7 @@ def test_figures_of_a_run() -> None:
     }
     medians = {name: value.median for name, value in found.items() if value}
     latencies = {"p50_ms": 4.0, "p99.9_ms": 4.0, "max_ms": 4.0}
-    assert medians == {"records_s": 500, "mb_s": 0.512, **latencies, "server_cpu_s": 2, "cpu_us": 2000, "anon_mb": 20}
+    assert medians == {"records_s": 500, "mb_s": 0.512, **latencies, "server_cpu_s": 2, "cpu_us": 1500, "anon_mb": 20}
 
 
 def test_failed_runs_count_nowhere_and_are_told() -> None:

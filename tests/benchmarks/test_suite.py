@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,11 +10,11 @@ import pytest
 from benchmarks import archive, client_call
 from benchmarks.archive import Results
 from benchmarks.client_call import CallError, call
-from benchmarks.plan import Turn, turns
+from benchmarks.plan import COMPARED, QUICK_LEFT_OUT, Estimate, Turn, turns
 from benchmarks.suite import Suite, SuiteDependencies, uninterrupted
 from benchmarks.system import System
 from benchmarks.warmth import WarmUp
-from benchmarks.workloads import Workload
+from benchmarks.workloads import Workload, workloads
 from tests.benchmarks.fakes import DRIVE, FakeSystem, results, workload
 
 
@@ -103,6 +104,45 @@ def test_what_is_not_available_is_skipped_with_its_reason(tmp_path: Path) -> Non
     assert "absent start" not in bench.asked
     assert {run.system for run in found.runs} == {"penstock"}
     assert not bench.left()
+
+
+def test_without_go_only_its_workloads_are_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    bench = Bench(tmp_path, [workload("senders", "senders"), workload("commits", "commits"), workload("one")])
+    found = bench.run("penstock", "kafka")
+    skipped = found.skipped_workloads
+    assert {system: list(names) for system, names in skipped.items()} == {
+        "penstock": ["senders"],
+        "kafka": ["senders", "commits"],
+    }
+    assert all("install Go" in why for reasons in skipped.values() for why in reasons.values())
+    assert [(run.system, run.workload) for run in found.runs] == [("penstock", "one"), ("kafka", "one")]
+    assert not found.failed
+
+
+def test_the_client_is_told_the_servers(tmp_path: Path) -> None:
+    client = (
+        "import json, os; pid = int(os.environ['BENCHMARK_SERVER_PIDS']);"
+        "print(json.dumps({'records': pid, 'bytes': 0, 'seconds': 1, 'latency': []}))"
+    )
+    system = FakeSystem("penstock", [])
+    system.start(tmp_path)
+    try:
+        found = client_call.measured(system, workload("one"), [sys.executable, "-c", client])
+        assert found.load.records == system.pids()["only"]
+    finally:
+        system.stop()
+
+
+def test_the_quick_form_is_planned_within_its_time_for_the_systems_of_the_aims() -> None:
+    every = workloads(short=True)
+    assert set(QUICK_LEFT_OUT) < {w.name for w in every}
+    planned = turns(COMPARED, [w for w in every if w.name not in QUICK_LEFT_OUT], 1, quick=True)
+    assert Estimate(planned, short=True).left_s < 9.5 * 60
+    names = {turn.system: {w.name for w in turn.workloads} for turn in planned}
+    assert [system for system in names if "commits-500" in names[system]] == ["penstock-kafka", "kafka-synced"]
+    assert [system for system in names if not {"senders-128", "producers-50"} <= names[system]] == ["limit"]
+    assert [system for system in names if "parallel-1000" in names[system]] == ["penstock", "limit"]
 
 
 def test_an_interrupt_stops_everything_and_what_was_measured_is_written(tmp_path: Path) -> None:

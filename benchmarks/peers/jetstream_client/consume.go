@@ -6,6 +6,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"penstock/benchmarks/harness"
 )
 
 // Messages of a stream that are requested in advance.
@@ -13,18 +15,18 @@ const prefetch = 5_000
 
 // consume reads the streams once, from their starts. The workload's form makes no difference: every way of reading a
 // stream delivers single messages.
-func consume(connection *nats.Conn, workload *Workload) (*Load, error) {
+func consume(connection *nats.Conn, workload *Workload) (*harness.Load, error) {
 	if !workload.Cold {
 		// A cold server has no warm-up.
 		if err := read(connection, workload, min(workload.WarmRecords, workload.Records)); err != nil {
 			return nil, err
 		}
 	}
-	watch := startWatch()
+	watch := harness.StartWatch()
 	if err := read(connection, workload, workload.Records); err != nil {
 		return nil, err
 	}
-	return watch.load(workload, workload.Records, nil), nil
+	return watch.Load(workload.RecordBytes, workload.Records, nil), nil
 }
 
 // read returns after `records` messages.

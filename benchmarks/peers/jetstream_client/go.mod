@@ -14,4 +14,7 @@ require (
 	github.com/synadia-io/orbit.go/natsext v0.1.3 // indirect
 	golang.org/x/crypto v0.57.0 // indirect
 	golang.org/x/sys v0.48.0 // indirect
+	penstock/benchmarks/harness v0.0.0
 )
+
+replace penstock/benchmarks/harness => ../../go_harness

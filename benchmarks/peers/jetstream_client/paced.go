@@ -7,6 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"penstock/benchmarks/harness"
 )
 
 // Shortest pause between two checks for due records.
@@ -21,7 +23,7 @@ type pace struct {
 	total    int
 
 	mu        sync.Mutex
-	histogram latencies
+	histogram harness.Latencies
 	settled   int
 	finished  chan struct{}
 }
@@ -30,7 +32,7 @@ func newPace(workload *Workload) *pace {
 	first := int(float64(workload.Rate)*workload.WarmSeconds + 0.5)
 	total := first + int(float64(workload.Rate)*workload.Seconds+0.5)
 	step := time.Second / time.Duration(workload.Rate)
-	return &pace{workload: workload, step: step, first: first, total: total, histogram: latencies{},
+	return &pace{workload: workload, step: step, first: first, total: total, histogram: harness.Latencies{},
 		finished: make(chan struct{})}
 }
 
@@ -42,7 +44,7 @@ func (p *pace) settle(data []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if number >= p.first {
-		p.histogram.record(now.Sub(p.due(number)))
+		p.histogram.Record(now.Sub(p.due(number)))
 	}
 	p.settled++
 	if p.settled == p.total {
@@ -51,7 +53,7 @@ func (p *pace) settle(data []byte) {
 }
 
 // paced runs open_loop and tail. Both publish alike; a record is settled by its acknowledgement or by a consumer.
-func paced(connection *nats.Conn, workload *Workload) (*Load, error) {
+func paced(connection *nats.Conn, workload *Workload) (*harness.Load, error) {
 	pace, broken := newPace(workload), newFailure()
 	isTail := workload.Kind == "tail"
 	js, err := newAsync(connection, broken, func(msg *nats.Msg) {
@@ -81,12 +83,12 @@ func paced(connection *nats.Conn, workload *Workload) (*Load, error) {
 	if err := await(pace.finished, broken); err != nil {
 		return nil, err
 	}
-	return watch.load(workload, pace.total-pace.first, pace.histogram), nil
+	return watch.Load(workload.RecordBytes, pace.total-pace.first, pace.histogram), nil
 }
 
 // publish sends each record when it is due. The stopwatch starts with the first counted record.
-func (p *pace) publish(js jetstream.JetStream) (watch stopwatch, err error) {
-	pattern, patience := payload(p.workload.RecordBytes), jetstream.WithStallWait(requestTimeout)
+func (p *pace) publish(js jetstream.JetStream) (watch harness.Stopwatch, err error) {
+	pattern, patience := harness.Payload(p.workload.RecordBytes), jetstream.WithStallWait(requestTimeout)
 	subjects := make([]string, p.workload.Partitions)
 	for partition := range subjects {
 		subjects[partition] = p.workload.subject(partition)
@@ -97,7 +99,7 @@ func (p *pace) publish(js jetstream.JetStream) (watch stopwatch, err error) {
 			time.Sleep(max(wait, shortestSleep))
 		}
 		if number == p.first {
-			watch = startWatch()
+			watch = harness.StartWatch()
 		}
 		data := append([]byte(nil), pattern...)
 		binary.BigEndian.PutUint64(data, uint64(number))

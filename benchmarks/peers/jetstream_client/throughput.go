@@ -9,6 +9,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/synadia-io/orbit.go/jetstreamext"
+
+	"penstock/benchmarks/harness"
 )
 
 const (
@@ -27,7 +29,7 @@ const (
 //	async  PublishAsync: one acknowledgement for each message; batch_bytes of messages go to one stream, then to the next
 //
 // An acknowledgement means the same in both.
-func throughput(connection *nats.Conn, workload *Workload) (*Load, error) {
+func throughput(connection *nats.Conn, workload *Workload) (*harness.Load, error) {
 	publish := publishFast
 	if workload.Publish == "async" {
 		publish = publishAsync
@@ -35,11 +37,11 @@ func throughput(connection *nats.Conn, workload *Workload) (*Load, error) {
 	if err := publish(connection, workload, workload.WarmRecords); err != nil {
 		return nil, err
 	}
-	watch := startWatch()
+	watch := harness.StartWatch()
 	if err := publish(connection, workload, workload.Records); err != nil {
 		return nil, err
 	}
-	load := watch.load(workload, workload.Records, nil)
+	load := watch.Load(workload.RecordBytes, workload.Records, nil)
 	js, err := newJetStream(connection)
 	if err != nil {
 		return nil, err
@@ -56,14 +58,14 @@ func publishFast(connection *nats.Conn, workload *Workload, records int) error {
 	if err != nil {
 		return err
 	}
-	data := payload(workload.RecordBytes)
+	data := harness.Payload(workload.RecordBytes)
 	results := make(chan error, workload.Partitions)
 	for partition := range workload.Partitions {
 		share := records / workload.Partitions
 		if partition < records%workload.Partitions {
 			share++
 		}
-		go func() { results <- publishStreamFast(js, workload.subject(partition), data, share) }()
+		go func() { results <- publishStreamFast(js, workload.subject(partition), data, share, fastOutstanding) }()
 	}
 	for range workload.Partitions {
 		if err := <-results; err != nil {
@@ -74,13 +76,13 @@ func publishFast(connection *nats.Conn, workload *Workload, records int) error {
 }
 
 // publishStreamFast publishes `records` messages to one subject and waits until all are acknowledged.
-func publishStreamFast(js jetstream.JetStream, subject string, data []byte, records int) error {
+func publishStreamFast(js jetstream.JetStream, subject string, data []byte, records int, outstanding uint16) error {
 	if records == 0 {
 		return nil
 	}
 	broken := newFailure()
 	publisher, err := jetstreamext.NewFastPublisher(js,
-		jetstreamext.FastPublishFlowControl{Flow: fastFlow, MaxOutstandingAcks: fastOutstanding, AckTimeout: requestTimeout},
+		jetstreamext.FastPublishFlowControl{Flow: fastFlow, MaxOutstandingAcks: outstanding, AckTimeout: requestTimeout},
 		jetstreamext.WithFastPublisherErrorHandler(broken.set))
 	if err != nil {
 		return err
@@ -120,7 +122,7 @@ func publishAsync(connection *nats.Conn, workload *Workload, records int) error 
 	if err != nil {
 		return err
 	}
-	data, run := payload(workload.RecordBytes), max(workload.BatchBytes/workload.RecordBytes, 1)
+	data, run := harness.Payload(workload.RecordBytes), max(workload.BatchBytes/workload.RecordBytes, 1)
 	subjects := make([]string, workload.Partitions)
 	for partition := range subjects {
 		subjects[partition] = workload.subject(partition)
@@ -156,12 +158,12 @@ func await(finished <-chan struct{}, broken *failure) error {
 }
 
 // series publishes one message at a time and waits for each.
-func series(connection *nats.Conn, workload *Workload) (*Load, error) {
+func series(connection *nats.Conn, workload *Workload) (*harness.Load, error) {
 	js, err := newJetStream(connection)
 	if err != nil {
 		return nil, err
 	}
-	data, ctx := payload(workload.RecordBytes), context.Background()
+	data, ctx := harness.Payload(workload.RecordBytes), context.Background()
 	publish := func(number int) error {
 		_, err := js.Publish(ctx, workload.subject(number%workload.Partitions), data)
 		return err
@@ -171,19 +173,19 @@ func series(connection *nats.Conn, workload *Workload) (*Load, error) {
 			return nil, err
 		}
 	}
-	histogram, watch := latencies{}, startWatch()
+	histogram, watch := harness.Latencies{}, harness.StartWatch()
 	for number := range workload.Records {
 		began := time.Now()
 		if err := publish(number); err != nil {
 			return nil, err
 		}
-		histogram.record(time.Since(began))
+		histogram.Record(time.Since(began))
 	}
-	return watch.load(workload, workload.Records, histogram), nil
+	return watch.Load(workload.RecordBytes, workload.Records, histogram), nil
 }
 
 // parallel publishes one message at a time to each subject, all at once: WarmRecords messages, then Records.
-func parallel(connection *nats.Conn, workload *Workload) (*Load, error) {
+func parallel(connection *nats.Conn, workload *Workload) (*harness.Load, error) {
 	js, err := newJetStream(connection)
 	if err != nil {
 		return nil, err
@@ -191,38 +193,38 @@ func parallel(connection *nats.Conn, workload *Workload) (*Load, error) {
 	if _, err := publishParallel(js, workload, workload.WarmRecords); err != nil {
 		return nil, err
 	}
-	watch := startWatch()
+	watch := harness.StartWatch()
 	histogram, err := publishParallel(js, workload, workload.Records)
 	if err != nil {
 		return nil, err
 	}
-	return watch.load(workload, workload.Records, histogram), nil
+	return watch.Load(workload.RecordBytes, workload.Records, histogram), nil
 }
 
-func publishParallel(js jetstream.JetStream, workload *Workload, records int) (latencies, error) {
-	data, ctx := payload(workload.RecordBytes), context.Background()
+func publishParallel(js jetstream.JetStream, workload *Workload, records int) (harness.Latencies, error) {
+	data, ctx := harness.Payload(workload.RecordBytes), context.Background()
 	var left atomic.Int64
 	left.Store(int64(records))
 	type result struct {
-		histogram latencies
+		histogram harness.Latencies
 		err       error
 	}
 	results := make(chan result, workload.Partitions)
 	for partition := range workload.Partitions {
 		go func() {
-			histogram, subject := latencies{}, workload.subject(partition)
+			histogram, subject := harness.Latencies{}, workload.subject(partition)
 			for left.Add(-1) >= 0 {
 				began := time.Now()
 				if _, err := js.Publish(ctx, subject, data); err != nil {
 					results <- result{err: err}
 					return
 				}
-				histogram.record(time.Since(began))
+				histogram.Record(time.Since(began))
 			}
 			results <- result{histogram: histogram}
 		}()
 	}
-	all := latencies{}
+	all := harness.Latencies{}
 	for range workload.Partitions {
 		found := <-results
 		if found.err != nil {

@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from benchmarks.peers.kafka import SYNCED, system
+from benchmarks.registry import prepare_client
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
@@ -66,6 +67,7 @@ def main() -> None:
             sys.stdout.write(f"started in {time.perf_counter() - began:.1f} s: {servers.pids()}\n")
             for name in arguments.workload:
                 workload = _shrunk(known[name], arguments)
+                prepare_client(arguments.name, workload)
                 servers.create(workload)
                 if workload.cold:
                     _drive(servers, workload, "--fill")

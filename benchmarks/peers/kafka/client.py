@@ -2,21 +2,27 @@
 
 The application gets a delivery callback for every record. librdkafka has no callback for batches: with the form
 "batches", `produce_batch` takes many records in a call, but each still has its own callback.
+
+The kinds `senders` and `commits` have hundreds of clients that each wait for one answer. They run in Go
+(peers/kafka_client), so that the client is not the limit.
 """
 
 import struct
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
+from benchmarks.go_programs import KAFKA_CLIENT
 from benchmarks.lanes import Lanes
 from benchmarks.pace import SETTLE_TIMEOUT_S, Pace, Stopwatch, payload
 from benchmarks.peers.kafka.settings import consumer_settings, producer_settings
+from benchmarks.registry import KAFKA_KINDS_IN_GO
 from benchmarks.result import Load
-from benchmarks.workloads import ROUNDS, Workload
+from benchmarks.workloads import Workload
 from penstock.client.bench.histogram import Histogram
 
 STALL_TIMEOUT_S = 60.0
@@ -40,21 +46,22 @@ class KafkaDriver:
 
     def drive(self, bootstrap: str, workload: Workload) -> Load:
         """Run the workload."""
-        if workload.kind == "throughput":
-            return _throughput(bootstrap, workload)
-        if workload.kind == "open_loop":
-            return _open_loop(bootstrap, workload)
-        if workload.kind == "series":
-            return _series(bootstrap, workload)
-        if workload.kind == "parallel":
-            return _parallel(bootstrap, workload)
-        if workload.kind in ROUNDS:
-            return _rounds(bootstrap, workload)
-        if workload.kind == "consume":
-            if not workload.cold:
-                self.fill(bootstrap, workload)
-            return _consume(bootstrap, workload)
-        return _tail(bootstrap, workload)
+        if workload.kind in KAFKA_KINDS_IN_GO:
+            return KAFKA_CLIENT.drive(bootstrap, workload.to_json())
+        if workload.kind == "consume" and not workload.cold:
+            self.fill(bootstrap, workload)
+        kinds = {
+            "throughput": _throughput,
+            "producers": _producers,
+            "open_loop": _open_loop,
+            "series": _series,
+            "parallel": _parallel,
+            "consume": _consume,
+            "tail": _tail,
+            "rounds": _rounds,
+            "transactions": _rounds,
+        }
+        return kinds[workload.kind](bootstrap, workload)
 
     def fill(self, bootstrap: str, workload: Workload) -> None:
         """Fill the topic of a `consume` workload, as durably as the brokers' mode says."""
@@ -137,6 +144,26 @@ def _throughput(bootstrap: str, workload: Workload) -> Load:
     watch.stop()
     sender.close()
     return watch.load(workload, workload.records)
+
+
+def _producers(bootstrap: str, workload: Workload) -> Load:
+    """Give each producer a thread. Most of the time it waits in poll, without Python's lock."""
+    senders = [_Sender(bootstrap, workload) for _ in range(workload.clients)]
+
+    def send(records: int) -> int:
+        share = records // len(senders)
+        for sending in [threads.submit(sender.send, share) for sender in senders]:
+            sending.result()
+        return share * len(senders)
+
+    with ThreadPoolExecutor(len(senders)) as threads:
+        send(workload.warm_records)
+        watch = Stopwatch()
+        sent = send(workload.records)
+        watch.stop()
+    for sender in senders:
+        sender.close()
+    return watch.load(workload, sent)
 
 
 def _series(bootstrap: str, workload: Workload) -> Load:

@@ -23,7 +23,9 @@ Settings = dict[str, str | int | float | bool]
 
 def producer_settings(bootstrap: str, workload: Workload) -> Settings:
     """Return a producer's settings. It is idempotent, as Penstock's, but librdkafka allows that only with acks=all."""
+    buffer = {"queue.buffering.max.kbytes": workload.buffer_bytes // 1024} if workload.buffer_bytes else {}
     return {
+        **buffer,
         "bootstrap.servers": bootstrap,
         "log_level": ERRORS,
         "acks": "all" if workload.acks == ACKS_ALL else "1",

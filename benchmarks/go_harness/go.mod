@@ -1,0 +1,3 @@
+module penstock/benchmarks/harness
+
+go 1.26.0
