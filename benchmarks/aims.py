@@ -70,12 +70,24 @@ def _below(workload: str, figure: str, system: str) -> Part:
     return replace(_ratio(workload, figure, system, 1.0, at_least=False), strict=True)
 
 
-def _batches(workload: str) -> list[Part]:
+def _above(workload: str, system: str) -> Part:
+    """Penstock must take more records a second than the other system."""
+    return replace(_ratio(workload, "records_s", system, 1.0, at_least=True), strict=True)
+
+
+def _senders(workload: str) -> list[Part]:
+    """Above Kafka synced, by both of Penstock's protocols."""
+    part = _above(workload, KAFKA)
+    text = f"{part.text}, by Kafka's protocol"
+    return [part, replace(part, text=text, figure=("penstock-kafka", workload, "records_s"))]
+
+
+def _batches(workload: str, of_ceiling: float) -> list[Part]:
     """Compare with Kafka's best of the three batch sizes: its client is slow with small batches."""
     own = (PRODUCT, workload, "mb_s")
     peers = tuple((KAFKA, other, "mb_s") for other in BATCHES)
     return [
-        _ratio(workload, "mb_s", CEILING, 0.8, at_least=True),
+        _ratio(workload, "mb_s", CEILING, of_ceiling, at_least=True),
         Part(f"{workload}: bytes/s of Kafka synced at its best size", own, peers, 2.0, at_least=True),
     ]
 
@@ -101,18 +113,43 @@ def _transactions(per_round: int, bound: float) -> Part:
 
 
 def _with_kafkas_client(workload: str, figure: str, bound: float, *, at_least: bool = True) -> Part:
-    """Kafka's own client, pointed at Penstock and at Kafka synced."""
+    """The same client of Kafka's, pointed at Penstock and at Kafka synced."""
     part = _ratio(workload, figure, KAFKA, bound, at_least=at_least)
     return replace(part, figure=("penstock-kafka", workload, figure))
 
 
 AIMS: dict[str, list[Part]] = {
-    "batches of 64 KiB to 1 MiB, RF3 acks=all": [part for workload in BATCHES for part in _batches(workload)],
+    "batches of 64 KiB to 1 MiB, RF3 acks=all": [
+        *_batches("batch-64k", 0.8),
+        _ratio("batch-64k", "mb_s", JETSTREAM, 1.5, at_least=True),
+        *_batches("batch-256k", 0.8),
+        *_batches("batch-1024k", 0.85),
+    ],
     "one small batch in flight": [
         _ratio("series", "p50_ms", CEILING, 1.2, at_least=False),
         _ratio("series", "p99_ms", CEILING, 1.5, at_least=False),
         _below("series", "p50_ms", KAFKA),
         _below("series", "p99_ms", JETSTREAM),
+    ],
+    "one small batch in flight to each of 1,000 partitions": [
+        _ratio("parallel-1000", "records_s", CEILING, 0.7, at_least=True),
+        Part(
+            "parallel-1000: µs of CPU of all nodes for each batch",
+            (PRODUCT, "parallel-1000", "cpu_us"),
+            (),
+            120.0,
+            at_least=False,
+        ),
+    ],
+    "senders with one record in flight each": [
+        *_senders("senders-1"),
+        *_senders("senders-32"),
+        *_senders("senders-128"),
+        _above("senders-128", JETSTREAM),
+    ],
+    "500 members that commit offsets, by Kafka's protocol": [
+        replace(_with_kafkas_client("commits-500", "records_s", 1.0), text="commits-500: commits/s of Kafka synced"),
+        _with_kafkas_client("commits-500", "p50_ms", 1.0, at_least=False),
     ],
     "100 B records, 6 partitions, RF3 acks=all, from one Python process": [
         _ratio("small-rf3-all", "records_s", CEILING, 0.7, at_least=True),
@@ -126,6 +163,7 @@ AIMS: dict[str, list[Part]] = {
     "transactions over 4 partitions, RF3": [
         _transactions(1_000, 0.7),
         _transactions(100, 0.4),
+        _ratio("transactions-1", "records_s", KAFKA, 1.0, at_least=True),
         _below("transactions-1", "p50_ms", KAFKA),
     ],
     "Kafka's own client (librdkafka), pointed at Penstock": [
@@ -142,7 +180,8 @@ AIMS: dict[str, list[Part]] = {
             ((PRODUCT, "partitions-10", "server_cpu_s"),),
             1.5,
             at_least=False,
-        )
+        ),
+        _ratio("partitions-1000", "p50_ms", CEILING, 3.0, at_least=False),
     ],
 }
 """The parts of each goal, by the goal's name."""
@@ -178,8 +217,15 @@ def _missing(summary: Summary, part: Part) -> str:
     for system, workload, figure in (part.figure, *part.under):
         if system in summary.results.skipped:
             return f"{system} was skipped"
+        if workload in summary.results.skipped_workloads.get(system, {}):
+            return f"{workload} was skipped on {system}"
         if summary.value(system, workload, figure) is None:
-            return f"no result of {workload} on {system}"
+            ran = summary.value(system, workload, "records_s") is not None
+            return (
+                f"the result of {workload} on {system} has no {figure}"
+                if ran
+                else f"no result of {workload} on {system}"
+            )
     return "no repeat has both"
 
 

@@ -9,6 +9,7 @@ from benchmarks import archive, report
 from benchmarks.__main__ import main
 from benchmarks.aims import AIMS, Judgement, judge, number
 from benchmarks.archive import ArchiveError, Run
+from benchmarks.plan import COMPARED, can
 from benchmarks.summary import Spread, Summary
 from benchmarks.table import Table, aims, cell, tables
 from benchmarks.workloads import workloads
@@ -16,6 +17,7 @@ from tests.benchmarks.fakes import results, run, workload
 
 BATCH = workload("batch-64k", records=1000, record_bytes=1024)
 OPEN = workload("open-5k", "open_loop", records=0, rate=5000, record_bytes=1024)
+CPU_AIM = "parallel-1000: µs of CPU of all nodes for each batch"
 
 
 def state(judged: list[Judgement], part: str) -> str:
@@ -98,10 +100,55 @@ def test_the_cpu_of_many_partitions_is_compared_with_that_of_few() -> None:
     assert state(judged, "CPU of all nodes, of that with 10 partitions").startswith("not reached: 2.00 instead")
 
 
-def test_aims_are_about_workloads_that_there_are() -> None:
-    known = {workload.name for workload in workloads(short=True)}
+@pytest.mark.parametrize(
+    ("cpu_s", "expected"), [(0.15, "reached: 112.5"), (0.2, "not reached: 150.0 instead of at most 120.0")]
+)
+def test_the_cpu_for_each_batch_is_that_of_the_measured_time(cpu_s: float, expected: str) -> None:
+    whole = results([workload("parallel-1000", "parallel")], [run("penstock", "parallel-1000", 1, cpu_s=cpu_s)])
+    assert state(judge(Summary(whole)), CPU_AIM) == expected
+
+
+def test_senders_are_judged_by_both_protocols() -> None:
+    rates = {"penstock": 2000, "penstock-kafka": 1000, "kafka-synced": 1000, "jetstream-synced": 4000}
+    runs = [run(system, "senders-128", 1, rate=rate) for system, rate in rates.items()]
+    judged = judge(Summary(results([workload("senders-128", "senders")], runs)))
+    assert [entry.text for entry in judged if entry.part.startswith("senders-128")] == [
+        "reached: 2.00",
+        "not reached: 1.00 instead of above 1.00",
+        "not reached: 0.50 instead of above 1.00",
+    ]
+
+
+def test_a_file_without_the_newer_fields_is_read(tmp_path: Path) -> None:
+    file, parallel = tmp_path / "results.json", workload("parallel-1000", "parallel")
+    results([parallel], [run("penstock", "parallel-1000", 1)]).save(file)
+    content = json.loads(file.read_text())
+    del content["skipped_workloads"], content["runs"][0]["load"]["server_cpu_s"]
+    del content["workloads"][0]["clients"], content["workloads"][0]["buffer_bytes"]
+    file.write_text(json.dumps(content))
+    found = archive.load(file)
+    assert found.workloads == [parallel]
+    assert (
+        state(judge(Summary(found)), CPU_AIM) == "not measured: the result of parallel-1000 on penstock has no cpu_us"
+    )
+
+
+def test_a_workload_that_another_file_has_run_is_not_skipped() -> None:
+    first, second = results([], []), results([], [run("penstock", "senders-1", 1)])
+    first.skipped_workloads = {"penstock": {"senders-1": "no Go", "senders-32": "no Go"}}
+    summary = Summary(archive.merge([first, second]))
+    assert tables(summary)[-1].rows == [["penstock", "senders-32", "skipped: no Go"]]
+    assert (
+        state(judge(summary), "senders-32: records/s of Kafka synced")
+        == "not measured: senders-32 was skipped on penstock"
+    )
+
+
+def test_aims_are_about_runs_that_there_are() -> None:
+    known = {workload.name: workload for workload in workloads(short=True)}
     parts = [part for row in AIMS.values() for part in row]
-    assert {figure[1] for part in parts for figure in (part.figure, *part.under)} <= known
+    figures = [figure for part in parts for figure in (part.figure, *part.under)]
+    assert all(system in COMPARED and can(system, known[name]) for system, name, _ in figures)
 
 
 @pytest.mark.parametrize(("change", "expected"), [(0.04, "reached"), (-0.06, "not reached"), (0.2, "not reached")])
