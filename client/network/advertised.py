@@ -1,14 +1,39 @@
-"""Brokers that answer at a bootstrap address, but not at the address that they advertise.
+"""Why a broker does not answer at the address that it advertises: it is down, or the address is wrong. Pure.
 
 Clients get the addresses of all leaders from the cluster. Behind NAT, a tunnel or in a container, such an address may
-mean nothing to them. Pure.
+mean nothing to them. But it is blamed only if it has never answered, while a working cluster says that the node is up.
 """
+
+from typing import NamedTuple
 
 from penstock.client.errors import UnavailableError
 from penstock.protocol.reasons import Reason
 
 SAY_AFTER_S = 2.0
 """A warning is logged when an address has not been reached for this long. A broker that restarts may be faster."""
+
+
+class Advertiser(NamedTuple):
+    """What the metadata says about the node that advertises an address."""
+
+    node_id: int
+    is_fenced: bool
+    has_controller: bool
+    """Without one, a node that is down is not fenced."""
+
+
+def outage(address: str, node: Advertiser, *, was_reached: bool, others_answer: bool) -> UnavailableError | None:
+    """Make the error of a node that is down. None: nothing says so, and the address may be the cause."""
+    if was_reached or node.is_fenced:
+        state = "is down"
+    elif not others_answer:
+        state = "is probably down, and no other node is connected"
+    elif not node.has_controller:
+        state = "is probably down, and the cluster has no controller"
+    else:
+        return None
+    text = f"cannot connect to {address}: node {node.node_id} {state}; `penstock cluster health` says more"
+    return UnavailableError(Reason.NOT_SERVING, text, {"address": address, "node_id": str(node.node_id)})
 
 
 def unreachable(address: str, node_id: int, mapped: str | None, why: str) -> UnavailableError:

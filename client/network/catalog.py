@@ -8,6 +8,7 @@ deleted and created again is another topic (rule 24).
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from penstock.client.network.advertised import Advertiser
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
 
 NO_LEADER = -1
@@ -48,6 +49,7 @@ class Catalog:
         """The controller's node id, if one is known."""
         self.live: tuple[str, ...] = ()
         """The addresses of the brokers that are not fenced."""
+        self._fenced: frozenset[int] = frozenset()
         self.topics: dict[str, KnownTopic] = {}
         self.absent: set[str] = set()
         """Names that were asked for, and that no topic had."""
@@ -63,6 +65,7 @@ class Catalog:
         self.controller = metadata.controller if metadata.HasField("controller") else None
         self.brokers = {broker.node_id: f"{broker.host}:{broker.port}" for broker in metadata.brokers}
         self.live = tuple(self.brokers[broker.node_id] for broker in metadata.brokers if not broker.fenced)
+        self._fenced = frozenset(broker.node_id for broker in metadata.brokers if broker.fenced)
         found = {topic.name: self._merged(topic) for topic in metadata.topics}
         asked = dict.fromkeys((*self.topics, *found) if names is None else names)
         self.denied = self.denied.difference(asked) | set(metadata.denied_topics)
@@ -110,6 +113,14 @@ class Catalog:
         if address not in self.live:
             return None
         return next((node_id for node_id, advertised in self.brokers.items() if advertised == address), None)
+
+    def advertiser(self, address: str) -> Advertiser | None:
+        """Return the node that advertises this address. A live one comes before a fenced one that had it."""
+        live = self.node_at(address)
+        node_id = live or next((node_id for node_id, known in self.brokers.items() if known == address), None)
+        if node_id is None:
+            return None
+        return Advertiser(node_id, is_fenced=node_id in self._fenced, has_controller=self.controller is not None)
 
     def _merged(self, topic: topic_service_pb2.Topic) -> KnownTopic:
         fresh = tuple(

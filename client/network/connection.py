@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 import grpc
 
 from penstock.client.errors import InvalidRequestError, RefusedError, TlsError, UnavailableError
-from penstock.client.network.advertised import SAY_AFTER_S, unreachable
+from penstock.client.network.advertised import SAY_AFTER_S, Advertiser, outage, unreachable
 from penstock.client.network.dependencies import ChannelOptions, Dial
 from penstock.client.network.proxy import DIRECT, is_local, proxy_for
 from penstock.client.network.refusals import Way, refused, refused_by_tls, unconnected
@@ -162,11 +162,11 @@ class Connections:
         self._waits_for_start = waits_for_start
         self._was_reached = False
         """Some broker has accepted a connection."""
-        self.advertised_by: Callable[[str], int | None] = lambda _: None
+        self.advertised_by: Callable[[str], Advertiser | None] = lambda _: None
         """Returns the node that advertises an address."""
         self.uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
         self._failing_since_s: dict[str, float] = {}
-        """For advertised addresses that were never reached. Infinite: that was logged."""
+        """For advertised addresses that cannot be reached. Infinite: that was logged."""
 
     def gives_up(self, error: RefusedError) -> bool:
         """Whether calls fail soon when all brokers refuse connections like this.
@@ -223,23 +223,34 @@ class Connections:
                 raise await self._explained(connection, error) from None
             await connection.check()
         self._was_reached = connection.was_reached = True
+        self._failing_since_s.pop(address, None)
         return connection
 
     async def _explained(self, connection: Connection, error: UnavailableError) -> UnavailableError:
-        """Return an error that says what to change, if other brokers answer and this address never did."""
+        """Return an error that says which node is down, or what to change. Log it once for each outage."""
         address = connection.address
         if (refusal := await connection.tls_error()) is not None:
             return refusal
-        node_id = None if connection.was_reached else self.advertised_by(address)
-        why = None if node_id is None else await connection.reason()
-        if node_id is None or why is None:
+        explained = await self._cause(connection)
+        if explained is None:
             return error
-        explained = unreachable(address, node_id, self._address_map.get(address), why)
         now_s = asyncio.get_running_loop().time()
         if now_s - self._failing_since_s.setdefault(address, now_s) >= SAY_AFTER_S:
             self._failing_since_s[address] = math.inf
             _LOG.warning("%s", explained.message)
         return explained
+
+    async def _cause(self, connection: Connection) -> UnavailableError | None:
+        """None: no node advertises the address, a proxy may be the cause, or the broker answers after all."""
+        address, node = connection.address, self.advertised_by(connection.address)
+        if node is None or connection.way.proxy is not None:
+            return None
+        why = "" if connection.was_reached or node.is_fenced else await connection.reason()
+        if why is None:
+            return None
+        others_answer = any(other.is_connected for other in self._open.values())
+        down = outage(address, node, was_reached=connection.was_reached, others_answer=others_answer)
+        return down or unreachable(address, node.node_id, self._address_map.get(address), why)
 
     async def close(self) -> None:
         """Close all channels. This cancels the calls in progress."""

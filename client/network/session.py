@@ -38,7 +38,7 @@ class ClientSession:
         self.connections = Connections(credentials, dependencies.dial, address_map, waits_for_start=waits_for_start)
         self.connections.uses_tls = dependencies.uses_tls
         self.metadata = Metadata(parse_bootstrap(bootstrap), self.connections, self.clock, self.rng)
-        self.connections.advertised_by = self.metadata.catalog.node_at
+        self.connections.advertised_by = self.metadata.catalog.advertiser
         self.caller = Caller(self.connections, self.metadata.addresses, self.clock, self.rng)
 
     def start(self) -> None:

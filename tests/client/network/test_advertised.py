@@ -7,12 +7,15 @@ import subprocess
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
+import grpc
 import pytest
 
 from penstock.client import Consumer, Producer, RequestTimeoutError
 from penstock.client.cli import run
 from penstock.client.errors import UnavailableError
 from penstock.client.network.advertised import unreachable
+from penstock.client.network.dependencies import ClientDependencies
+from penstock.client.network.session import ClientSession
 from penstock.protocol.connecting import plain_reason
 from tests.client.conftest import HOUR_MS, ServedCluster, until, with_clock
 from tests.client.reference_server import Cluster, reference_cluster
@@ -168,3 +171,78 @@ def test_the_command_line_takes_an_address_map(served: ServedCluster, closed_por
 def test_a_wrong_address_map(wrong: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["topic", "list", "--address-map", wrong]) == 2
     assert f"'{wrong}' is not HOST:PORT=HOST:PORT" in " ".join(capsys.readouterr().err.replace("\n", " ").split())
+
+
+def down(address: str, node_id: int, state: str = "is down") -> str:
+    return f"cannot connect to {address}: node {node_id} {state}; `penstock cluster health` says more"
+
+
+@pytest.fixture
+async def session() -> AsyncIterator[tuple[Cluster, ClientSession]]:
+    """Three brokers, and a client that has its metadata from the first and has connected to no other."""
+    async with reference_cluster(3) as cluster:
+        client = ClientSession(cluster.brokers[1].address, None, ClientDependencies())
+        await client.metadata.refresh(30_000)
+        yield cluster, client
+        await client.close()
+
+
+async def stop(cluster: Cluster, client: ClientSession, node_id: int) -> str:
+    """Stop a broker, and return its address when the client's connection has ended."""
+    address = cluster.brokers[node_id].address
+    await cluster.brokers[node_id].stop()
+    await until(lambda: not client.connections.get(address).is_connected)
+    return address
+
+
+async def failure(client: ClientSession, address: str) -> str:
+    with pytest.raises(UnavailableError) as caught:
+        await client.connections.ready(address)
+    return caught.value.message
+
+
+async def test_a_node_that_has_answered_before_is_down(session: tuple[Cluster, ClientSession]) -> None:
+    cluster, client = session
+    await client.connections.ready(cluster.brokers[3].address)
+    address = await stop(cluster, client, 3)
+    assert await failure(client, address) == down(address, 3)
+
+
+async def test_a_node_that_is_fenced_is_down(session: tuple[Cluster, ClientSession]) -> None:
+    cluster, client = session
+    address = await stop(cluster, client, 3)
+    await client.metadata.refresh(30_000, at_controller=True)
+    assert await failure(client, address) == down(address, 3)
+
+
+async def test_without_a_controller_nobody_fences_the_nodes_that_are_down(
+    session: tuple[Cluster, ClientSession],
+) -> None:
+    cluster, client = session
+    address = await stop(cluster, client, 3)
+    client.metadata.catalog.controller = None
+    assert await failure(client, address) == down(address, 3, "is probably down, and the cluster has no controller")
+
+
+async def test_when_all_nodes_are_down_no_address_is_blamed(session: tuple[Cluster, ClientSession]) -> None:
+    cluster, client = session
+    _, _, address = [await stop(cluster, client, node_id) for node_id in (1, 2, 3)]
+    assert await failure(client, address) == down(address, 3, "is probably down, and no other node is connected")
+
+
+async def test_the_log_has_each_outage_of_a_node_once(
+    session: tuple[Cluster, ClientSession], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("penstock.client.network.connection.SAY_AFTER_S", 0.0)
+    caplog.set_level(logging.WARNING, "penstock.client")
+    cluster, client = session
+    address = cluster.brokers[3].address
+    for outage in (1, 2):
+        channel = client.connections.get(address).channel
+        await until(lambda: channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY)  # noqa: B023  used at once
+        await client.connections.ready(address)
+        await stop(cluster, client, 3)
+        await failure(client, address)
+        await failure(client, address)
+        assert [one.message for one in caplog.records] == [down(address, 3)] * outage
+        await cluster.brokers[3].start()
