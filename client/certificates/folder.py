@@ -60,6 +60,8 @@ class CertificateFolder:
         self._now = now
         self._lifetimes = lifetimes
         self._written: list[Path] = []
+        self.renewed: set[Path] = set()
+        """Those of the written certificates that have replaced a former one."""
 
     def add(self, nodes: Sequence[NodeNames], users: Sequence[str]) -> list[Path]:
         """Make or renew the certificates of these nodes and users; without any, renew all.
@@ -135,6 +137,8 @@ class CertificateFolder:
                 raise CertificateError(f"{path} was not signed by this folder's CA; move it away to replace it")
             if common_name(present) != request.name:  # not all file systems distinguish `Alice` and `alice`
                 raise CertificateError(f"{path} is the certificate of {common_name(present)!r}, not {request.name!r}")
+            if path not in self._written:
+                self.renewed.add(path)
         key = self._key_of(name).public_key()
         write_certificate(path, issue(authority, request, key, self._now, self._lifetimes.certificate))
         self._written.append(path)

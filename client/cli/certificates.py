@@ -52,15 +52,26 @@ def create(
     folder, now = folder.absolute(), datetime.now(UTC).replace(microsecond=0)
     lifetimes = Lifetimes(timedelta(days=days), timedelta(days=ca_days))
     nodes, users = [parse_node(text) for text in node or ()], user or []
-    written = describe(CertificateFolder(folder, now, lifetimes).add(nodes, users), now)
+    made = CertificateFolder(folder, now, lifetimes)
+    written = describe(made.add(nodes, users), now)
+    renewed = [Path(one.file) in made.renewed for one in written]
     document = {
         "folder": str(folder),
-        "certificates": _documents(written),
+        "certificates": [one | {"renewed": again} for one, again in zip(_documents(written), renewed, strict=True)],
         "nodes": {str(one.node_id): node_settings(folder, one.node_id) for one in nodes},
         "users": {name: user_environment(folder, name) for name in users},
     }
-    show(settings, document, _table(written), *_use(folder, nodes, users))
+    table = _table(written)
+    rows = [(*row, "renewed" if again else "created") for row, again in zip(table.rows, renewed, strict=True)]
+    show(settings, document, _summary(renewed), Table((*table.columns, "state"), rows), *_use(folder, nodes, users))
     return EXIT_OK
+
+
+def _summary(renewed: Sequence[bool]) -> str:
+    """Say how many certificates are new, and how many were renewed."""
+    counts = [(count, verb) for count, verb in ((renewed.count(False), "created"), (sum(renewed), "renewed")) if count]
+    (count, verb), *more = counts or [(0, "created")]
+    return f"{count} certificate{'s' * (count != 1)} {verb}" + "".join(f", {count} {verb}" for count, verb in more)
 
 
 def _use(folder: Path, nodes: Sequence[NodeNames], users: Sequence[str]) -> list[str]:

@@ -84,11 +84,13 @@ async def _follow(settings: Settings, admin: Admin, change: VoterChange, *, wait
             cluster = await admin.describe_cluster()
         except UnavailableError:
             continue
-    _show(settings, cluster, change if settings.dry_run else None)
+    _show(settings, cluster, change)
     return EXIT_OK
 
 
-def _show(settings: Settings, cluster: ClusterDescription, wish: VoterChange | None = None) -> None:
+def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | None = None) -> None:
+    """Show the voters. What has become of a change that was asked for comes first: they may still be the old ones."""
+    wish = asked if settings.dry_run else None
     present = [broker for broker in cluster.brokers if broker.voter]
     rows = [
         (
@@ -102,10 +104,9 @@ def _show(settings: Settings, cluster: ClusterDescription, wish: VoterChange | N
     ]
     survives = (len(present) - 1) // 2
     lines = [f"{len(present)} voter{'s' * (len(present) != 1)}: the cluster survives the loss of {survives}"]
-    if cluster.voter_change is not None:
+    if cluster.voter_change is not None and cluster.voter_change != asked:
         lines.append(f"{_text(cluster.voter_change)}; `penstock cluster voters` shows when it is done")
-    if wish is not None:
-        lines.append(f"{_text(wish)} without --dry-run")
+    result = [] if asked is None else [_result(cluster, asked, dry_run=settings.dry_run)]
     document = {
         "voters": [{"node_id": one.node_id, "fenced": one.fenced, "version": one.version} for one in present],
         "controller": cluster.controller,
@@ -113,7 +114,21 @@ def _show(settings: Settings, cluster: ClusterDescription, wish: VoterChange | N
         "changing": _document(cluster.voter_change),
         **({"dry_run": _document(wish)} if wish is not None else {}),
     }
-    show(settings, document, Table(("node", "address", "state", "role", "version"), rows), *lines)
+    show(settings, document, *result, Table(("node", "address", "state", "role", "version"), rows), *lines)
+
+
+def _result(cluster: ClusterDescription, asked: VoterChange, *, dry_run: bool) -> str:
+    node = f"node {asked.node_id}"
+    if cluster.voter_change == asked:
+        doing = "becoming a voter" if asked.voter else "giving up its vote"
+        return f"{node} is {doing}; `penstock cluster voters` shows when it is done. Until then the voters are:"
+    votes = any(broker.voter for broker in cluster.brokers if broker.node_id == asked.node_id)
+    state = f"{node} is {'a' if votes else 'no'} voter"
+    if votes == asked.voter:
+        return f"{state} {'already' if dry_run else 'now'}"
+    if dry_run:
+        return f"{_text(asked)} without --dry-run. The voters are still:"
+    return f"{state}: the change was turned back{', or the node may not vote yet' * asked.voter}"
 
 
 def _text(change: VoterChange) -> str:

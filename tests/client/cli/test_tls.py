@@ -109,6 +109,19 @@ def test_certificates_are_made_and_their_use_is_shown(tmp_path: Path, capsys: Ou
     assert "node 2 has no certificate yet" in capsys.readouterr().err
 
 
+def test_certificates_that_are_renewed_are_called_so(tmp_path: Path, capsys: Output) -> None:
+    create = ["certificates", "create", str(tmp_path)]
+    assert run([*create, "--user", "alice"]) == 0
+    assert capsys.readouterr().out.splitlines()[0] == "3 certificates created"
+    assert run([*create, "--user", "alice", "--user", "bob"]) == 0
+    head, _, alice, bob, *_ = capsys.readouterr().out.splitlines()
+    assert (head, alice.split()[-1], bob.split()[-1]) == ("1 certificate created, 1 renewed", "renewed", "created")
+    assert run(create) == 0
+    assert capsys.readouterr().out.splitlines()[0] == "2 certificates renewed"
+    assert run([*create, "--user", "bob", "--user", "carol", "--format", "json"]) == 0
+    assert [one["renewed"] for one in json.loads(capsys.readouterr().out)["certificates"]] == [True, False]
+
+
 def test_certificates_are_shown(folder: Path, capsys: Output) -> None:
     assert run(["certificates", "show", str(folder / "node-1.pem"), str(folder / "alice.pem"), "--format=json"]) == 0
     node, alice = json.loads(capsys.readouterr().out)["certificates"]
