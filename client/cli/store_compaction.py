@@ -27,6 +27,8 @@ def missing(cluster: ClusterDescription, node_id: int, former_epoch: int) -> str
         return f"node {node_id} is {'leaving' if node is not None and not node.fenced else 'offline'}"
     partitions = [partition for topic in cluster.topics for partition in topic.partitions]
     behind = sum(node_id in one.replicas and node_id not in one.isr for one in partitions)
+    if behind and node.store_state == "full":
+        return f"node {node_id} is back, but full: {behind} partitions wait until it has space"
     return f"node {node_id} is back and catching up: {behind} partitions left" if behind else None
 
 

@@ -21,7 +21,7 @@ def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is
     cluster.kill(DOWN)
     while not any(one["fenced"] for one in penstock("broker", "list")["brokers"]):
         time.sleep(POLL_S)
-    missing = [{"node_id": DOWN, "partitions": [0, 1, 2], "down": True}]
+    missing = [{"node_id": DOWN, "partitions": [0, 1, 2], "down": True, "cause": "down"}]
     create = ("topic", "create", "orders", "--partitions", "3", "--replication-factor", "3")
     assert penstock(*create, "--dry-run")["missing_replicas"] == missing
     assert penstock.text(*create).splitlines() == [
@@ -29,7 +29,9 @@ def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is
         f"node {DOWN} is down: 3 partitions will have a replica there as soon as it is back",
     ]
     extended = penstock("topic", "add-partitions", "orders", "--partitions", "4")
-    assert extended["missing_replicas"] == [{"node_id": DOWN, "partitions": [0, 1, 2, 3], "down": True}]
+    assert extended["missing_replicas"] == [
+        {"node_id": DOWN, "partitions": [0, 1, 2, 3], "down": True, "cause": "down"}
+    ]
     assert f"node {DOWN} is down: 4 partitions" in penstock.text("topic", "describe", "orders")
     problems = penstock("cluster", "health", code=10)["problems"]
     behind = [one["message"] for one in problems if one["reason"] == "UNDER_REPLICATED"]

@@ -124,4 +124,6 @@ def test_a_node_is_back_when_it_is_in_sync_since_a_later_registration() -> None:
     assert missing(described(node_epoch=19, fenced=True), 2, 19) == "node 2 is offline"
     assert missing(described(fenced=True), 2, 19) == "node 2 is offline"
     assert missing(described(isr=(1,)), 2, 19) == "node 2 is back and catching up: 1 partitions left"
+    full = missing(described(isr=(1,), store_state="full"), 2, 19)
+    assert full == "node 2 is back, but full: 1 partitions wait until it has space"
     assert missing(described(node_id=3), 2, 19) == "node 2 is offline"
