@@ -62,9 +62,10 @@ def status(settings: Settings) -> int:
 def health(settings: Settings) -> int:
     """Check that every partition has a leader and is fully replicated. Exit code 10 if not.
 
-    It also warns of slow disks, overload, wrong clocks and certificates that end. Partitions with the same problem
-    share a line; --format json lists each. For each problem it says how long it has lasted, what it means for clients,
-    and what helps. Without a controller it says which nodes do not answer, what still works, and what to do first.
+    It also warns of slow disks, overload, wrong clocks and certificates that end. Partitions or nodes with the same
+    problem share a line; --format json lists each. For each problem it says how long it has lasted, what it means for
+    clients, and what helps. Without a controller it says which nodes do not answer, what still works, and what to do
+    first.
 
     \b
     Example: penstock cluster health && echo all well

@@ -3,18 +3,18 @@
 from collections.abc import Iterable, Sequence
 
 from penstock.client import HealthProblem
-from penstock.protocol.health_advice import ADVICE, Advice, advice_for
+from penstock.protocol.health_advice import ADVICE, Advice, advice_for, advice_for_all
 
 __all__ = ["ADVICE", "Advice", "advice_for", "advice_lines"]
 
 
 def advice_lines(problems: Iterable[HealthProblem]) -> Sequence[str]:
     """Return the text for people: each reason once, with the names of its first problem."""
-    told: set[str] = set()
-    lines = []
+    by_reason: dict[str, list[HealthProblem]] = {}
     for problem in problems:
-        advice = None if problem.reason in told else advice_for(problem)
-        told.add(problem.reason)
-        if advice is not None:
-            lines += ["", problem.reason, f"  for clients: {advice.effect}", f"  what helps: {advice.remedy}"]
+        by_reason.setdefault(problem.reason, []).append(problem)
+    lines = []
+    for reason, alike in by_reason.items():
+        if (advice := advice_for_all(alike)) is not None:
+            lines += ["", reason, f"  for clients: {advice.effect}", f"  what helps: {advice.remedy}"]
     return lines

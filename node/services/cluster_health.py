@@ -9,7 +9,7 @@ from penstock.node.services.health import problems, warnings
 from penstock.node.services.health_onsets import Onsets
 from penstock.node.services.node_conditions import NodeConditions
 from penstock.node.services.unfinished import unfinished
-from penstock.protocol.health_advice import Advice, advice_for
+from penstock.protocol.health_advice import Advice, advice_for_all
 from penstock.protocol.health_lines import health_lines
 from penstock.raft.metadata.view import View
 from penstock.v1 import cluster_service_pb2 as pb
@@ -79,7 +79,7 @@ class ClusterHealth:
 def _lines(found: Iterable[pb.HealthProblem], *, is_warning: bool) -> Iterator[pb.HealthLine]:
     for line in health_lines(found):
         oldest = max(line.problems, key=lambda problem: problem.age_ms)
-        advice = advice_for(line.problems[0]) or Advice("", "")
+        advice = advice_for_all(line.problems) or Advice("", "")
         yield pb.HealthLine(
             reason=line.reason,
             message=line.text,

@@ -69,9 +69,13 @@ class NodeConditions(services.ConditionsServiceServicer):
         node = self._view.image.nodes.get(node_id)
         if node is None or node.fenced:  # meanwhile: that is a problem of its own
             return pb.ListConditionsResponse()
-        text = (
-            f"broker {node_id} does not answer broker {self._node_id}, "
-            "so nothing is known of its disk, load, clock and certificates"
-        )
-        silent = v1.HealthProblem(reason="BROKER_SILENT", message=text, metadata={"node_id": str(node_id)})
-        return pb.ListConditionsResponse(warnings=[silent])
+        return pb.ListConditionsResponse(warnings=[silent(node_id, self._node_id)])
+
+
+def silent(node_id: int, asked_by: int) -> v1.HealthProblem:
+    """Return the warning of a node that does not tell its conditions."""
+    text = (
+        f"broker {node_id} does not answer broker {asked_by}, "
+        "so nothing is known of its disk, load, clock and certificates"
+    )
+    return v1.HealthProblem(reason="BROKER_SILENT", message=text, metadata={"node_id": str(node_id)})

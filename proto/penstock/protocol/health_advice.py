@@ -1,7 +1,7 @@
 """What a problem of a cluster's health means for clients, and which command mends it. Pure."""
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from penstock.protocol.printable import printable
@@ -178,3 +178,19 @@ def advice_for(problem: Problem) -> Advice | None:
     if "backup" in names:  # an option may follow the name
         names["backup"] = shlex.join(printable(problem.metadata["backup"]).split())
     return Advice(found.effect, found.remedy.format_map(names))
+
+
+def advice_for_all(problems: Sequence[Problem]) -> Advice | None:
+    """Return the advice for problems of one reason: with the names of the first, and the other nodes that need it."""
+    advice = advice_for(problems[0])
+    others = [node for node in nodes_of(problems) if node not in nodes_of(problems[:1])]
+    if advice is None or not others or "{node_id}" not in ADVICE[problems[0].reason].remedy:
+        return advice
+    named = f"nodes {others}" if len(others) > 1 else f"node {others[0]}"
+    return Advice(advice.effect, f"{advice.remedy}. The same for {named}")
+
+
+def nodes_of(problems: Iterable[Problem]) -> list[int]:
+    """Return the ids of the nodes that problems are about, in order."""
+    named = (problem.metadata.get("node_id", "") for problem in problems)
+    return sorted({int(node_id) for node_id in named if node_id.isdecimal()})

@@ -1,12 +1,13 @@
 """The problems of a cluster's health, as lines for people. Pure.
 
-One dead node may be a problem of thousands of partitions. Those that have the same problem share a line.
+One dead node may be a problem of thousands of partitions. Those that have the same problem share a line. So do nodes.
 """
 
 from collections.abc import Iterable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
 from penstock.protocol.health_advice import Problem
+from penstock.protocol.health_of_nodes import detail_of, of_nodes
 
 NAMED_TOPICS = 3
 """So many topics of a line are named."""
@@ -25,14 +26,26 @@ class Line(NamedTuple, Generic[P]):
 
 def health_lines(problems: Iterable[P]) -> Sequence[Line[P]]:
     """Return the lines, in the order of the problems."""
-    lines: dict[tuple[str, str], list[P]] = {}
+    lines: dict[tuple[str, str | None], list[P]] = {}
     for problem in problems:
-        subject, text = _divided(problem)
-        lines.setdefault((problem.reason, text if subject else problem.message), []).append(problem)
-    return [
-        Line(reason, alike[0].message if len(alike) == 1 else f"{_partitions(alike)} {_of_many(text)}", alike)
-        for (reason, text), alike in lines.items()
-    ]
+        lines.setdefault((problem.reason, _shared(problem)), []).append(problem)
+    return [Line(reason, _text(alike, shared), alike) for (reason, shared), alike in lines.items()]
+
+
+def _shared(problem: Problem) -> str | None:
+    """Return the words that the problems of a line have in common. None: it is a line of nodes."""
+    if detail_of(problem) is not None:
+        return None
+    subject, text = _divided(problem)
+    return text if subject else problem.message
+
+
+def _text(alike: Sequence[Problem], shared: str | None) -> str:
+    if len(alike) > 1 and shared is None:
+        return of_nodes(alike)
+    if len(alike) > 1 and shared and _divided(alike[0])[0]:
+        return f"{_partitions(alike)} {_of_many(shared)}"
+    return alike[0].message
 
 
 def _divided(problem: Problem) -> tuple[str, str]:

@@ -1,0 +1,86 @@
+"""One text for a problem that several nodes have. Pure.
+
+Nodes of any version make the messages. One that has other words than those known here is not joined with others.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from penstock.protocol.health_advice import Problem, nodes_of
+
+NAMED_DETAILS = 3
+"""So many details of a line are shown."""
+
+
+class _Wording(NamedTuple):
+    one: str
+    """The pattern of one node's message, in which N is its id. The groups are the node's own details."""
+    many: str
+    """Begins the line."""
+    joint: str = " "
+    """Between the groups."""
+
+
+_SPACE = "delete or trim topics, or add space"
+_WORDINGS: Mapping[str, _Wording] = {
+    "BROKER_FENCED": _Wording("broker N (at .+) is fenced: .+", "{} are fenced: they have stopped or do not respond"),
+    "BROKER_DRAINING": _Wording("broker N is draining.*", "{} are draining"),
+    "BROKER_SILENT": _Wording(
+        "broker N does not answer .+",
+        "{} do not answer, so nothing is known of their disks, load, clocks and certificates",
+    ),
+    "BROKER_OVERLOADED": _Wording("broker N is overloaded: (.+)", "{} are overloaded"),
+    "VOTER_NOT_ADMITTED": _Wording(
+        "broker N came back with a new disk .+",
+        "{} came back with new disks and do not vote yet; until they do, no other broker's disk may be lost",
+    ),
+    "STORE_FULL": _Wording(
+        "the store of broker N is full.*",
+        f"the stores of {{}} are full, refuse writes and lead only if no other broker can: {_SPACE}",
+    ),
+    "STORE_NEARLY_FULL": _Wording(
+        "the store of broker N is nearly full.*", f"the stores of {{}} are nearly full: {_SPACE}"
+    ),
+    "DISK_SLOW": _Wording("the disk of broker N is slow: (.+)", "the disks of {} are slow"),
+    "CLOCK_OFF": _Wording("the clock of broker N (.+)", "the clocks of {} are off"),
+    "CERTIFICATE_ENDS": _Wording("the certificate (.+) of broker N ends (.+)", "certificates of {} end soon"),
+    "CERTIFICATE_ENDED": _Wording("the certificate (.+) of broker N ended (.+)", "certificates of {} have ended"),
+    "CERTIFICATE_UNUSABLE": _Wording(
+        "broker N goes on with the certificate that it read before: (.+)",
+        "new certificates of {} cannot be used, so the former ones are",
+    ),
+    "FILES_RUN_OUT": _Wording(
+        r"broker N has (\d+) files and connections open, and may open (\d+)",
+        "{} can soon open no more files and connections",
+        " of ",
+    ),
+    "OPEN_LISTENER": _Wording("other machines can reach broker N, and (.+)", "other machines can reach {}"),
+    "MOVES_WAIT": _Wording("(.+) cannot move to broker N: it is down", "partitions cannot move to {}, which are down"),
+    "COORDINATOR_FAILED": _Wording(
+        "the coordinator of (.+) has failed (.+) on broker N in the last 10 minutes.*",
+        "coordinators have failed on {} in the last 10 minutes, because of unexpected errors",
+    ),
+}
+"""By reason."""
+
+
+def detail_of(problem: Problem) -> str | None:
+    """Return what only this node's message says, which may be nothing. None: it cannot share a line."""
+    wording = _WORDINGS.get(problem.reason)
+    if wording is None or not problem.metadata.get("node_id", "").isdecimal():
+        return None
+    found = re.fullmatch(wording.one.replace("N", r"\d+"), problem.message)
+    return None if found is None else wording.joint.join(found.groups())
+
+
+def of_nodes(problems: Sequence[Problem]) -> str:
+    """Return the text for problems of one reason, all of which can share a line."""
+    nodes = nodes_of(problems)
+    text = _WORDINGS[problems[0].reason].many.format(f"brokers {nodes}" if len(nodes) > 1 else f"broker {nodes[0]}")
+    details = [detail_of(problem) for problem in problems]
+    if len(set(details)) == 1:
+        return f"{text}: {details[0]}" if details[0] else text
+    each = [f"broker {one.metadata['node_id']}: {detail}" for one, detail in zip(problems, details, strict=True)]
+    more = f"; and {len(each) - NAMED_DETAILS} more" if len(each) > NAMED_DETAILS else ""
+    return f"{text} ({'; '.join(each[:NAMED_DETAILS])}{more})"
