@@ -5,6 +5,8 @@ controller. Nor is it trusted after it has moved against the monotonic clock, be
 It is trusted again when both clocks have agreed on the new difference for a while, and most nodes' clocks agree too. A
 node that has not heard about other clocks yet trusts its own after the tolerance has passed: the controller then runs a
 version that does not report them.
+
+Where the clocks have no majority, as with two that differ, none is trusted. But none is called wrong for that.
 """
 
 TOLERANCE_MS = 60_000
@@ -27,8 +29,10 @@ class ClockTrust:
         """Wall time minus monotonic time after the clock was set, and the monotonic time at which that was noticed."""
         self._cluster: int | None = None
         """What most nodes' clocks say, minus monotonic time."""
+        self._agreed: int | None = None
+        """The same, when a majority last agreed on it."""
         self.ahead_ms = 0
-        """How far this clock is ahead of those, if that is more than the tolerance. Negative: behind."""
+        """How far this clock is ahead of that majority, if that is more than the tolerance. Negative: behind."""
 
     @property
     def trusted(self) -> bool:
@@ -40,10 +44,11 @@ class ClockTrust:
         """Whether the clock was set, and has not run correctly for long enough since."""
         return self._stepped is not None
 
-    def on_cluster_time(self, cluster_ms: int, monotonic_ms: int) -> None:
+    def on_cluster_time(self, cluster_ms: int, monotonic_ms: int, is_disputed: bool = False) -> None:
         """The controller reports what most nodes' clocks said at this monotonic time. 0: it does not know."""
         if cluster_ms:
             self._cluster = cluster_ms - monotonic_ms
+            self._agreed = self._agreed if is_disputed else self._cluster
 
     def observe(self, wall_ms: int, monotonic_ms: int) -> bool:
         """Compare the clocks, both read at the same moment. Return whether `trusted` has changed."""
@@ -51,7 +56,8 @@ class ClockTrust:
         if self._began_ms is None:
             self._began_ms, self._baseline = monotonic_ms, offset
         agrees = self._agrees_with_others(offset, monotonic_ms - self._began_ms)
-        self.ahead_ms = 0 if agrees or self._cluster is None else offset - self._cluster
+        ahead_ms = 0 if agrees or self._agreed is None else offset - self._agreed
+        self.ahead_ms = ahead_ms if abs(ahead_ms) > self._tolerance_ms else 0
         self._follow(offset, monotonic_ms, agrees=agrees)
         former, self._trusted = self._trusted, agrees and self._stepped is None
         return former != self._trusted

@@ -133,6 +133,28 @@ async def test_a_wrong_clock(nodes: DevCluster, disks: Disks) -> None:
                 await asyncio.sleep(POLL_S)
 
 
+async def test_a_wrong_clock_of_the_controller_is_not_blamed_on_the_others(nodes: DevCluster, disks: Disks) -> None:
+    async with Admin(nodes.bootstrap) as admin, asyncio.timeout(PATIENCE_S):
+        disks.preload(2).clock.skew(0.0)
+        while await find(admin, "CLOCK_OFF"):  # noqa: ASYNC110  as above
+            await asyncio.sleep(POLL_S)
+        await healthy(nodes)
+        controller = (await admin.describe_cluster()).controller
+        assert controller is not None
+
+        def logged() -> set[int]:
+            return {node for node in NODES if "CLOCK_OFF: " in nodes.log_path(node).read_text()[before[node] :]}
+
+        before = {node: len(nodes.log_path(node).read_text()) for node in NODES}
+        disks.preload(controller).clock.skew(7_200.0)
+        while not any("2 hours ahead" in one.message for one in (await admin.health()).warnings):  # noqa: ASYNC110  as above
+            await asyncio.sleep(POLL_S)
+        await admin.create_topic("after-the-jump", partitions=3)
+        await healthy(nodes)
+        assert logged() == {controller}
+        disks.preload(controller).clock.skew(0.0)
+
+
 async def test_a_certificate_that_ends(tmp_path: Path) -> None:
     secured = Secured(tmp_path, **CALM)
     soon = dt.datetime.now(dt.UTC) + dt.timedelta(days=10)

@@ -94,12 +94,9 @@ class ControllerCore:
     # ---- nodes
 
     def on_heartbeat(
-        self, image: MetadataImage, request: controller.HeartbeatRequest, now_ms: int, wall_ms: int
+        self, image: MetadataImage, request: controller.HeartbeatRequest, now_ms: int
     ) -> controller.HeartbeatResponse:
-        """Answer a heartbeat. Raises NO_CONTROLLER if the node knows a later registration than this image.
-
-        `wall_ms`: this node's wall clock, to compare the nodes' clocks with.
-        """
+        """Answer a heartbeat. Raises NO_CONTROLLER if the node knows a later registration than this image."""
         node = image.nodes.get(request.node_id)
         if node is not None and node.node_epoch < request.node_epoch:
             raise PenstockError(
@@ -108,9 +105,9 @@ class ControllerCore:
         if node is None or node.fenced or node.node_epoch != request.node_epoch:
             return _answer(image, controller.HEARTBEAT_STATUS_REGISTER)
         self._sessions.heard(request.node_id, now_ms)
-        self._reports.heard(request, wall_ms)
+        self._reports.heard(request, now_ms)
         answer = _answer(image, controller.HEARTBEAT_STATUS_OK)
-        answer.wall_time_ms = self._reports.cluster_time_ms(image, wall_ms)
+        answer.wall_time_ms, answer.clocks_disagree = self._reports.cluster_time(image, now_ms)
         if request.draining:
             self._stopping[node.node_id] = node.node_epoch
             self._leaders.update(image, now_ms)

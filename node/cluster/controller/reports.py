@@ -1,15 +1,18 @@
 """What nodes report in heartbeats: how full their stores are, and their clocks. Pure; one instance for each term.
 
 A new controller gets all of this again within one heartbeat interval. A store's state becomes a command if it differs
-from the metadata. Clocks are kept as differences to this node's clock, so they do not become outdated.
+from the metadata. Clocks are kept as differences to this node's monotonic clock: so they do not become outdated, and a
+jump of this node's wall clock does not move them.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from statistics import median
+from typing import NamedTuple
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.clock_trust import TOLERANCE_MS
 from penstock.raft.metadata.command import COMPACTION_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo
 from penstock.raft.metadata.isr import is_full
@@ -23,7 +26,16 @@ class NodeReport:
     node_epoch: int
     store_state: int
     clock_ahead_ms: int | None
-    """The node's wall clock minus this node's; None: not reported."""
+    """The node's wall clock minus this node's monotonic one; None: not reported."""
+
+
+class ClusterTime(NamedTuple):
+    """What the live nodes' clocks say."""
+
+    wall_ms: int
+    """Their median. 0: most of them have not reported theirs."""
+    is_disputed: bool = False
+    """No majority of them is near it, as between two that differ. So it does not tell whose clock is off."""
 
 
 class HeartbeatReports:
@@ -34,9 +46,9 @@ class HeartbeatReports:
         self._checked: tuple[MetadataImage, frozenset[int]] | None = None
         """The last image, and its result of `full_members`."""
 
-    def heard(self, request: controller.HeartbeatRequest, wall_ms: int) -> None:
-        """Record a heartbeat of a node's current registration. `wall_ms`: this node's clock on receipt."""
-        ahead = request.wall_time_ms - wall_ms if request.wall_time_ms else None
+    def heard(self, request: controller.HeartbeatRequest, now_ms: int) -> None:
+        """Record a heartbeat of a node's current registration. `now_ms`: the monotonic time of receipt."""
+        ahead = request.wall_time_ms - now_ms if request.wall_time_ms else None
         state = request.store_state if request.store_state in common.StoreState.values() else 0
         self._reports[request.node_id] = NodeReport(request.node_epoch, state, ahead)
 
@@ -60,11 +72,15 @@ class HeartbeatReports:
             return [pb.MetadataCommand(raise_feature_level=raised)]
         return [pb.MetadataCommand(note_store_state=note) for note in store_state_commands]
 
-    def cluster_time_ms(self, image: MetadataImage, wall_ms: int) -> int:
-        """Return the median of the live nodes' clocks, or 0 until most of them have reported theirs."""
+    def cluster_time(self, image: MetadataImage, now_ms: int) -> ClusterTime:
+        """Return what the clocks say at this monotonic time."""
         live = [node for node in image.nodes.values() if not node.fenced]
         ahead = [report.clock_ahead_ms for report in self._present(image).values() if report.clock_ahead_ms is not None]
-        return wall_ms + round(median(ahead)) if 2 * len(ahead) > len(live) else 0
+        if 2 * len(ahead) <= len(live):
+            return ClusterTime(0)
+        middle = round(median(ahead))
+        near = sum(abs(one - middle) <= TOLERANCE_MS for one in ahead)
+        return ClusterTime(now_ms + middle, is_disputed=2 * near <= len(live))
 
     def _present(self, image: MetadataImage) -> Mapping[int, NodeReport]:
         """Return the reports of live nodes in their current registration."""

@@ -62,7 +62,7 @@ class Controller(TopicRequests):
         """Record that a node is alive."""
         del timeout_s
         core, image = self.active_core(), self.view.image
-        answer = core.on_heartbeat(image, request, self.clock(), self.wall_clock())
+        answer = core.on_heartbeat(image, request, self.clock())
         if request.draining or core.has_store_changes(image):
             self.wake()
         return answer

@@ -18,7 +18,7 @@ from penstock.node.cluster.controller.controller_term import TICK_S, ControllerT
 from penstock.node.cluster.controller.core import ControllerCore, Timing
 from penstock.node.cluster.controller.news import news
 from penstock.node.cluster.controller.voter_keeper import Configuration, VoterKeeper
-from penstock.node.process.clock import monotonic_ms, occasion, wall_ms
+from penstock.node.process.clock import monotonic_ms, occasion
 from penstock.node.settings.config import Limits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -100,7 +100,6 @@ class ControllerShell:
         self.limits = limits
         self.rng = rng or random.SystemRandom()
         self.clock = clock
-        self.wall_clock = wall_ms
         self._timing = Timing(limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms)
         self._refuses = refuses
         self._voters = VoterKeeper(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))

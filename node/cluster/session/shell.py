@@ -48,8 +48,8 @@ class Session:
     """Called with the current start id of an answered registration: the store may forget earlier ones."""
     store_state: Callable[[], "common_pb2.StoreState.ValueType"]
     """Returns the store's state for heartbeats; see `tell`."""
-    on_cluster_time: list[Callable[[int, int], None]]
-    """Called with (median of the nodes' wall clocks, monotonic ms of that moment) for answered heartbeats."""
+    on_cluster_time: list[Callable[[int, int, bool], None]]
+    """Called with (median of the nodes' wall clocks, monotonic ms of that moment, whether no majority is near it)."""
 
     def __init__(
         self,
@@ -201,7 +201,8 @@ class Session:
         sent_ms = self._clock()
         response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)
         if response.wall_time_ms:
-            self._call(self.on_cluster_time, response.wall_time_ms, (sent_ms + self._clock()) // 2)
+            at_ms = (sent_ms + self._clock()) // 2
+            self._call(self.on_cluster_time, response.wall_time_ms, at_ms, response.clocks_disagree)
         known = response.status == controller.HEARTBEAT_STATUS_OK
         if not known:
             _log.warning("the controller no longer knows this node's registration: registering again")

@@ -111,3 +111,19 @@ def test_a_controller_that_does_not_tell_leaves_the_monotonic_clock() -> None:
     assert clocks.changes == [True, False]
     clocks.run(SETTLE_MS + STEP_MS)
     assert clocks.changes == [True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("was_agreed", "ahead_ms", "named_ms"),
+    [(False, 0, 0), (False, 7_200_000, 0), (True, 0, 0), (True, 7_200_000, 7_200_000)],
+)
+def test_of_two_clocks_that_differ_none_is_trusted_and_only_one_that_is_known_to_be_off_is_named(
+    was_agreed: bool, ahead_ms: int, named_ms: int
+) -> None:
+    trust = ClockTrust()
+    if was_agreed:
+        trust.on_cluster_time(WALL, 0)
+    trust.on_cluster_time(WALL + 3_600_000, 0, is_disputed=True)
+    for now_ms in (0, 2 * TOLERANCE_MS):
+        trust.observe(WALL + ahead_ms + now_ms, now_ms)
+        assert (trust.trusted, trust.ahead_ms) == (False, named_ms)

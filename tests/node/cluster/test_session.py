@@ -82,7 +82,7 @@ class Stand:
         self.controller = FakeController(self.view)
         self.changes: list[tuple[int | None, bool]] = []
         self.accepted: list[bytes] = []
-        self.cluster_times: list[tuple[int, int]] = []
+        self.cluster_times: list[tuple[int, int, bool]] = []
         self.store_state: common.StoreState.ValueType = common.STORE_STATE_OK
         self.session = Session(
             lambda: metadata_pb2.Registration(node_id=1, start_ids=[b"old", b"new"]),
@@ -93,7 +93,7 @@ class Stand:
         )
         self.session.wall_clock = lambda: 1_000_000 + self.now_ms
         self.session.store_state = lambda: self.store_state
-        self.session.on_cluster_time.append(lambda cluster_ms, at_ms: self.cluster_times.append((cluster_ms, at_ms)))
+        self.session.on_cluster_time.append(lambda *told: self.cluster_times.append(told))
         self.session.on_change.append(lambda node_epoch, serving: self.changes.append((node_epoch, serving)))
         self.session.on_accepted.append(self.accepted.append)
 
@@ -286,4 +286,4 @@ async def test_heartbeats_tell_the_store_and_the_clock_at_once_when_it_changed(s
     await stand.until(lambda: len(stand.controller.heartbeats) == 2)
     told = [(beat.store_state, beat.wall_time_ms) for beat in stand.controller.heartbeats]
     assert told == [(1, 1_000_300), (3, 1_000_305)]
-    await stand.until(lambda: stand.cluster_times == [(777, 305)])
+    await stand.until(lambda: stand.cluster_times == [(777, 305, False)])

@@ -288,6 +288,7 @@ class HeartbeatResponse(_message.Message):
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     LEADERSHIPS_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
+    CLOCKS_DISAGREE_FIELD_NUMBER: _builtins.int
     status: Global___HeartbeatStatus.ValueType
     metadata_version: _builtins.int
     """of the controller"""
@@ -295,6 +296,8 @@ class HeartbeatResponse(_message.Message):
     """that could still move to another node; counted while draining"""
     wall_time_ms: _builtins.int
     """what most nodes' clocks say: their median; 0: not known"""
+    clocks_disagree: _builtins.bool
+    """no majority of them is near that median: it does not tell whose clock is off"""
     def __init__(
         self,
         *,
@@ -302,10 +305,11 @@ class HeartbeatResponse(_message.Message):
         metadata_version: _builtins.int = ...,
         leaderships: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
+        clocks_disagree: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leaderships", b"leaderships", "metadata_version", b"metadata_version", "status", b"status", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clocks_disagree", b"clocks_disagree", "leaderships", b"leaderships", "metadata_version", b"metadata_version", "status", b"status", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

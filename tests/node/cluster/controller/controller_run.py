@@ -70,7 +70,7 @@ class ControllerRun:
             store_state=store_state or self.stores.get(node_id, 0),
             wall_time_ms=wall_ms,
         )
-        return self.core.on_heartbeat(self.world.image, request, self.now_ms, WALL_MS + self.now_ms)
+        return self.core.on_heartbeat(self.world.image, request, self.now_ms)
 
     def fenced(self) -> set[int]:
         """Return the fenced nodes."""

@@ -112,6 +112,24 @@ def test_the_answer_has_the_median_of_the_live_nodes_clocks() -> None:
     assert rule.heartbeat(1, wall_ms=here + 11_000).wall_time_ms == here + 10_750
 
 
+def test_a_jump_of_one_clock_does_not_move_those_of_the_others() -> None:
+    rule = ruled()
+    here = WALL_MS + rule.now_ms
+    for node_id in (1, 2, 3):
+        rule.heartbeat(node_id, wall_ms=here)
+    answers = [rule.heartbeat(2, wall_ms=here), rule.heartbeat(1, wall_ms=here + 7_200_000)]
+    assert [(answer.wall_time_ms, answer.clocks_disagree) for answer in answers] == [(here, False)] * 2
+
+
+def test_a_median_that_most_clocks_are_far_from_is_disputed() -> None:
+    rule = ruled()
+    here = WALL_MS + rule.now_ms
+    rule.heartbeat(1, wall_ms=here)
+    assert rule.heartbeat(2, wall_ms=here + 7_200_000).clocks_disagree  # either may be right
+    assert not rule.heartbeat(3, wall_ms=here + 500).clocks_disagree
+    assert rule.heartbeat(3, wall_ms=here - 7_200_000).clocks_disagree  # three opinions
+
+
 def test_nodes_that_do_not_tell_their_clock_do_not_count() -> None:
     rule = ruled()
     here = WALL_MS + rule.now_ms
