@@ -1,17 +1,52 @@
-"""Builds the compiled modules, which make clients faster. Everything else is in pyproject.toml.
+"""Builds the compiled modules, which make clients faster, and notes the commit. All else is in pyproject.toml.
 
-They are optional: without a compiler, or with PENSTOCK_PURE=1, the package has only Python.
+The modules are optional: without a compiler, or with PENSTOCK_PURE=1, the package has only Python.
 """
 
 import os
 import platform
+import runpy
 import sysconfig
+from pathlib import Path
 
 from setuptools import Extension, setup
+from setuptools.command.build_py import build_py
+from setuptools.command.sdist import sdist
 
 STABLE_ABI = "cp311"
 """One wheel serves this version of CPython and all later ones."""
+PACKAGE = Path(__file__).resolve().parent / "penstock"
 
+
+def note_commit(tree: str) -> None:
+    """Write the commit into the package of a tree that is being built, also over that of an earlier build."""
+    build = runpy.run_path(str(PACKAGE / "_build.py"))
+    stamp = Path(tree, "penstock", build["STAMP"])
+    commit = build["commit_of"](str(PACKAGE))
+    stamp.unlink(missing_ok=True)  # it may be a hard link to a source
+    stamp.write_text(commit)
+
+
+class BuildWithCommit(build_py):
+    """For wheels."""
+
+    def run(self) -> None:
+        """Copy the sources. An editable installation reads the commit from its checkout."""
+        super().run()
+        if not self.editable_mode:
+            note_commit(self.build_lib)
+
+
+class SourcesWithCommit(sdist):
+    """For sdists, which have no repository."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        """Copy the sources."""
+        super().make_release_tree(base_dir, files)
+        note_commit(base_dir)
+
+
+commands = {"build_py": BuildWithCommit, "sdist": SourcesWithCommit}
 pure = (
     os.environ.get("PENSTOCK_PURE", "") not in ("", "0")
     or platform.python_implementation() != "CPython"
@@ -26,6 +61,6 @@ compiled = [
     }.items()
 ]
 if pure:
-    setup()
+    setup(cmdclass=commands)
 else:
-    setup(ext_modules=compiled, options={"bdist_wheel": {"py_limited_api": STABLE_ABI}})
+    setup(cmdclass=commands, ext_modules=compiled, options={"bdist_wheel": {"py_limited_api": STABLE_ABI}})

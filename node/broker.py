@@ -91,6 +91,7 @@ class Broker:
         self._to_compact = False
         self._is_writing = False
         self.clock_trust = ClockTrust()
+        self._commit = self._platform.commit()
         self._reported_state = RoomState.OK
 
     async def run(self) -> bool:
@@ -107,11 +108,12 @@ class Broker:
             await self._start_listeners(stack)
             await self._start_session(stack)
             _log.info(
-                "node %d of cluster %s serves clients at %s, with Penstock %s",
+                "node %d of cluster %s serves clients at %s, with Penstock %s%s",
                 self.config.node_id,
                 self._store.identity.cluster_id,
                 self.config.client_listen,
                 __version__,
+                self._commit and f" (commit {self._commit})",
             )
             await self._stopping.wait()
             await self._drain()
@@ -340,6 +342,7 @@ class Broker:
             self._store.start_ids(),
             self._raft,
             clean=self._clean.all_clean,
+            commit=self._commit,
         )
 
     # ---- listeners

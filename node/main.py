@@ -15,6 +15,7 @@ from typing import Annotated
 import typer
 
 from penstock import __version__
+from penstock._build import with_commit
 from penstock.node.guard.access.founding import name_administrator
 from penstock.node.process.clock import wall_ms
 from penstock.node.process.log_output import configure_logging
@@ -31,7 +32,7 @@ _log = logging.getLogger(__name__)
 
 def _version(wanted: bool) -> None:
     if wanted:
-        typer.echo(f"penstockd {__version__}")
+        typer.echo(f"penstockd {with_commit(__version__)}")
         raise typer.Exit
 
 

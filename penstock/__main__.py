@@ -3,12 +3,13 @@
 import sys
 
 from penstock import __version__
+from penstock._build import with_commit
 
 
 def main() -> None:
     """Entry point."""
     if sys.argv[1:] == ["--version"]:
-        print(f"penstock {__version__}")
+        print(f"penstock {with_commit(__version__)}")
         return
     from penstock.client import cli  # noqa: PLC0415  see above
 

@@ -42,6 +42,7 @@ from penstock.client.places import FoundPlace, named
 from penstock.client.records import BeforeEnd, Isolation, PartitionOffset, Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.versions import NodeVersion
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
 
 USAGE_TIMEOUT_MS = 5_000
@@ -455,6 +456,7 @@ def _partition(partition: topic_service_pb2.Partition) -> PartitionDescription:
 
 
 def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
+    version, commit = NodeVersion.of(broker.version)  # an older node passes on what a newer one has registered
     return BrokerDescription(
         node_id=broker.node_id,
         host=broker.host,
@@ -464,7 +466,8 @@ def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
         fenced=broker.fenced,
         durability=_DURABILITY.get(broker.durability, str(broker.durability)),
         voter=broker.voter,
-        version=broker.version,
+        version=version,
         store_state=_STORE_STATES.get(broker.store_state),
         draining=broker.draining,
+        commit=broker.commit or commit or None,
     )

@@ -93,6 +93,8 @@ class BrokerDescription:
     """How full the store was at the last report: "ok", "nearly-full" or "full". None: there was no report."""
     draining: bool = False
     """The node is about to stop, or to leave. It gets no leadership and no new partition until it is started again."""
+    commit: str | None = None
+    """The first digits of the git commit that it was built from. None: that is not known."""
 
 
 @dataclass(frozen=True, slots=True)

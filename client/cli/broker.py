@@ -5,7 +5,7 @@ from typing import Annotated, Any
 import typer
 
 from penstock.client import Admin, BrokerDescription, BrokerUsage
-from penstock.client.cli.cluster import broker_document, brokers_table
+from penstock.client.cli.cluster import broker_document, brokers_table, with_commits
 from penstock.client.cli.output import EXIT_OK, Cell, Table, ask, show
 from penstock.client.cli.partition_logs import show_logs
 from penstock.client.cli.settings import Settings, command
@@ -36,7 +36,7 @@ def list_(settings: Settings) -> int:
         }
         table = brokers_table(cluster.brokers, cluster.controller)
         rows = [(*row, *_store_cells(of)) for row, of in zip(table.rows, used, strict=True)]
-        show(settings, document, Table((*table.columns, *STORE_COLUMNS), rows))
+        show(settings, document, with_commits(Table((*table.columns, *STORE_COLUMNS), rows), cluster.brokers))
         return EXIT_OK
 
     return ask(settings, once)

@@ -114,7 +114,7 @@ def describe(settings: Settings) -> int:
             cells = [coordinators.of_node(broker.node_id) for broker in cluster.brokers]
             rows = [(*row, *more) for row, more in zip(table.rows, cells, strict=True)]
             table = Table((*table.columns, "offsets_partitions", "groups"), rows)
-        show(settings, document, head, table)
+        show(settings, document, head, with_commits(table, cluster.brokers))
         return EXIT_OK
 
     return ask(settings, once)
@@ -188,6 +188,12 @@ def brokers_table(brokers: tuple[BrokerDescription, ...], controller: int | None
         for broker in brokers
     ]
     return Table(("node", "address", "rack", "state", "role", "durability", "version"), rows)
+
+
+def with_commits(table: Table, brokers: Iterable[BrokerDescription]) -> Table:
+    """Add the commit to a table with a row for each broker. It comes last: scripts count the columns."""
+    rows = [(*row, broker.commit) for row, broker in zip(table.rows, brokers, strict=True)]
+    return Table((*table.columns, "commit"), rows)
 
 
 async def _without_controller(admin: Admin) -> NoController:

@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 from urllib.request import urlopen
 
 from penstock import __version__
+from penstock._build import commit
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.redaction import without_secrets
 
@@ -89,6 +90,7 @@ def environment() -> dict[str, Any]:
     """Describe this machine and its software."""
     return {
         "penstock": __version__,
+        "commit": commit() or None,
         "python": sys.version,
         "system": platform.platform(),
         "packages": {name: _version(name) for name in PACKAGES},

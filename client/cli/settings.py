@@ -331,8 +331,9 @@ def root(app: typer.Typer) -> None:
 def _show_version(wanted: bool) -> None:
     if wanted:
         from penstock import __version__  # noqa: PLC0415  only this option needs it
+        from penstock._build import with_commit  # noqa: PLC0415  the same
 
-        typer.echo(f"penstock {__version__}")
+        typer.echo(f"penstock {with_commit(__version__)}")
         raise typer.Exit
 
 

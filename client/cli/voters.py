@@ -99,6 +99,7 @@ def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | 
             "fenced" if one.fenced else "serving",
             "controller" if one.node_id == cluster.controller else None,
             one.version,
+            one.commit,
         )
         for one in present
     ]
@@ -108,13 +109,16 @@ def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | 
         lines.append(f"{_text(cluster.voter_change)}; `penstock cluster voters` shows when it is done")
     result = [] if asked is None else [_result(cluster, asked, dry_run=settings.dry_run)]
     document = {
-        "voters": [{"node_id": one.node_id, "fenced": one.fenced, "version": one.version} for one in present],
+        "voters": [
+            {"node_id": one.node_id, "fenced": one.fenced, "version": one.version, "commit": one.commit}
+            for one in present
+        ],
         "controller": cluster.controller,
         "survives": survives,
         "changing": _document(cluster.voter_change),
         **({"dry_run": _document(wish)} if wish is not None else {}),
     }
-    show(settings, document, *result, Table(("node", "address", "state", "role", "version"), rows), *lines)
+    show(settings, document, *result, Table(("node", "address", "state", "role", "version", "commit"), rows), *lines)
 
 
 def _result(cluster: ClusterDescription, asked: VoterChange, *, dry_run: bool) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.v1 import cluster_service_pb2 as cluster
 from penstock.v1 import topic_service_pb2 as topics
@@ -35,6 +36,7 @@ def topic_message(topic: TopicInfo) -> topics.Topic:
 
 def broker_message(node: NodeInfo) -> cluster.Broker:
     """Return a node as clients see it."""
+    version, commit = NodeVersion.of(node.version)
     return cluster.Broker(
         node_id=node.node_id,
         host=node.client_address.host,
@@ -44,7 +46,8 @@ def broker_message(node: NodeInfo) -> cluster.Broker:
         fenced=node.fenced,
         durability=node.durability,  # type: ignore[arg-type]  # a plain int of the enum
         voter=node.voter and node.may_vote,
-        version=node.version,
+        version=version,
+        commit=commit,
         store_state=node.store_state,  # type: ignore[arg-type]
         draining=node.draining,
     )

@@ -17,6 +17,7 @@ from typing import Protocol
 
 import grpc
 
+from penstock._build import commit
 from penstock.node.cluster.peers import channel_to, refuses
 from penstock.node.partitions.cleanup.compaction_process import PlannedWrite, plan
 from penstock.node.process.clean_stop import CleanMark
@@ -129,6 +130,10 @@ class Platform:
         return await refuses(endpoint)
 
     # ---- the process
+
+    def commit(self) -> str:
+        """Return the commit of the code that runs. Empty: it is not known."""
+        return commit()
 
     def open_files(self) -> tuple[int, int]:
         """Return how many files and connections the process has open, and how many it may have. 0: unknown."""

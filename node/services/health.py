@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import is_full, is_live
 from penstock.v1 import cluster_service_pb2 as pb
@@ -63,7 +64,7 @@ def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     """Nodes that are down count too: new features wait for them."""
     versions: dict[str, list[int]] = {}
     for node_id, node in sorted(image.nodes.items()):
-        versions.setdefault(node.version or "an unknown one", []).append(node_id)
+        versions.setdefault(NodeVersion.of(node.version).version or "an unknown one", []).append(node_id)
     if len(versions) > 1:
         message = ", ".join(f"{version} on {nodes}" for version, nodes in versions.items())
         yield pb.HealthProblem(reason="MIXED_VERSIONS", message=f"the brokers run different versions: {message}")

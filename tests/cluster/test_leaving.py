@@ -6,6 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from penstock import __version__
+from penstock._build import commit, with_commit
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.commands import Commands
@@ -24,6 +26,17 @@ def wait_for_state(penstock: Commands, node: int, field: str) -> None:
     """Wait until the metadata says so of a node."""
     while not next(one[field] for one in penstock("broker", "list")["brokers"] if one["node_id"] == node):
         time.sleep(POLL_S)
+
+
+def test_nodes_show_their_version_and_commit(cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    """So that one sees which of them are done in an upgrade."""
+    penstock = Commands(cluster, capsys)
+    asyncio.run(healthy(cluster))
+    listed = [*penstock("broker", "list")["brokers"], *penstock("cluster", "voters")["voters"]]
+    assert {(one["version"], one["commit"]) for one in listed} == {(__version__, commit() or None)}
+    for command in (("broker", "list"), ("cluster", "describe"), ("cluster", "voters")):
+        assert penstock.text(*command, "--format", "tsv").splitlines()[1].endswith(f"\t{commit()}")
+    assert f"with Penstock {with_commit(__version__)}" in cluster.log_path(1).read_text()
 
 
 def test_a_node_may_restart_only_while_the_others_carry_on(

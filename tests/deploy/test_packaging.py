@@ -15,10 +15,12 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from penstock import __version__
 from tests.ports import base_port
 
 ROOT = Path(__file__).parents[2]
 LINKS = {link.name: link.resolve() for link in (ROOT / "penstock").iterdir() if link.is_symlink()}
+COMMIT = "0123abcd"
 SHIPPED = (".py", ".pyi", ".proto", "py.typed", ".html", ".js", ".css", ".svg", ".c")
 
 
@@ -49,6 +51,8 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
         shutil.copytree(ROOT / name, copy / name, symlinks=True, ignore=ignore)
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, copy / name)
+    (copy / ".git").mkdir()
+    (copy / ".git" / "HEAD").write_text(COMMIT * 5)
     return copy
 
 
@@ -90,7 +94,23 @@ def test_a_wheel_built_from_the_sdist_is_the_same(tree: Path, wheel: Path, tmp_p
     with tarfile.open(build(tree, "sdist", tmp_path / "sdist")) as archive:
         archive.extractall(tmp_path / "source", **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
     (source,) = (tmp_path / "source").iterdir()
-    assert contents(build(source, "wheel", tmp_path / "wheel")) == contents(wheel)
+    again = build(source, "wheel", tmp_path / "wheel")
+    assert contents(again) == contents(wheel)
+    assert version_in(again, tmp_path / "installed") == f"penstock {__version__} (commit {COMMIT})"
+
+
+def version_in(wheel: Path, folder: Path) -> str:
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(folder)
+    command = [sys.executable, "-S", "-m", "penstock", "--version"]
+    return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True, timeout=280).stdout.strip()
+
+
+def test_the_wheel_knows_its_commit(wheel: Path, tmp_path: Path) -> None:
+    assert version_in(wheel, tmp_path) == f"penstock {__version__} (commit {COMMIT})"
+    (tmp_path / "penstock" / "COMMIT").write_text("")
+    command = [sys.executable, "-S", "-m", "penstock", "--version"]
+    assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=280) == f"penstock {__version__}\n"
 
 
 def test_one_wheel_has_the_compiled_code_for_all_pythons(wheel: Path) -> None:

@@ -7,6 +7,7 @@ from penstock import __version__
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.network.open_listeners import open_listeners
 from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.command import SUPPORTED_LEVEL
 from penstock.storage import StoreIdentity
 from penstock.v1 import common_pb2 as common
@@ -34,7 +35,13 @@ class Journal(Protocol):
 
 
 def registration(
-    config: NodeConfig, identity: StoreIdentity, start_ids: tuple[bytes, ...], journal: Journal, *, clean: bool
+    config: NodeConfig,
+    identity: StoreIdentity,
+    start_ids: tuple[bytes, ...],
+    journal: Journal,
+    *,
+    clean: bool,
+    commit: str = "",
 ) -> pb.Registration:
     """Return the registration of a node.
 
@@ -50,7 +57,7 @@ def registration(
         peer_address=_address(config.peer_advertise),
         rack=config.rack,
         durability=DURABILITIES[config.durability],
-        version=__version__,
+        version=NodeVersion(__version__, commit).registered(),
         supported_level=SUPPORTED_LEVEL,
         journal_id=journal.journal_id,
         may_vote=journal.may_vote,

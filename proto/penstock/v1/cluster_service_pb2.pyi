@@ -53,6 +53,7 @@ class Broker(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     STORE_STATE_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     host: _builtins.str
     """as advertised to clients"""
@@ -70,6 +71,8 @@ class Broker(_message.Message):
     """as it was last noted in the metadata"""
     draining: _builtins.bool
     """about to stop, or to leave: gets no leadership and no new partition until it registers again"""
+    commit: _builtins.str
+    """the first digits of the git commit that it was built from. Empty: not known"""
     def __init__(
         self,
         *,
@@ -84,10 +87,11 @@ class Broker(_message.Message):
         version: _builtins.str = ...,
         store_state: _common_pb2.StoreState.ValueType = ...,
         draining: _builtins.bool = ...,
+        commit: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["draining", b"draining", "durability", b"durability", "fenced", b"fenced", "host", b"host", "node_epoch", b"node_epoch", "node_id", b"node_id", "port", b"port", "rack", b"rack", "store_state", b"store_state", "version", b"version", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "host", b"host", "node_epoch", b"node_epoch", "node_id", b"node_id", "port", b"port", "rack", b"rack", "store_state", b"store_state", "version", b"version", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -179,10 +179,10 @@ async def test_brokers_tell_how_full_their_stores_are_and_a_dash_where_they_do_n
     penstock.cluster.of_an_older_version.add(2)
     await penstock.cluster.brokers[3].stop()
     listed = (await penstock("broker", "list")).out.decode().splitlines()
-    assert listed[0].split()[-4:] == ["STORE", "USED_BYTES", "CAPACITY_BYTES", "FREE_BYTES"]
-    assert [line.split()[-4:] for line in listed[1:]] == [["nearly-full", "85", "100", "7"], ["-"] * 4, ["-"] * 4]
+    assert listed[0].split()[7:] == ["STORE", "USED_BYTES", "CAPACITY_BYTES", "FREE_BYTES", "COMMIT"]
+    assert [line.split()[7:11] for line in listed[1:]] == [["nearly-full", "85", "100", "7"], ["-"] * 4, ["-"] * 4]
     table = (await penstock("broker", "list", "--format", "tsv")).out.decode().splitlines()
-    assert [line.split("\t")[-4:] for line in table[1:]] == [["nearly-full", "85", "100", "7"], [""] * 4, [""] * 4]
+    assert [line.split("\t")[7:11] for line in table[1:]] == [["nearly-full", "85", "100", "7"], [""] * 4, [""] * 4]
     brokers = (await penstock("broker", "list", "--format", "json")).json["brokers"]
     assert [broker["store_used_bytes"] for broker in brokers] == [85, None, None]
     assert [broker["retention_paused"] for broker in brokers] == [True, None, None]

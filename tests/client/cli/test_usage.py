@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from penstock import __version__
+from penstock._build import with_commit
 from penstock.client.cli import main, run
 
 
@@ -150,4 +151,7 @@ main()
 print(*sorted(name for name in sys.modules if name.partition(".")[0] in ("penstock", "grpc", "typer", "asyncio")))
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.splitlines() == [f"penstock {__version__}", "penstock penstock.__main__"]
+    assert done.stdout.splitlines() == [
+        f"penstock {with_commit(__version__)}",
+        "penstock penstock.__main__ penstock._build",
+    ]

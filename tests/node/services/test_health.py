@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2
+from penstock.node.network.api_messages import broker_message
 from penstock.node.services.health import problems, warnings
 from penstock.node.services.unfinished import unfinished
 from penstock.raft.metadata.image import Address, VoterChange
@@ -115,6 +116,17 @@ def test_nodes_of_different_versions_are_a_warning() -> None:
     (warning,) = warnings(replace(image, nodes={**nodes, 2: replace(nodes[2], version="0.2.0")}))
     assert warning.reason == "MIXED_VERSIONS"
     assert warning.message == "the brokers run different versions: 0.3.0 on [1, 3], 0.2.0 on [2]"
+
+
+def test_commits_are_shown_and_not_compared() -> None:
+    image = World.with_nodes(3).image
+    registered = {1: "0.4.0+0123abcd", 2: "0.4.0+4567cdef", 3: "0.4.0"}
+    nodes = {node_id: replace(node, version=registered[node_id]) for node_id, node in image.nodes.items()}
+    assert warnings(replace(image, nodes=nodes)) == []
+    shown = [(broker.version, broker.commit) for broker in map(broker_message, nodes.values())]
+    assert shown == [("0.4.0", "0123abcd"), ("0.4.0", "4567cdef"), ("0.4.0", "")]
+    (warning,) = warnings(replace(image, nodes={**nodes, 2: replace(nodes[2], version="0.5.0+4567cdef")}))
+    assert warning.message.endswith("0.4.0 on [1, 3], 0.5.0 on [2]")
 
 
 def test_a_node_that_is_down_cannot_become_a_voter() -> None:

@@ -205,6 +205,10 @@ class SimPlatform(Platform):
         self._machine.starts_since_loss.append(start_id)
         return start_id
 
+    def commit(self) -> str:
+        """None: what a seed does must not depend on it."""
+        return ""
+
     def unique_name(self) -> str:
         return f"{self.secret_rng.getrandbits(128):032x}"
 

@@ -352,6 +352,7 @@ class Registration(_message.Message):
     durability: _builtins.int
     """penstock.v1.Durability"""
     version: _builtins.str
+    """of Penstock; then "+" and the commit, if that is known"""
     supported_level: _builtins.int
     journal_id: _builtins.bytes
     """of its Raft journal"""

@@ -135,7 +135,13 @@ function drawNodes(element, answer, shares, where) {
       h("td", { class: "number" }, count(share.leaders)),
       h("td", { class: "number" }, count(share.replicas)),
       h("td", {}, store === "ok" || store === "unspecified" ? "ok" : badge(store, store === "full" ? "bad" : "warn")),
-      h("td", {}, broker.version, broker.node_id === where.node_id ? h("span", { class: "muted" }, " (this one)") : null),
+      h(
+        "td",
+        {},
+        broker.version,
+        broker.commit ? h("span", { class: "mono muted" }, ` ${broker.commit}`) : null,
+        broker.node_id === where.node_id ? h("span", { class: "muted" }, " (this one)") : null,
+      ),
     );
   });
   const names = ["Node", "State", "Address", "Rack", "Leads", "Replicas", "Store", "Version"];

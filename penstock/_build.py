@@ -1,0 +1,54 @@
+"""Which commit this code is from. It reads a few small files, and never runs git.
+
+A wheel or sdist has the file COMMIT, which setup.py writes with this module. A checkout has git's own files. Changes
+that are not committed do not show.
+"""
+
+import functools
+import os
+import re
+
+STAMP = "COMMIT"
+"""The file in the package. It is empty if the build did not know the commit."""
+DIGITS = 8
+
+_ID = re.compile(r"[0-9a-f]{8,64}")
+
+
+@functools.cache
+def commit() -> str:
+    """Return the first digits of the commit, as it was at the first call. Empty: it is not known."""
+    return commit_of(os.path.dirname(os.path.realpath(__file__)))
+
+
+def with_commit(version: str) -> str:
+    """Return the version of this code for people, with the commit if that is known."""
+    return f"{version} (commit {commit()})" if commit() else version
+
+
+def commit_of(package: str) -> str:
+    """Return the commit of the package in this folder, or nothing."""
+    found = _read(package, STAMP)
+    # Only a checkout has the links. A copy of the package may lie in the repository of another project.
+    if not found and os.path.islink(os.path.join(package, "client")):
+        found = _head(os.path.dirname(package))
+    return found[:DIGITS] if _ID.fullmatch(found) else ""
+
+
+def _head(root: str) -> str:
+    """Return what is checked out. In a linked worktree, `.git` is a file that names the folder."""
+    own = os.path.join(root, _read(root, ".git").removeprefix("gitdir: ") or ".git")
+    head = _read(own, "HEAD")
+    if not head.startswith("ref: "):
+        return head
+    name, shared = head.removeprefix("ref: "), os.path.join(own, _read(own, "commondir"))
+    packed = (line.partition(" ") for line in _read(shared, "packed-refs").splitlines())
+    return _read(shared, name) or next((found for found, _, ref in packed if ref == name), "")
+
+
+def _read(folder: str, name: str) -> str:
+    try:
+        with open(os.path.join(folder, name), encoding="utf-8", errors="surrogateescape") as file:
+            return file.read().strip()
+    except OSError:
+        return ""

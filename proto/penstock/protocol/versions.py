@@ -1,0 +1,24 @@
+"""The version that a node registers: `0.4.0+77362ccf` with its commit, else `0.4.0`. Pure.
+
+The commit travels in the same text, so that nodes of every version store it. Only what is before it is compared.
+"""
+
+from typing import NamedTuple, Self
+
+
+class NodeVersion(NamedTuple):
+    """The two parts."""
+
+    version: str
+    commit: str
+    """Empty: it is not known."""
+
+    @classmethod
+    def of(cls, registered: str) -> Self:
+        """Divide the text of a registration."""
+        version, _, commit = registered.partition("+")
+        return cls(version, commit)
+
+    def registered(self) -> str:
+        """Return the text for a registration."""
+        return f"{self.version}+{self.commit}" if self.commit else self.version
