@@ -95,7 +95,8 @@ class GrpcServers:
         topics = TopicService(parts.locator, reader, parts.controller_client)
         topic_service_pb2_grpc.add_TopicServiceServicer_to_server(topics, server)
         cluster_service_pb2_grpc.add_ClusterServiceServicer_to_server(self.cluster_service, server)
-        backup = BackupService(parts.locator, reader, MetadataRestorer(parts.view, parts.controller_client))
+        restorer = MetadataRestorer(parts.view, parts.controller_client)
+        backup = BackupService(parts.locator, reader, restorer, parts.node_health.restores)
         server.add_generic_rpc_handlers((producer.handler(), parts.consumer.handler(), backup.handler(), groups))
         parts.health.register(server)
 

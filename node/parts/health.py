@@ -50,6 +50,7 @@ class NodeHealth:
         )
         self._vitals = Vitals(measured, LoopPace(TICK_MS, limits.slow_loop_ms))
         self._conditions = NodeConditions(node_id, parts.view, self._vitals.present, parts.channel_to)
+        self.restores = self._conditions.restores
         self._faults = CoordinatorFaults(node_id, parts.view, parts.counters, parts.channel_to)
         self.cluster = ClusterHealth(
             HealthDependencies(

@@ -16,6 +16,7 @@ from penstock.node.partitions import AppendResult, Partition
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.locate import Locator
 from penstock.node.services.reader import MetadataReader
+from penstock.node.services.restore_activity import RestoreActivity
 from penstock.node.services.restored_batches import restored
 from penstock.node.services.status import Context
 from penstock.protocol.errors import PenstockError
@@ -33,10 +34,13 @@ DEFAULT_TIMEOUT_S = 30.0
 class BackupService:
     """Handlers of the service."""
 
-    def __init__(self, locator: Locator, reader: MetadataReader, restorer: MetadataRestorer) -> None:
+    def __init__(
+        self, locator: Locator, reader: MetadataReader, restorer: MetadataRestorer, activity: RestoreActivity
+    ) -> None:
         self._locator = locator
         self._reader = reader
         self._restorer = restorer
+        self._activity = activity
 
     async def read_metadata(self, request: pb.ReadMetadataRequest, context: Context) -> pb.ReadMetadataResponse:
         """Return the commands that make it again."""
@@ -62,6 +66,7 @@ class BackupService:
         if not request.backup or topic.config.restoring != request.backup:
             text = f"topic {topic.name!r} is not being restored from backup {request.backup!r}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        self._activity.note(self._reader.view.image, topic.topic_id, request.backup, monotonic_ms())
         batches = [restored(stored) for stored in request.batches]
         if any(former.last_offset + 1 != batch.base_offset for former, batch in pairwise(batches)):
             raise PenstockError(Reason.INVALID_ARGUMENT, "a batch does not begin where the one before it ends")

@@ -8,6 +8,7 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.health import problems, warnings
 from penstock.node.services.health_onsets import Onsets
 from penstock.node.services.node_conditions import NodeConditions
+from penstock.node.services.restore_activity import activity
 from penstock.node.services.unfinished import unfinished
 from penstock.protocol.health_advice import Advice, advice_for_all
 from penstock.protocol.health_lines import health_lines
@@ -53,6 +54,9 @@ class ClusterHealth:
             parts.conditions.of_all(), parts.other_problems(), parts.other_warnings()
         )
         report = self._of_metadata()
+        for warning in report.warnings:
+            if warning.reason == "RESTORE_UNFINISHED":
+                warning.message += f"; {activity(warning, of_nodes.restores, len(parts.conditions.asked()))}"
         report.problems.extend([*of_nodes.problems, *more])
         report.warnings.extend([*of_nodes.warnings, *warned])
         report.healthy = not report.problems

@@ -10,6 +10,7 @@ from penstock.internal.v1 import conditions_pb2 as pb
 from penstock.internal.v1 import conditions_pb2_grpc as services
 from penstock.node.cluster.vitals.shell import Lasting
 from penstock.node.process.clock import monotonic_ms
+from penstock.node.services.restore_activity import RestoreActivity
 from penstock.raft.metadata.view import View
 from penstock.v1 import cluster_service_pb2 as v1
 
@@ -32,6 +33,8 @@ class NodeConditions(services.ConditionsServiceServicer):
         self._view = view
         self._present = present
         self._channel_to = channel_to
+        self.restores = RestoreActivity(monotonic_ms())
+        """Is told of the requests of restores."""
 
     async def ListConditions(self, request: pb.ListConditionsRequest, context: Context) -> pb.ListConditionsResponse:  # noqa: N802
         """Return this node's conditions."""
@@ -45,15 +48,19 @@ class NodeConditions(services.ConditionsServiceServicer):
             names = {"node_id": str(self._node_id)} | ({"file": condition.file} if condition.file else {})
             found = answer.problems if condition.is_problem else answer.warnings
             found.add(reason=condition.reason, message=condition.message, metadata=names, age_ms=now_ms - since_ms)
+        answer.restores.extend(self.restores.sights(self._view.image, now_ms))
         return answer
 
     async def of_all(self) -> pb.ListConditionsResponse:
         """Return the conditions of all nodes that are not fenced. One that does not tell them gets a warning."""
-        live = {node.node_id for node in self._view.image.nodes.values() if not node.fenced}
         found = pb.ListConditionsResponse()
-        for answer in await asyncio.gather(*map(self._ask, sorted(live | {self._node_id}))):
+        for answer in await asyncio.gather(*map(self._ask, self.asked())):
             found.MergeFrom(answer)
         return found
+
+    def asked(self) -> list[int]:
+        """Return the nodes that `of_all` asks."""
+        return sorted({node.node_id for node in self._view.image.nodes.values() if not node.fenced} | {self._node_id})
 
     async def _ask(self, node_id: int) -> pb.ListConditionsResponse:
         if node_id == self._node_id:

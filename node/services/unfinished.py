@@ -23,7 +23,9 @@ def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
             backups.setdefault(topic.config.restoring, []).append(topic.name)
     for backup, names in sorted(backups.items()):
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
-        message = f"being restored from the backup {backup!r}, and not complete: {', '.join(names[:NAMED])}{more}"
+        name, skips, _ = backup.partition(" --skip-damaged")
+        source = f"{name!r}{skips and f' with{skips}'}"
+        message = f"being restored from the backup {source}, and not complete: {', '.join(names[:NAMED])}{more}"
         yield pb.HealthProblem(reason="RESTORE_UNFINISHED", message=message, metadata={"backup": backup})
 
 

@@ -40,20 +40,56 @@ class ListConditionsResponse(_message.Message):
 
     PROBLEMS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    RESTORES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_service_pb2.HealthProblem]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_service_pb2.HealthProblem]: ...
+    @_builtins.property
+    def restores(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreSight]:
+        """one for each restore that the node's metadata shows"""
+
     def __init__(
         self,
         *,
         problems: _abc.Iterable[_cluster_service_pb2.HealthProblem] | None = ...,
         warnings: _abc.Iterable[_cluster_service_pb2.HealthProblem] | None = ...,
+        restores: _abc.Iterable[Global___RestoreSight] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "restores", b"restores", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListConditionsResponse: _TypeAlias = ListConditionsResponse  # noqa: Y015
+
+@_typing.final
+class RestoreSight(_message.Message):
+    """What a node has seen of a restore that is not complete."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUP_FIELD_NUMBER: _builtins.int
+    QUIET_MS_FIELD_NUMBER: _builtins.int
+    HAS_SENT_FIELD_NUMBER: _builtins.int
+    backup: _builtins.str
+    """the setting `restoring` of its topics"""
+    quiet_ms: _builtins.int
+    """for so long, at least, the restore has sent this node nothing"""
+    has_sent: _builtins.bool
+    """it did send something then"""
+    def __init__(
+        self,
+        *,
+        backup: _builtins.str = ...,
+        quiet_ms: _builtins.int = ...,
+        has_sent: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "has_sent", b"has_sent", "quiet_ms", b"quiet_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreSight: _TypeAlias = RestoreSight  # noqa: Y015
