@@ -383,6 +383,7 @@ class Broker:
             first_served_s=lambda: self._first_served_s,
             is_stopping=self._stopping.is_set,
             compact_store=self._compact_store,
+            register_again=self._session.register_again,
         )
         if self._before_listening is not None:
             await self._before_listening()

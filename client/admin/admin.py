@@ -37,6 +37,7 @@ from penstock.client.admin.topic_config import ConfigValue, config_message, conf
 from penstock.client.admin.trimming import TrimPoint, points_of, trim
 from penstock.client.admin.voters import VoterAdmin, change_of
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
+from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.find_places import find_places
 from penstock.client.places import FoundPlace, named
 from penstock.client.records import BeforeEnd, Isolation, PartitionOffset, Timestamp, TopicPartition
@@ -340,7 +341,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         return DowntimeCheck(node_id, tuple(answer.objections), tuple(answer.single_replicas))
 
     async def retire_broker(self, node_id: int, *, unregister: bool = False, validate_only: bool = False) -> None:
-        """Take all leaderships from a node, and give it no new partition until it is started again.
+        """Take all leaderships from a node, and give it no new partition until `undrain_broker` or its next start.
 
         With `unregister`, the cluster forgets the node: it must have stopped, have no partitions, and be no voter.
         Raises InvalidRequestError.
@@ -353,6 +354,38 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
             cluster_service_pb2.RetireBrokerResponse,
             repeatable=not unregister,
         )
+
+    async def undrain_broker(self, node_id: int, *, validate_only: bool = False) -> bool:
+        """Undo `retire_broker` for a running node. Return whether it was draining. Moves of partitions go on.
+
+        Raises InvalidRequestError if there is no such node, UnavailableError if it is down or stopping, and
+        OutcomeUnknownError: then repeat the call. A node of an older version refuses with UNSUPPORTED.
+        """
+        address = await self._address_of(node_id)
+        request = cluster_service_pb2.UndrainBrokerRequest(
+            node_id=node_id, validate_only=validate_only, min_metadata_version=self._version
+        )
+        try:
+            answer = await self._open_session().caller.once(
+                lambda c: c.cluster.UndrainBroker,
+                request,
+                cluster_service_pb2.UndrainBrokerResponse,
+                address,
+                self._timeout_ms,
+                write=not validate_only,
+            )
+        except UnknownCallError:
+            text = f"the version of node {node_id} cannot do this: start the node again, which also ends its drain"
+            raise UnknownCallError(Reason.UNSUPPORTED, text) from None
+        self._version = max(self._version, answer.metadata_version)
+        return answer.was_draining
+
+    async def _address_of(self, node_id: int) -> str:
+        brokers = {broker.node_id: broker for broker in await self.list_brokers()}
+        if node_id not in brokers:
+            text = f"no node {node_id} is registered, only {sorted(brokers)}"
+            raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
+        return f"{brokers[node_id].host}:{brokers[node_id].port}"
 
     async def plan_replicas(self, replicas: Mapping[TopicPartition, Sequence[int]]) -> MovePlan:
         """Say what moving partitions to these nodes would mean. Partitions that are there already are left out.
@@ -380,15 +413,12 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         disk has no space for the copy, or if the node does not serve. Raises OutcomeUnknownError if the answer was
         lost.
         """
-        brokers = {broker.node_id: broker for broker in await self.list_brokers()}
-        if node_id not in brokers:
-            text = f"no node {node_id} is registered, only {sorted(brokers)}"
-            raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
+        address = await self._address_of(node_id)
         answer = await self._open_session().caller.once(
             lambda c: c.cluster.CompactStore,
             cluster_service_pb2.CompactStoreRequest(validate_only=validate_only),
             cluster_service_pb2.CompactStoreResponse,
-            f"{brokers[node_id].host}:{brokers[node_id].port}",
+            address,
             self._timeout_ms,
             write=not validate_only,
         )

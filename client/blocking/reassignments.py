@@ -37,6 +37,10 @@ class ReassignmentAdmin(SchemaAdmin):
         """See penstock.client.Admin.retire_broker."""
         self._run(self._inner.retire_broker(node_id, unregister=unregister, validate_only=validate_only))
 
+    def undrain_broker(self, node_id: int, *, validate_only: bool = False) -> bool:
+        """See penstock.client.Admin.undrain_broker."""
+        return self._run(self._inner.undrain_broker(node_id, validate_only=validate_only))
+
     def add_voter(self, node_id: int, *, validate_only: bool = False) -> None:
         """See penstock.client.Admin.add_voter."""
         self._run(self._inner.add_voter(node_id, validate_only=validate_only))

@@ -1,4 +1,4 @@
-"""`penstock broker drain`, `replace` and `decommission`: how nodes leave, for a while or for good."""
+"""`penstock broker drain`, `undrain`, `replace` and `decommission`: how nodes leave, for a while or for good."""
 
 import asyncio
 from typing import Annotated
@@ -8,7 +8,7 @@ import typer
 from penstock.client import Admin, BrokerDescription, InvalidRequestError, MovePlan
 from penstock.client.cli.moving import POLL_S, Wait, carry_out, finish, refusals, until_moved
 from penstock.client.cli.output import EXIT_OK, ask, say, show
-from penstock.client.cli.settings import Settings, command
+from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.topic import ask_people
 from penstock.protocol.reasons import Reason
 
@@ -18,7 +18,8 @@ Node = Annotated[int, typer.Argument(metavar="NODE", min=1, help="Id of the node
 def drain(settings: Settings, node: Node, wait: Wait = False) -> int:
     """Move all partitions and leaderships of a node to other nodes.
 
-    It gets no new ones until it is started again. The cluster goes on with the moves when this command has ended.
+    It gets no new ones until `penstock broker undrain`, or until it is started again. The cluster goes on with the
+    moves when this command has ended.
 
     \b
     Example: penstock broker drain 4 --wait
@@ -28,7 +29,32 @@ def drain(settings: Settings, node: Node, wait: Wait = False) -> int:
         plan = await admin.plan_without_node(node)
         _ask(settings, plan, node)
         await admin.retire_broker(node, validate_only=settings.dry_run)
-        return await carry_out(settings, admin, plan, wait=wait)
+        code = await carry_out(settings, admin, plan, wait=wait)
+        if settings.format is Format.TABLE and not settings.dry_run:
+            show(settings, {}, f"node {node} is draining until `penstock broker undrain {node}` or its next start")
+        return code
+
+    return ask(settings, once)
+
+
+def undrain(settings: Settings, node: Node) -> int:
+    """Let a drained node get partitions and leaderships again. It keeps running.
+
+    Moves that have begun go on, unless `penstock topic reassign TOPIC --cancel` ends them. Partitions that have left
+    come back with `penstock cluster balance`.
+
+    \b
+    Example: penstock broker undrain 4
+    """
+
+    async def once(admin: Admin) -> int:
+        was_draining = await admin.undrain_broker(node, validate_only=settings.dry_run)
+        done = (
+            "could stop draining" if settings.dry_run else "is no longer draining; `penstock cluster balance` fills it"
+        )
+        document = {"node_id": node, "was_draining": was_draining, "dry_run": settings.dry_run}
+        show(settings, document, f"node {node} {done if was_draining else 'is not draining'}")
+        return EXIT_OK
 
     return ask(settings, once)
 
@@ -116,5 +142,6 @@ async def _broker(admin: Admin, node: int) -> BrokerDescription:
 def register(app: typer.Typer) -> None:
     """Add the commands to `penstock broker`."""
     command(app, "drain", "bootstrap", "timeout", "dry_run", "yes")(drain)
+    command(app, "undrain", "bootstrap", "timeout", "dry_run")(undrain)
     command(app, "replace", "bootstrap", "timeout", "dry_run", "yes")(replace)
     command(app, "decommission", "bootstrap", "timeout", "dry_run", "yes")(decommission)

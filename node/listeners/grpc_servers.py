@@ -26,6 +26,7 @@ from penstock.node.services.reader import MetadataReader
 from penstock.node.services.schema_service import SchemaService
 from penstock.node.services.subscriptions.relayed import reading_of_metadata, relayed
 from penstock.node.services.topic_service import TopicService
+from penstock.node.services.undraining import Undraining
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2_grpc, schema_service_pb2_grpc, topic_service_pb2_grpc
@@ -80,6 +81,7 @@ class GrpcServers:
             quotas=parts.quotas,
         )
         service.health = parts.node_health.cluster.report
+        service.undraining = Undraining(node_id, reader, self._check_not_stopping, parts.register_again)
         return service
 
     def _check_not_stopping(self) -> None:

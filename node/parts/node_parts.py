@@ -70,3 +70,5 @@ class NodeParts:
     is_stopping: Callable[[], bool]
     compact_store: Callable[[], None]
     """Stops the node so that its store can be compacted."""
+    register_again: Callable[[], None]
+    """Gives the running node a new registration."""

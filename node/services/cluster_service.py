@@ -17,6 +17,7 @@ from penstock.node.services.paging import page
 from penstock.node.services.partition_logs import LogSource, list_logs
 from penstock.node.services.reader import MetadataReader
 from penstock.node.services.status import Context
+from penstock.node.services.undraining import Undraining
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.storage import Figures
 from penstock.v1 import cluster_service_pb2 as pb
@@ -59,6 +60,8 @@ class ClusterService(services.ClusterServiceServicer):
         self._store_usage = store_usage
         self.health: Callable[[], Awaitable[pb.GetHealthResponse]]
         """Set by whoever creates the service."""
+        self.undraining: Undraining
+        """The same."""
         self._closing = asyncio.Event()
 
     def close(self) -> None:
@@ -143,6 +146,10 @@ class ClusterService(services.ClusterServiceServicer):
         version = await retire(self._client, image, request, timeout_s)
         await self._reader.shows(version, context)
         return pb.RetireBrokerResponse(metadata_version=version)
+
+    async def UndrainBroker(self, request: pb.UndrainBrokerRequest, context: Context) -> pb.UndrainBrokerResponse:  # noqa: N802
+        """Let this node get leaderships and new partitions again."""
+        return await self.undraining.undrain(request, context)
 
     async def ChangeVoters(self, request: pb.ChangeVotersRequest, context: Context) -> pb.ChangeVotersResponse:  # noqa: N802
         """Begin to make a node a voter, or an observer."""

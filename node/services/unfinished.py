@@ -32,7 +32,7 @@ def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
 def _drains(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     for node_id, node in sorted(image.nodes.items()):
         if node.draining and not node.fenced:
-            message = f"broker {node_id} is draining, until it is started again"
+            message = f"broker {node_id} is draining, until it is undrained or started again"
             yield pb.HealthProblem(reason="BROKER_DRAINING", message=message, metadata={"node_id": str(node_id)})
 
 

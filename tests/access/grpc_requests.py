@@ -155,6 +155,7 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "ClusterService/CompactStore": lambda _: cluster.CompactStoreRequest(validate_only=True),
     "ClusterService/CheckDowntime": lambda _: cluster.CheckDowntimeRequest(node_id=1),
     "ClusterService/RetireBroker": lambda _: cluster.RetireBrokerRequest(node_id=1, validate_only=True),
+    "ClusterService/UndrainBroker": lambda _: cluster.UndrainBrokerRequest(node_id=1, validate_only=True),
     "ClusterService/ChangeVoters": lambda _: cluster.ChangeVotersRequest(node_id=1, voter=True, validate_only=True),
     "TopicService/CreateTopic": lambda w: topic.CreateTopicRequest(name=w.new_topic),
     "TopicService/ListTopics": lambda _: topic.ListTopicsRequest(page_size=1000),

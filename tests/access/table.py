@@ -45,6 +45,7 @@ ClusterService/ListLogs                   | DESCRIBE cluster          | refused 
 ClusterService/CompactStore               | ALTER cluster             | refused | refused | denied  | answers
 ClusterService/CheckDowntime              | DESCRIBE cluster          | refused | refused | denied  | shows
 ClusterService/RetireBroker               | ALTER cluster             | refused | refused | denied  | answers
+ClusterService/UndrainBroker              | ALTER cluster             | refused | refused | denied  | answers
 ClusterService/ChangeVoters               | ALTER cluster             | refused | refused | denied  | answers
 TopicService/CreateTopic                  | CREATE new topic          | refused | refused | denied  | changes
 TopicService/ListTopics                   | DESCRIBE topic            | refused | refused | nothing | shows

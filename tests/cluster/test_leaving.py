@@ -59,6 +59,36 @@ def test_a_node_may_restart_only_while_the_others_carry_on(
     assert "no node 9 is registered" in penstock("cluster", "restart-check", "9", code=1)["error"]["message"]
 
 
+async def test_a_drain_is_undone_while_the_node_runs_and_is_written_to(
+    cluster: DevCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    penstock = Commands(cluster, capsys)
+
+    async def undrain(*options: str) -> bool:
+        return bool((await asyncio.to_thread(penstock, "broker", "undrain", "2", *options))["was_draining"])
+
+    async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:
+        await admin.create_topic("staying", assignments=[[2], [1, 2], [2, 3]])
+        writer = Writer(producer, "staying")
+        await writer.more(100)
+        assert not await undrain()
+        await admin.retire_broker(2)
+        assert await admin.undrain_broker(2, validate_only=True)
+        assert await undrain("--dry-run")
+        assert [one.node_id for one in await admin.list_brokers() if one.draining] == [2]
+        assert await undrain()
+        assert not await admin.undrain_broker(2)
+        assert [(one.draining, one.voter) for one in await admin.list_brokers() if one.node_id == 2] == [(False, True)]
+        await writer.more(100)
+        await writer.stop()
+        assert writer.unknown == set()
+        check(writer, await read_all(cluster.bootstrap, "staying"))
+        await admin.delete_topic("staying")
+    assert cluster.log_path(2).read_text().count("serves clients at") == 1
+    refused = await asyncio.to_thread(penstock.text, "broker", "undrain", "9", code=1)
+    assert "no node 9 is registered" in refused
+
+
 async def test_a_node_is_replaced_drained_and_decommissioned_while_its_partitions_are_written_to(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

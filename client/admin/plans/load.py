@@ -95,7 +95,7 @@ def hindrances(cluster: ClusterDescription, leaving: int) -> str:
     causes = {
         "is down": [one for one in others if one.fenced],
         "is full": [one for one in others if not one.fenced and one.store_state == "full"],
-        "is draining until it is started again, and takes only what `penstock topic reassign TOPIC --to` gives it": [
+        "is draining, which `penstock broker undrain NODE` ends": [
             one for one in others if not one.fenced and one.draining
         ],
     }

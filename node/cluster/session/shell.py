@@ -104,6 +104,12 @@ class Session:
         self._core.hurry(self._clock())
         self._changed.set()
 
+    def register_again(self) -> None:
+        """Get a new node_epoch. The node does not serve until it has it. No effect while it stops."""
+        self._core.correct(self._clock())
+        self.tell()
+        self._announce()
+
     async def stop(self) -> None:
         """Stop without telling the controller, which will notice by itself."""
         self._unsubscribe()

@@ -170,6 +170,7 @@ _SERVICES: dict[str, dict[str, Rule]] = {
         "CompactStore": Rule(_cluster(ALTER), is_change=True),
         "CheckDowntime": Rule(_cluster(DESCRIBE)),
         "RetireBroker": Rule(_cluster(ALTER), is_change=True),
+        "UndrainBroker": Rule(_cluster(ALTER), is_change=True),
         "ChangeVoters": Rule(_cluster(ALTER), is_change=True),
     },
     "penstock.v1.TopicService": {

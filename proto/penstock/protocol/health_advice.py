@@ -51,8 +51,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "BROKER_DRAINING": Advice(
         "nothing changes; the node gives its leaderships away and gets no new partitions",
-        "nothing, if it is stopping or is to be removed. If it is to stay, start it again: "
-        "`penstock cluster restart-check {node_id}` says whether it may be stopped now",
+        "nothing, if it is stopping or is to be removed. If it is to stay: `penstock broker undrain {node_id}`",
     ),
     "VOTER_NOT_ADMITTED": Advice(
         "nothing changes; records may be lost if another disk is lost", "nothing: wait until all other voters run"

@@ -950,6 +950,54 @@ class RetireBrokerResponse(_message.Message):
 Global___RetireBrokerResponse: _TypeAlias = RetireBrokerResponse  # noqa: Y015
 
 @_typing.final
+class UndrainBrokerRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
+    """of the node that is asked; any other is refused"""
+    validate_only: _builtins.bool
+    min_metadata_version: _builtins.int
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.int = ...,
+        validate_only: _builtins.bool = ...,
+        min_metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["min_metadata_version", b"min_metadata_version", "node_id", b"node_id", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UndrainBrokerRequest: _TypeAlias = UndrainBrokerRequest  # noqa: Y015
+
+@_typing.final
+class UndrainBrokerResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WAS_DRAINING_FIELD_NUMBER: _builtins.int
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    was_draining: _builtins.bool
+    metadata_version: _builtins.int
+    def __init__(
+        self,
+        *,
+        was_draining: _builtins.bool = ...,
+        metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata_version", b"metadata_version", "was_draining", b"was_draining"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UndrainBrokerResponse: _TypeAlias = UndrainBrokerResponse  # noqa: Y015
+
+@_typing.final
 class ChangeVotersRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

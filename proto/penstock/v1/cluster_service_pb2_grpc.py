@@ -85,6 +85,11 @@ class ClusterServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_cluster__service__pb2.RetireBrokerRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_cluster__service__pb2.RetireBrokerResponse.FromString,
                 _registered_method=True)
+        self.UndrainBroker = channel.unary_unary(
+                '/penstock.v1.ClusterService/UndrainBroker',
+                request_serializer=penstock_dot_v1_dot_cluster__service__pb2.UndrainBrokerRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_cluster__service__pb2.UndrainBrokerResponse.FromString,
+                _registered_method=True)
         self.ChangeVoters = channel.unary_unary(
                 '/penstock.v1.ClusterService/ChangeVoters',
                 request_serializer=penstock_dot_v1_dot_cluster__service__pb2.ChangeVotersRequest.SerializeToString,
@@ -160,8 +165,16 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RetireBroker(self, request, context):
-        """The node gets no leadership and no new partition until it is started again. Or, with `unregister`: the cluster
-        forgets it. Then it must have stopped, have no partitions, and be no voter.
+        """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
+        `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UndrainBroker(self, request, context):
+        """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
+        when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -227,6 +240,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RetireBroker,
                     request_deserializer=penstock_dot_v1_dot_cluster__service__pb2.RetireBrokerRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_cluster__service__pb2.RetireBrokerResponse.SerializeToString,
+            ),
+            'UndrainBroker': grpc.unary_unary_rpc_method_handler(
+                    servicer.UndrainBroker,
+                    request_deserializer=penstock_dot_v1_dot_cluster__service__pb2.UndrainBrokerRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_cluster__service__pb2.UndrainBrokerResponse.SerializeToString,
             ),
             'ChangeVoters': grpc.unary_unary_rpc_method_handler(
                     servicer.ChangeVoters,
@@ -505,6 +523,33 @@ class ClusterService(object):
             '/penstock.v1.ClusterService/RetireBroker',
             penstock_dot_v1_dot_cluster__service__pb2.RetireBrokerRequest.SerializeToString,
             penstock_dot_v1_dot_cluster__service__pb2.RetireBrokerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UndrainBroker(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.ClusterService/UndrainBroker',
+            penstock_dot_v1_dot_cluster__service__pb2.UndrainBrokerRequest.SerializeToString,
+            penstock_dot_v1_dot_cluster__service__pb2.UndrainBrokerResponse.FromString,
             options,
             channel_credentials,
             insecure,

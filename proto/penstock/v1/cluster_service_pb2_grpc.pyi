@@ -53,8 +53,12 @@ class ClusterServiceStub:
     CheckDowntime: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]
     """May a node go offline for a while, as for a restart?"""
     RetireBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]
-    """The node gets no leadership and no new partition until it is started again. Or, with `unregister`: the cluster
-    forgets it. Then it must have stopped, have no partitions, and be no voter.
+    """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
+    `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+    """
+    UndrainBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.UndrainBrokerRequest, _cluster_service_pb2.UndrainBrokerResponse]
+    """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
+    when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
     """
     ChangeVoters: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ChangeVotersRequest, _cluster_service_pb2.ChangeVotersResponse]
     """Makes a node a voter of the metadata consensus, or takes its vote. Answered when it begins: `voter_change` of the
@@ -86,8 +90,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     CheckDowntime: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]  # type: ignore[assignment]
     """May a node go offline for a while, as for a restart?"""
     RetireBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]  # type: ignore[assignment]
-    """The node gets no leadership and no new partition until it is started again. Or, with `unregister`: the cluster
-    forgets it. Then it must have stopped, have no partitions, and be no voter.
+    """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
+    `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+    """
+    UndrainBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.UndrainBrokerRequest, _cluster_service_pb2.UndrainBrokerResponse]  # type: ignore[assignment]
+    """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
+    when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
     """
     ChangeVoters: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ChangeVotersRequest, _cluster_service_pb2.ChangeVotersResponse]  # type: ignore[assignment]
     """Makes a node a voter of the metadata consensus, or takes its vote. Answered when it begins: `voter_change` of the
@@ -176,8 +184,18 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.RetireBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.RetireBrokerResponse, _abc.Awaitable[_cluster_service_pb2.RetireBrokerResponse]]:
-        """The node gets no leadership and no new partition until it is started again. Or, with `unregister`: the cluster
-        forgets it. Then it must have stopped, have no partitions, and be no voter.
+        """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
+        `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+        """
+
+    @_abc_1.abstractmethod
+    def UndrainBroker(
+        self,
+        request: _cluster_service_pb2.UndrainBrokerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_service_pb2.UndrainBrokerResponse, _abc.Awaitable[_cluster_service_pb2.UndrainBrokerResponse]]:
+        """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
+        when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
         """
 
     @_abc_1.abstractmethod
