@@ -11,6 +11,9 @@ from penstock.protocol.reasons import Reason
 
 SAY_AFTER_S = 2.0
 """A warning is logged when an address has not been reached for this long. A broker that restarts may be faster."""
+PATIENCE = 5
+"""Where the addresses of other nodes work, one is blamed in the log only after so many times SAY_AFTER_S. More likely
+its node has just died, and a cluster that has lost its controller needs some seconds to notice."""
 
 
 class Advertiser(NamedTuple):

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 import grpc
 
 from penstock.client.errors import InvalidRequestError, RefusedError, TlsError, UnavailableError
-from penstock.client.network.advertised import SAY_AFTER_S, Advertiser, outage, unreachable
+from penstock.client.network.advertised import PATIENCE, SAY_AFTER_S, Advertiser, outage, unreachable
 from penstock.client.network.dependencies import ChannelOptions, Dial
 from penstock.client.network.proxy import DIRECT, is_local, proxy_for
 from penstock.client.network.refusals import Way, refused, refused_by_tls, unconnected
@@ -231,26 +231,25 @@ class Connections:
         address = connection.address
         if (refusal := await connection.tls_error()) is not None:
             return refusal
-        explained = await self._cause(connection)
-        if explained is None:
+        node = self.advertised_by(address)
+        if node is None or connection.way.proxy is not None:  # the proxy may be the cause
             return error
-        now_s = asyncio.get_running_loop().time()
-        if now_s - self._failing_since_s.setdefault(address, now_s) >= SAY_AFTER_S:
-            self._failing_since_s[address] = math.inf
-            _LOG.warning("%s", explained.message)
-        return explained
-
-    async def _cause(self, connection: Connection) -> UnavailableError | None:
-        """None: no node advertises the address, a proxy may be the cause, or the broker answers after all."""
-        address, node = connection.address, self.advertised_by(connection.address)
-        if node is None or connection.way.proxy is not None:
-            return None
         why = "" if connection.was_reached or node.is_fenced else await connection.reason()
         if why is None:
-            return None
+            return error
         others_answer = any(other.is_connected for other in self._open.values())
-        down = outage(address, node, was_reached=connection.was_reached, others_answer=others_answer)
-        return down or unreachable(address, node.node_id, self._address_map.get(address), why)
+        if down := outage(address, node, was_reached=connection.was_reached, others_answer=others_answer):
+            return self._logged(address, down, SAY_AFTER_S)
+        others_work = any(other.was_reached and self.advertised_by(other.address) for other in self._open.values())
+        wrong = unreachable(address, node.node_id, self._address_map.get(address), why)
+        return self._logged(address, wrong, SAY_AFTER_S * (PATIENCE if others_work else 1))
+
+    def _logged(self, address: str, error: UnavailableError, after_s: float) -> UnavailableError:
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._failing_since_s.setdefault(address, now_s) >= after_s:
+            self._failing_since_s[address] = math.inf
+            _LOG.warning("%s", error.message)
+        return error
 
     async def close(self) -> None:
         """Close all channels. This cancels the calls in progress."""

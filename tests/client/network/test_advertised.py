@@ -246,3 +246,19 @@ async def test_the_log_has_each_outage_of_a_node_once(
         await failure(client, address)
         assert [one.message for one in caplog.records] == [down(address, 3)] * outage
         await cluster.brokers[3].start()
+
+
+async def test_the_log_gives_the_cluster_time_to_notice_an_outage(
+    session: tuple[Cluster, ClientSession], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("penstock.client.network.connection.SAY_AFTER_S", 1_000.0)
+    caplog.set_level(logging.WARNING, "penstock.client")
+    cluster, client = session
+    address = await stop(cluster, client, 3)
+    await failure(client, address)
+    client.connections._failing_since_s[address] -= 1_000.0
+    await failure(client, address)
+    assert not caplog.records  # the metadata still says that the node is up
+    client.metadata.catalog.controller = None
+    told = await failure(client, address)
+    assert [one.message for one in caplog.records] == [told]
