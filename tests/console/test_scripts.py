@@ -1,6 +1,7 @@
 """Parts of the console's scripts do the same as their counterparts in Python. No node is needed."""
 
 import base64
+import importlib
 import json
 import random
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ from typing import Any
 import fastavro
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.json_format import ParseDict
 from playwright.sync_api import Page, Route
 
 from penstock.client.cli.csv_format import cell
@@ -187,3 +189,47 @@ def test_protobuf(page: Page) -> None:
         return protobufReader([fromBase64(file)])(fromBase64(data), 0);
     }"""
     assert page.evaluate(script, [text(file), text(data)]) == expected
+
+
+KNOWN: list[tuple[str, str, Any]] = [
+    ("protobuf.wrappers", "Int32Value", 0),
+    ("protobuf.wrappers", "StringValue", "é"),
+    ("protobuf.wrappers", "BoolValue", False),
+    ("protobuf.wrappers", "DoubleValue", "NaN"),
+    ("protobuf.wrappers", "FloatValue", "-Infinity"),
+    ("protobuf.struct", "Struct", {"a": [1.5, None, "b", False], "c": {}, "d": {"e": 0}}),
+    ("protobuf.field_mask", "FieldMask", "a.firstName,b"),
+    ("protobuf.empty", "Empty", {}),
+    ("type.date", "Date", {"year": 2026, "month": 1, "day": 31}),
+    ("type.money", "Money", {"currency_code": "EUR", "nanos": -5}),
+    ("type.color", "Color", {"red": 0.5, "alpha": 0.25}),
+    ("type.interval", "Interval", {"start_time": "2026-01-31T12:00:00Z"}),
+    ("type.postal_address", "PostalAddress", {"address_lines": ["a", "b"]}),
+]
+
+
+def test_types_that_come_with_protobuf_are_shown_as_its_json_has_them(page: Page) -> None:
+    cases = []
+    for module, name, shown in KNOWN:
+        inner = ParseDict(shown, getattr(importlib.import_module(f"google.{module}_pb2"), name)())
+        file = descriptor_pb2.FileDescriptorProto(name="a.proto", syntax="proto3")
+        field = file.message_type.add(name="A").field.add(name="it", number=1, label=1, type=11)
+        field.type_name = f".{inner.DESCRIPTOR.full_name}"
+        data = inner.SerializeToString()
+        cases.append([text(file.SerializeToString()), text(encode_path([0]) + bytes([10, len(data)]) + data)])
+    script = """async (cases) => {
+        const { protobufReader } = await import("/static/decoding/protobuf.js");
+        const { fromBase64 } = await import("/static/lib/bytes.js");
+        const { written } = await import("/static/lib/json.js");
+        return cases.map(([file, data]) => written(protobufReader([fromBase64(file)])(fromBase64(data), 0)));
+    }"""
+    assert [json.loads(one)["it"] for one in page.evaluate(script, cases)] == [shown for _, _, shown in KNOWN]
+
+
+def test_csv_has_what_the_page_shows_of_a_value_with_a_schema(page: Page) -> None:
+    script = """async () => (await import("/static/lib/csv.js")).csvLine({
+        topic: "t", partition: 0, offset: 1, timestampMs: 0, headers: [],
+        key: { bytes: Uint8Array.from([255]), json: null },
+        value: { bytes: Uint8Array.from([0, 0, 0, 0, 1, 2]), json: '{"n":1}' },
+    })"""
+    assert page.evaluate(script) == 't,0,1,1970-01-01 00:00:00.000,\\xff,"{""n"":1}",\n'

@@ -1,6 +1,7 @@
 // Reads Protobuf's binary encoding with the descriptor of a .proto file, which is itself a message of Protobuf.
 
 import { textOf, toBase64 } from "../lib/bytes.js";
+import { knownTypes } from "./known_types.js";
 import { Cursor, plain } from "./varint.js";
 
 const MAX_DEPTH = 100;
@@ -34,7 +35,7 @@ function parts(data, names) {
 
 /** Return a function that reads a message from some place on. `files`: descriptors, that of the message first. */
 export function protobufReader(files) {
-  const types = new Map();
+  const types = knownTypes();
   const roots = files.map((file) => defineFile(file, types));
   return (data, at) => {
     const cursor = new Cursor(data, at);
@@ -94,7 +95,7 @@ function message(cursor, type, types, depth) {
     else if (field.isList) (found[field.name] ??= []).push(...values);
     else found[field.name] = values.at(-1);
   }
-  return found;
+  return type.form ? type.form(found) : found;
 }
 
 /** Return the values of a field. Numbers of a list may come together. */
@@ -143,7 +144,7 @@ function converted(field, value, inner, types, depth) {
   }
 }
 
-/** Return a message of a type that comes with Protobuf. Its file is not among the schemas. */
+/** Return a time or a duration. A message of any other type that is not known stays bytes. */
 function wellKnown(name, data) {
   const [first, second] = [1, 2].map((number) => Array.from(fields(new Cursor(data))).find(([one]) => one === number)?.[2]);
   if (name === ".google.protobuf.Timestamp" || name === ".google.protobuf.Duration") {

@@ -1,6 +1,6 @@
 // Records as CSV, by the rules of `penstock consume --format csv`: an absent key or value is an empty cell, an empty one is
 // "", and bytes that are no text are \x and hexadecimal digits. Where a spreadsheet would take text for a formula, a ' is
-// before it.
+// before it. What has a schema is JSON, as on the page.
 
 import { hex, textOf } from "./bytes.js";
 import { field } from "./records.js";
@@ -26,9 +26,9 @@ export function cell(text) {
   return !text || NEEDS_QUOTES.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 }
 
-function dataCell(data) {
-  if (data === null) return "";
-  return cell(textOf(data) ?? `\\x${hex(data)}`);
+function dataCell({ bytes, json }) {
+  if (bytes === null) return "";
+  return cell(json ?? textOf(bytes) ?? `\\x${hex(bytes)}`);
 }
 
 function timeCell(ms) {
@@ -51,6 +51,6 @@ export const csvHead = `${COLUMNS.join(",")}\n`;
 
 export function csvLine(entry) {
   const { topic, partition, offset, timestampMs, key, value, headers } = entry;
-  const cells = [cell(topic), partition, offset, timeCell(timestampMs), dataCell(key.bytes), dataCell(value.bytes)];
+  const cells = [cell(topic), partition, offset, timeCell(timestampMs), dataCell(key), dataCell(value)];
   return `${[...cells, headersCell(headers)].join(",")}\n`;
 }
