@@ -9,12 +9,13 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Self
 
-from penstock.client import BatchDelivery, BufferFullError, Delivery, PenstockError, Producer
+from penstock.client import BatchDelivery, BufferFullError, Delivery, OutcomeUnknownError, PenstockError, Producer
 from penstock.client.bench.machine import now_ns
 from penstock.client.bench.payload import STAMP_BYTES, make_keys, make_values, stamp
 from penstock.client.bench.plan import Phase, Plan, Spread
 from penstock.client.bench.tally import Tally
 from penstock.client.producer.options import ProducerOptions
+from penstock.protocol.reasons import Reason
 
 BLOCK_RECORDS = 500
 """Maximum number of records that are sent before the event loop runs other tasks."""
@@ -25,6 +26,8 @@ STEP_S = 0.0005
 """Minimum sleep. Records that become due meanwhile are sent together. Event loops may round it up to 1 ms."""
 LONGEST_SLEEP_S = 0.2
 """Maximum sleep, and so the maximum delay of a stop."""
+AFTER_STOP_S = 5.0
+"""How long records in flight are waited for after a stop. Under a limit, they may need minutes."""
 
 
 class Sender:
@@ -35,6 +38,8 @@ class Sender:
         """Counts of the current phase."""
         self._plan = plan
         self._stop = stop
+        self._gave_up = False
+        """The producer was closed after a stop, with records in flight."""
         self._run_id = bytes.fromhex(plan.run_id)
         size = plan.record_bytes - (STAMP_BYTES if self._run_id else 0)
         self._values = make_values(size, compressible=plan.compressible, seed=plan.producer)
@@ -55,17 +60,36 @@ class Sender:
         await self._producer.abandon()
 
     async def run(self, phase: Phase) -> Tally:
-        """Run a phase until its end or the stop, and wait for the outcome of every record."""
+        """Run a phase until its end or the stop, and wait for the outcome of every record: see AFTER_STOP_S."""
         tally = self._begin()
         tally.first_ns = now_ns()
         ended = await _error_of(self._paced(phase) if self._plan.rate else self._flat_out(phase))
-        ended = await _error_of(self._producer.flush()) or ended or self._refused
+        ended = await self._flush() or ended or self._refused
         if ended is not None:  # the producer has failed, the topic was deleted, or records were refused before a batch
             tally.fail(ended, tally.missing)
             if not (tally.failed or tally.unknown):
                 raise ended
         tally.last_ns = tally.last_ns or now_ns()
         return tally
+
+    async def _flush(self) -> PenstockError | None:
+        """Return the error of the records that get no outcome of their own."""
+        if self._gave_up:
+            return None
+        flushing, stopped = (
+            asyncio.create_task(_error_of(self._producer.flush())),
+            asyncio.create_task(_set(self._stop)),
+        )
+        try:
+            await asyncio.wait([flushing, stopped], return_when=asyncio.FIRST_COMPLETED)
+            if flushing.done() or (await asyncio.wait([flushing], timeout=AFTER_STOP_S))[0]:
+                return flushing.result()
+        finally:
+            flushing.cancel()
+            stopped.cancel()
+        self._gave_up = True
+        await self._producer.abandon()
+        return OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, "the run was stopped") if self.tally.missing else None
 
     def _begin(self) -> Tally:
         self.tally = Tally()

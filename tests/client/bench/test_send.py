@@ -207,3 +207,22 @@ async def test_a_phase_begins_with_nothing_of_the_one_before(monkeypatch: pytest
     tally = await bench.sender.run(Phase(records=50))
     assert (tally.sent, tally.latency.count) == (50, 50)
     assert tally.latency.max_us < 60_000  # against the schedule of this phase, and its own order in the partitions
+
+
+async def test_a_stop_does_not_wait_for_all_that_a_limit_holds_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(send, "AFTER_STOP_S", 0.0)
+    bench, calls = Bench(monkeypatch, plan(rate=None)), []
+
+    async def flush() -> None:
+        calls.append("flush")
+        bench.stop.set()
+        await asyncio.Event().wait()
+
+    async def abandon() -> None:
+        calls.append("abandon")
+
+    vars(bench.producer).update(flush=flush, abandon=abandon)
+    tally = await bench.sender.run(Phase(records=10))
+    assert (tally.sent, tally.done, tally.unknown) == (10, 0, 10)
+    assert (await bench.sender.run(Phase(records=10))).sent == 0  # the phase after a warm-up
+    assert calls == ["flush", "abandon"]
