@@ -95,6 +95,9 @@ def consume(  # noqa: PLR0913  the options of the command
     decode: Annotated[
         bool, typer.Option("--decode", help="Show keys and values that have a schema as JSON, not as bytes.")
     ] = False,
+    defaults: Annotated[
+        bool, typer.Option("--defaults", help="As --decode, also with Protobuf's fields that have their default.")
+    ] = False,
     isolation: Annotated[
         str, typer.Option("--isolation", "--isolation-level", help="read_uncommitted or read_committed.")
     ] = "read_uncommitted",
@@ -127,11 +130,12 @@ def consume(  # noqa: PLR0913  the options of the command
         ConsumerOptions, {"isolation": isolation, "request_timeout_ms": timeout_ms, "address_map": addresses}
     )
     formatter = _formatter(settings, prop or (), output_encoding)
-    if decode:
+    if decode or defaults:
         if output_encoding is not Encoding.RAW:
             raise typer.BadParameter("cannot be used with --decode", param_hint="--output-encoding")
         options["key_schema"] = options["value_schema"] = Schema.as_written()
-        formatter = (in_json if settings.format in {Format.JSON, Format.JSONL} else in_text)(formatter)
+        decoding = in_json if settings.format in {Format.JSON, Format.JSONL} else in_text
+        formatter = decoding(formatter, defaults=defaults)
     servers = settings.servers()
     job: TopicJob | GroupJob
     if group is not None:
