@@ -12,6 +12,7 @@ import typer
 
 from penstock.client import (
     Admin,
+    BrokerDescription,
     ChangedPartition,
     MovePlan,
     PenstockError,
@@ -52,6 +53,17 @@ def progress_text(moving: Sequence[Reassignment]) -> str:
     copied = sum(one.copied_bytes or 0 for one in moving)
     total = sum(one.total_bytes or 0 for one in moving)
     return f"{len(moving)} partition{'s' * (len(moving) != 1)} moving: {copied} of {total} bytes copied"
+
+
+def hindered(moving: Sequence[Reassignment], brokers: Sequence[BrokerDescription]) -> list[str]:
+    """Return a line for each node that moves wait for, and that cannot copy now."""
+    lines = []
+    for broker in brokers:
+        count = sum(broker.node_id in one.waiting_for for one in moving)
+        if count and (broker.fenced or broker.store_state == "full"):
+            waits = "1 move waits" if count == 1 else f"{count} moves wait"
+            lines.append(f"{waits} for node {broker.node_id}, which is {'down' if broker.fenced else 'full'}")
+    return lines
 
 
 async def carry_out(settings: Settings, admin: Admin, plan: MovePlan, *, wait: bool) -> int:

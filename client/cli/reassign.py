@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from penstock.client import Admin, InvalidRequestError, TopicPartition
-from penstock.client.cli.moving import Wait, carry_out, finish, nodes, progress_text, refusals, until_moved
+from penstock.client.cli.moving import Wait, carry_out, finish, hindered, nodes, progress_text, refusals, until_moved
 from penstock.client.cli.output import EXIT_OK, Table, ask, show
 from penstock.client.cli.settings import Settings, command
 from penstock.client.cli.topic import Name, Names, TopicOption, TopicsOption, one_topic
@@ -110,8 +110,9 @@ def reassignments(settings: Settings, names: Names = None, topic: TopicsOption =
             for one in moving
         ]
         table = Table(("topic", "partition", "from", "to", "waiting_for", "copied_bytes", "total_bytes"), rows)
-        document = {"reassignments": [asdict(one) for one in moving]}
-        show(settings, document, *([table] if moving else []), progress_text(moving))
+        stuck = hindered(moving, await admin.list_brokers()) if moving else []
+        document = {"reassignments": [asdict(one) for one in moving], "hindrances": stuck}
+        show(settings, document, *([table] if moving else []), progress_text(moving), *stuck)
         return EXIT_OK
 
     return ask(settings, once)
