@@ -92,7 +92,7 @@ class BrokerDescription:
     store_state: str | None = None
     """How full the store was at the last report: "ok", "nearly-full" or "full". None: there was no report."""
     draining: bool = False
-    """The node is about to stop, or to leave. It gets no leadership and no new partition: see `Admin.undrain_broker`."""
+    """The node is about to stop, or to leave. It gets no leadership and no new partition; see `undrain_broker`."""
     commit: str | None = None
     """The first digits of the git commit that it was built from. None: that is not known."""
 

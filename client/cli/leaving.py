@@ -30,7 +30,7 @@ def drain(settings: Settings, node: Node, wait: Wait = False) -> int:
         _ask(settings, plan, node)
         await admin.retire_broker(node, validate_only=settings.dry_run)
         code = await carry_out(settings, admin, plan, wait=wait)
-        if settings.format is Format.TABLE and not settings.dry_run:
+        if settings.format not in {Format.JSON, Format.TSV} and not settings.dry_run:
             show(settings, {}, f"node {node} is draining until `penstock broker undrain {node}` or its next start")
         return code
 

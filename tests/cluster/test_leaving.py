@@ -1,15 +1,20 @@
 """Nodes that leave: checked before a restart, emptied, replaced by another, and forgotten; under writes."""
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable
 
+import grpc
 import pytest
 
 from penstock import __version__
 from penstock._build import commit, with_commit
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
+from penstock.client.network.proxy import DIRECT
+from penstock.v1.backup_service_pb2 import RestoreBatchesRequest
+from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
 from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S, healthy, read_all, until
@@ -68,7 +73,7 @@ async def test_a_drain_is_undone_while_the_node_runs_and_is_written_to(
         return bool((await asyncio.to_thread(penstock, "broker", "undrain", "2", *options))["was_draining"])
 
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:
-        await admin.create_topic("staying", assignments=[[2], [1, 2], [2, 3]])
+        await admin.create_topic("staying", assignments=[[2, 1], [1, 2], [2, 3]])
         writer = Writer(producer, "staying")
         await writer.more(100)
         assert not await undrain()
@@ -84,9 +89,34 @@ async def test_a_drain_is_undone_while_the_node_runs_and_is_written_to(
         assert writer.unknown == set()
         check(writer, await read_all(cluster.bootstrap, "staying"))
         await admin.delete_topic("staying")
+    drained = await asyncio.to_thread(penstock.text, "broker", "drain", "2", "--wait")
+    assert drained.splitlines()[-1] == "node 2 is draining until `penstock broker undrain 2` or its next start"
+    assert await undrain()
     assert cluster.log_path(2).read_text().count("serves clients at") == 1
     refused = await asyncio.to_thread(penstock.text, "broker", "undrain", "9", code=1)
     assert "no node 9 is registered" in refused
+
+
+async def test_health_says_whether_a_restore_runs_whichever_node_it_sends_to(cluster: DevCluster) -> None:
+    async with Admin(cluster.bootstrap) as admin:
+
+        async def warning() -> str:
+            return next(one.message for one in (await admin.health()).warnings if one.reason == "RESTORE_UNFINISHED")
+
+        topic = await admin.create_topic("restored", assignments=[[3]], config={"restoring": "nightly"})
+        await healthy(cluster)
+        assert "'nightly', and not complete: restored; whether it still runs is not known" in await warning()
+        request = RestoreBatchesRequest(topic_id=topic.topic_id, backup="nightly")
+
+        async def is_sent() -> bool:
+            async with grpc.aio.insecure_channel(cluster.plan.nodes[2].client, [DIRECT]) as channel:
+                with contextlib.suppress(grpc.aio.AioRpcError):  # it does not know the topic yet
+                    return await BackupServiceStub(channel).RestoreBatches(request) is not None
+            return False
+
+        await until(is_sent)
+        assert "so it still runs or has just stopped" in await warning()
+        await admin.delete_topic("restored")
 
 
 async def test_a_node_is_replaced_drained_and_decommissioned_while_its_partitions_are_written_to(

@@ -26,7 +26,7 @@ UNTIL = "; `penstock cluster voters` shows when it is done. Until then the voter
         (REMOVE, 4, None, False, "node 4 is a voter: the change was turned back"),
     ],
 )
-async def test_the_first_line_is_the_result(  # noqa: PLR0913, PLR0917  the columns of the table
+async def test_the_first_line_is_the_result(
     change: VoterChange,
     voters: int,
     changing: VoterChange | None,
