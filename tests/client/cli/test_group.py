@@ -277,7 +277,7 @@ def test_the_cluster_shows_who_coordinates_how_much(penstock: Penstock, groups: 
         {"node_id": 2, "offsets_partitions": 1, "groups": 0},
         {"node_id": 3, "offsets_partitions": 1, "groups": 0},
     ]
-    assert [line[-2:] for line in penstock("cluster", "describe").lines[1:]] == [
+    assert [line[-3:-1] for line in penstock("cluster", "describe").lines[1:]] == [
         ["OFFSETS_PARTITIONS", "GROUPS"],
         *(["2", "2"], ["1", "0"], ["1", "0"]),
     ]
