@@ -5,6 +5,7 @@ when the stream broke or the server was silent for too long. Attempts are sent o
 """
 
 import asyncio
+import logging
 import math
 import random
 from collections.abc import Iterable
@@ -42,6 +43,12 @@ LIMIT_MEMORY_MS = 10_000
 """For so long after a pause, a batch that was not sent in time has waited because of the limit."""
 UNANSWERED_GRACE_MS = 2_000
 """How long the client waits beyond the server's timeout before it gives the stream up."""
+_LIMITED = (
+    "a limit of this user or client slows it down, producer_byte_rate or request_percentage: "
+    "`penstock client list` shows which, and `penstock quota list` its value"
+)
+
+_LOG = logging.getLogger("penstock.client")
 
 
 class SendLane(Lane):
@@ -135,8 +142,7 @@ class LeaderStream:
         """Return why batches wait on this stream, if that is known: the broker, or a limit of this client."""
         if self.trouble is not None or self._clock.monotonic_ms() >= self._reads_on_ms + LIMIT_MEMORY_MS:
             return self.trouble
-        text = "a limit of this user or client slows it down: `penstock quota list` shows the limits of the cluster"
-        return PenstockError(Reason.THROTTLED, text)
+        return PenstockError(Reason.THROTTLED, _LIMITED)
 
     def break_off(self) -> None:
         """Give the stream up. Its unanswered attempts are lost."""
@@ -207,6 +213,8 @@ class LeaderStream:
         async for response in call:
             self._served, self._heard_ms = True, self._clock.monotonic_ms()
             if response.throttle_time_ms:
+                if self._reads_on_ms == -math.inf:  # once: a producer may stay at its limit for good
+                    _LOG.warning("%s", _LIMITED)
                 self._reads_on_ms = self._clock.monotonic_ms() + response.throttle_time_ms
             for result in response.results:
                 lane = self._take(result.batch_number)
