@@ -43,10 +43,9 @@ LIMIT_MEMORY_MS = 10_000
 """For so long after a pause, a batch that was not sent in time has waited because of the limit."""
 UNANSWERED_GRACE_MS = 2_000
 """How long the client waits beyond the server's timeout before it gives the stream up."""
-_LIMITED = (
-    "a limit of this user or client slows it down, producer_byte_rate or request_percentage: "
-    "`penstock client list` shows which, and `penstock quota list` its value"
-)
+_LIMITED = "the limit %s of this user or client slows it down: `penstock quota list` shows its value"
+_SOME_QUOTA = "producer_byte_rate or request_percentage"
+"""Older nodes do not say which."""
 
 _LOG = logging.getLogger("penstock.client")
 
@@ -105,6 +104,7 @@ class LeaderStream:
         """The number of unanswered attempts in the last request."""
         self._reads_on_ms = -math.inf
         """Until when the server does not read, because this client is above a limit."""
+        self._quota = _SOME_QUOTA
         self._heard_ms = -math.inf
         """When the server has sent something last. A busy one does so while requests wait for their turn."""
         self._served = False
@@ -142,7 +142,7 @@ class LeaderStream:
         """Return why batches wait on this stream, if that is known: the broker, or a limit of this client."""
         if self.trouble is not None or self._clock.monotonic_ms() >= self._reads_on_ms + LIMIT_MEMORY_MS:
             return self.trouble
-        return PenstockError(Reason.THROTTLED, _LIMITED)
+        return PenstockError(Reason.THROTTLED, _LIMITED % self._quota, {"quota": self._quota})
 
     def break_off(self) -> None:
         """Give the stream up. Its unanswered attempts are lost."""
@@ -213,8 +213,9 @@ class LeaderStream:
         async for response in call:
             self._served, self._heard_ms = True, self._clock.monotonic_ms()
             if response.throttle_time_ms:
+                self._quota = response.quota or _SOME_QUOTA
                 if self._reads_on_ms == -math.inf:  # once: a producer may stay at its limit for good
-                    _LOG.warning("%s", _LIMITED)
+                    _LOG.warning(_LIMITED, self._quota)
                 self._reads_on_ms = self._clock.monotonic_ms() + response.throttle_time_ms
             for result in response.results:
                 lane = self._take(result.batch_number)

@@ -22,7 +22,7 @@ from penstock.node.guard.access.authorizer import RIGHTS
 from penstock.node.guard.access.leases import LEASE
 from penstock.node.guard.quotas.calls import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, Meter, Quotas
-from penstock.node.guard.quotas.rules import PRODUCED
+from penstock.node.guard.quotas.rules import PRODUCED, REQUESTS
 from penstock.node.network.unanswered import LITTLE_BYTES, Unanswered
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import monotonic_ms, wall_ms
@@ -124,6 +124,7 @@ class ProduceStream:
         self._limits = limits
         self._meter = meter
         self._pause_ms = 0  # which the client has yet to be told
+        self._quota = ""  # the limit that has caused it
         self._results: list[tuple[int, AppendResult | PenstockError]] = []
         """By batch number."""
         self._changed = asyncio.Event()
@@ -175,9 +176,9 @@ class ProduceStream:
         """Read nothing more as long as the client is above a limit, so that its flow control slows it down."""
         meter = self._meter
         meter.count_request()
-        pause_s = max(meter.charge(PRODUCED, size), meter.charge_time(busy_s))
+        pause_s, quota = max((meter.charge(PRODUCED, size), PRODUCED), (meter.charge_time(busy_s), REQUESTS))
         if pause_s:
-            self._pause_ms = ceil(1000 * pause_s)
+            self._pause_ms, self._quota = ceil(1000 * pause_s), quota
             self._changed.set()
             await asyncio.sleep(pause_s)
 
@@ -281,12 +282,14 @@ class ProduceStream:
                 sending, pause_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms
                 del self._results[:RESULTS_PER_RESPONSE]
                 self._pause_ms, self._shows_life = 0, False
-                await self._context.write(_response(sending, pause_ms))
+                await self._context.write(_response(sending, pause_ms, self._quota if pause_ms else ""))
 
 
-def _response(results: "list[tuple[int, AppendResult | PenstockError]]", pause_ms: int) -> pb.ProduceResponse:
+def _response(
+    results: "list[tuple[int, AppendResult | PenstockError]]", pause_ms: int, quota: str
+) -> pb.ProduceResponse:
     """Protobuf sets fields one by one several times as fast as it takes them as arguments."""
-    response = pb.ProduceResponse(throttle_time_ms=pause_ms)
+    response = pb.ProduceResponse(throttle_time_ms=pause_ms, quota=quota)
     add = response.results.add
     for batch_number, outcome in results:
         result = add()

@@ -101,6 +101,7 @@ def test_a_produce_stream_is_told_and_not_read(
     while not (pause_ms and answered):
         response = next(call)
         pause_ms = max(pause_ms, response.throttle_time_ms)
+        assert response.quota == ("producer_byte_rate" if response.throttle_time_ms else "")
         answered += [result.batch_number for result in response.results]
     assert 40_000 < pause_ms < 60_000
     assert answered == [0]

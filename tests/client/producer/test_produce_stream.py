@@ -167,12 +167,12 @@ async def test_who_is_above_a_limit_is_told_so(bench: Bench) -> None:
     assert "quota" in str(failed.error)
 
 
-async def test_the_log_names_the_limits_once(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+async def test_the_log_names_the_limit_once(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     async def answers() -> AsyncIterator[pb.ProduceResponse]:
         for pause_ms in (0, 5_000, 5_000):
-            yield pb.ProduceResponse(throttle_time_ms=pause_ms)
+            yield pb.ProduceResponse(throttle_time_ms=pause_ms, quota="request_percentage" if pause_ms else "")
 
     await bench.stream._read(answers())
     (record,) = caplog.records
-    assert "producer_byte_rate" in record.message
+    assert record.message.startswith("the limit request_percentage of this user")
     assert record.message in str(bench.stream.hindrance())
