@@ -100,7 +100,7 @@ class ProgramSenders:
     most_under_way: int = 1_500
     """As for `Senders`."""
     kill_every_s: float = 20.0
-    """About this often, each is killed and started again."""
+    """About so long after its first answer, each is killed and started again."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,9 @@ from penstock.chaos.workload.options import Access
 from penstock.chaos.workload.process import Common, Pending, Process
 from penstock.client import TopicPartition
 
+FIRST_ANSWER_S = 60.0
+"""A program's time counts from its first answer, if that comes so soon. On a busy machine a JVM starts slowly."""
+
 
 class ProgramSender(Process):
     """See the module."""
@@ -23,18 +26,25 @@ class ProgramSender(Process):
         self._options = common.options.program_senders
         self._partitions = common.partitions(self._options.topics)
         self._pending: dict[int, tuple[Pending, TopicPartition]] = {}
+        self._has_answered = False
+        self._ends = 0.0
+        """When the present program is killed."""
 
     async def run(self) -> None:
         """See Process."""
         async with Nursery() as nursery:
             while not self.is_stopping:
                 life = await nursery.birth(self._plan(), self._told)
-                ends = self.soon(self._options.kill_every_s)
-                while await self.pause(1 / self._options.rate) and self.recorder.now() < ends and not life.is_over:
+                self._ends = self.recorder.now() + FIRST_ANSWER_S
+                self._has_answered = False
+                while await self.pause(1 / self._options.rate) and not self._is_due(life):
                     self._send(life)
                 if not self.is_stopping:
                     life.kill()
                 await self._end(life)
+
+    def _is_due(self, life: Life) -> bool:
+        return life.is_over or self.recorder.now() >= self._ends
 
     def _send(self, life: Life) -> None:
         if len(self._pending) >= self._options.most_under_way:
@@ -71,6 +81,8 @@ class ProgramSender(Process):
             if line.get("fatal"):
                 self.common.fault(f"{self.name} ended by {line['error']}: {line['message']}")
             return
+        if not self._has_answered:
+            self._has_answered, self._ends = True, self.soon(self._options.kill_every_s)
         pending, partition = self._pending.pop(line["sent"])
         if line.get("offset", -1) >= 0:
             self.ok(pending, offset=line["offset"], leader_epoch=-1)
