@@ -77,7 +77,7 @@ def _check_member(draft: Draft, node_id: int, node_epoch: int) -> None:
     """
     node = draft.nodes.get(node_id)
     if node is None or node.node_epoch != node_epoch or node.fenced:
-        present = "has left" if node is None else "has stopped" if node.fenced else "has started again"
+        present = "has left" if node is None else "was fenced" if node.fenced else "has registered again"
         text = f"node {node_id} had caught up, but {present} meanwhile"
         raise Refused(pb.REFUSAL_INELIGIBLE_MEMBER, text)
     if is_full(draft.nodes, node_id):

@@ -104,7 +104,7 @@ def _in_sync(changes: Sequence[pb.IsrChange], before: MetadataImage) -> Iterator
     for node_id, its in lost.items():
         yield Line(f"node {node_id} lacks records that it had, and copies them again: {_named(its, before)}", WARNING)
     for node_id, its in behind.items():
-        yield Line(f"node {node_id} does not keep up with node {its[0].leader}: not in sync for {_named(its, before)}")
+        yield Line(f"node {node_id} is no longer in sync with node {its[0].leader} for {_named(its, before)}")
     for node_id, its in joined.items():
         yield Line(f"node {node_id} has caught up with node {its[0].leader}: in sync for {_named(its, before)}")
 

@@ -80,7 +80,7 @@ async def test_replicas_fall_behind_and_catch_up_in_one_line_for_each_node(drive
     await alter(driver, *changes, metadata.IsrChange(topic_id=topic_id, partition=4, leader=1, isr=[1, 3], lost=[2]))
     assert told(caplog) == [
         "!node 2 lacks records that it had, and copies them again: partition 4 of 'orders'",
-        "node 3 does not keep up with node 1: not in sync for partition 1 of 'orders' and 2 more",
+        "node 3 is no longer in sync with node 1 for partition 1 of 'orders' and 2 more",
     ]
     back = metadata.IsrChange(topic_id=topic_id, partition=2, leader=1, partition_epoch=1, isr=[1, 2, 3])
     back.node_epochs.add(node_id=3, node_epoch=driver.view.image.nodes[3].node_epoch)
