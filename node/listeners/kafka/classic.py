@@ -9,7 +9,8 @@ Invariants:
 - What SyncGroup tells is what JoinGroup has promised, if that was the member's whole target.
 - A member that reads a partition of a deleted topic is told the one with the same name only when it has given that up.
   It cannot tell them apart, and would go on at its old offset. A coordinator that has told it nothing yet goes by the
-  number that the member came with: it cannot be reading what was granted later.
+  number that the member came with: it cannot be reading what was granted later. Until then the member gets a
+  number from before that grant (see member_view), and nothing else that was granted since.
 
 States: JoinGroup is answered (promised) -> SyncGroup is answered (told) -> Heartbeat until the partitions differ.
 """
@@ -45,7 +46,7 @@ class ClassicMember:
         self._came_with = 0
         """The number that it had from a former coordinator; not positive: none is known."""
         self.held_back: frozenset[GroupPartition] = frozenset()
-        """Partitions that it has, and takes for those of a deleted topic."""
+        """Partitions that it has, and takes for those of a deleted topic, and those that were granted after them."""
         self._held_generation = 0
         self._held_until_ms = 0
 
@@ -64,8 +65,12 @@ class ClassicMember:
         with which it got them, if it says so.
         """
         self._note(named)
+        untold = {one: view.partitions[one] for one in self._untold(view)}
+        first = min((granted for one, granted in untold.items() if one in reads), default=None)
+        self.held_back = frozenset(one for one, granted in untold.items() if first is not None and granted >= first)
+        if first is not None:
+            view = view._replace(kept_number=2 * (first - 1))
         self._number, self._promised, self._told = view.number, view, None
-        self.held_back = frozenset(one for one in self._untold(view) if one in reads)
         return self._number
 
     def _note(self, number: int) -> None:

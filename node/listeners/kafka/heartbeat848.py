@@ -11,6 +11,7 @@ nothing of the partitions that its application has just got. Invariants:
   positions by the topic's name: in a topic that was deleted and made again at once, they would go on at the old offset.
   A coordinator to which it has named nothing yet does not know whether it does. It waits DOUBTS heartbeats with what
   was granted after the member's number, and takes no commit for that until the member names its partitions.
+  In both cases the member keeps its number (see member_view).
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -85,20 +86,22 @@ class ConsumerMember:
         if self._told is None:
             self._came_with = max(0, number)
         if self._reads is None and self._came_with:
-            return self._part_in_doubt(view)
+            return self._part_in_doubt(view, number)
         reads = (self._reads or frozenset()) | (self._told or {}).keys()
         if all(partition.topic_id in topics for partition in reads):
             self.held_back = frozenset()
             return view
         known = {partition: granted for partition, granted in view.partitions.items() if partition in reads}
         self.held_back = frozenset(view.partitions.keys() - known.keys())
-        return view._replace(partitions=known, is_whole=False)
+        return view._replace(partitions=known, is_whole=False, kept_number=number)
 
-    def _part_in_doubt(self, view: MemberView) -> MemberView:
+    def _part_in_doubt(self, view: MemberView, number: int) -> MemberView:
         latest = generation_of(self._came_with)
         known = {partition: granted for partition, granted in view.partitions.items() if granted <= latest}
         self.held_back = frozenset(view.partitions.keys() - known.keys())
         self._doubts += bool(self.held_back)
+        if self.held_back or not view.is_whole:
+            view = view._replace(kept_number=number)
         return view._replace(partitions=known, is_whole=False) if self.held_back and self._doubts <= DOUBTS else view
 
     def to_tell(self, number: int, view: MemberView, *, is_full: bool) -> Mapping[GroupPartition, int] | None:

@@ -4,6 +4,9 @@ Kafka's members repeat one number in each request: the generation, or the member
 `2 * generation + 1` if the member has its whole target, and `2 * generation` if it has not. A partition is granted in
 the generation in which it gets into a target. So a whole assignment and its number say the same, and a new coordinator
 knows what a member was told without having told it.
+
+A member that may still read a deleted topic keeps a number from before its successor was granted. Commits name topics
+by their names, so only the number tells every coordinator which of the two a commit means.
 """
 
 from collections.abc import Mapping
@@ -23,11 +26,13 @@ class MemberView(NamedTuple):
     """To be given up."""
     is_whole: bool
     """The member has its whole target, and nothing else."""
+    kept_number: int = 0
+    """Positive: the member keeps this number for now."""
 
     @property
     def number(self) -> int:
         """The generation as Kafka's members get it."""
-        return 2 * self.generation + self.is_whole
+        return self.kept_number if self.kept_number > 0 else 2 * self.generation + self.is_whole
 
 
 def view_of(core: GroupCore, member_id: str, now_ms: int) -> MemberView | None:

@@ -173,6 +173,22 @@ def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_del
     assert member.is_settled(number, second)
 
 
+def test_what_is_held_back_stays_so_at_the_next_coordinator() -> None:
+    """The member commits its offset in the deleted topic with this number, and comes with it to JoinGroup."""
+    member, (old,), (new,), (other,) = ClassicMember(), parts("t", 0), parts("again", 0), parts("other", 0)
+    first = MemberView(1, {old: 1}, frozenset(), is_whole=True)
+    member.on_sync(member.on_joined(first), first)
+    second = MemberView(3, {new: 2, other: 3}, frozenset(), is_whole=True)
+    number = member.on_joined(second, {new})
+    assert generation_of(number) == 1
+    assert member.on_sync(number, second) == {}, "nothing that it could not commit with that number"
+    at_next = ClassicMember()
+    assert not at_next.is_settled(number, second)
+    assert at_next.on_sync(at_next.on_joined(second, {new}, number), second) == {}
+    number = at_next.on_joined(second, frozenset(), number)
+    assert (number, at_next.on_sync(number, second)) == (second.number, second.partitions)
+
+
 @pytest.mark.parametrize("named_in", ["a heartbeat before", "a heartbeat after", "JoinGroup"])
 def test_a_new_coordinator_knows_by_the_number_that_the_member_reads_a_deleted_topic(named_in: str) -> None:
     member, (old,), (new,), (other,) = ClassicMember(), parts("t", 0), parts("again", 0), parts("other", 0)

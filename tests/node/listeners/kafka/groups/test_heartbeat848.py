@@ -1,5 +1,7 @@
 """Members of KIP-848, heartbeat by heartbeat."""
 
+import pytest
+
 from penstock.node.listeners.kafka.heartbeat848 import (
     BUSY_INTERVAL_MS,
     CALM_INTERVAL_MS,
@@ -7,7 +9,7 @@ from penstock.node.listeners.kafka.heartbeat848 import (
     ConsumerMember,
     interval_ms,
 )
-from penstock.node.listeners.kafka.member_view import MemberView
+from penstock.node.listeners.kafka.member_view import MemberView, generation_of
 from tests.node.coordinators.group.membership.metadata import parts
 
 ZERO, ONE = sorted(parts("t", 0, 1))
@@ -130,3 +132,24 @@ def test_a_new_coordinator_that_does_not_know_what_the_member_reads_holds_back_w
     assert answers == [{}, *[None] * (DOUBTS - 1), second.partitions]
     member.on_heartbeat(second, frozenset({new}))
     assert (member.known_part(second, {new.topic_id}, number), member.held_back) == (second, frozenset())
+
+
+@pytest.mark.parametrize("has_named", [True, False])
+@pytest.mark.parametrize("is_owned", [True, False])
+def test_while_it_may_read_a_deleted_topic_its_number_commits_nothing_of_the_new_one(has_named, is_owned) -> None:
+    """At whichever coordinator the commit arrives, and also if the member owns the partition only a moment later."""
+    member, first, (new,) = ConsumerMember(), view(1, ZERO), parts("again", 0)
+    number = first.number
+    if has_named:
+        member.on_heartbeat(first, frozenset({ZERO}))
+        member.to_tell(number, member.known_part(first, {ZERO.topic_id}, number), is_full=True)
+    second = MemberView(2, {new: 2} if is_owned else {}, frozenset(), is_whole=is_owned)
+    for _ in range(DOUBTS + 2):
+        member.on_heartbeat(second, None)
+        known = member.known_part(second, {new.topic_id}, number)
+        member.to_tell(number, known, is_full=False)
+        assert known.number >= number
+        number = known.number
+        assert generation_of(number) < 2
+    member.on_heartbeat(second, frozenset())
+    assert member.known_part(second, {new.topic_id}, number).number == second.number
