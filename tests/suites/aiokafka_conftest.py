@@ -47,6 +47,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if "transactional" in item.path.name:
             item.add_marker(pytest.mark.xdist_group("transactions"))
+        elif item.name.startswith("test_manual_subs"):  # the pattern of one matches the topic that the other fills
+            item.add_marker(pytest.mark.xdist_group("pattern"))
 
 
 @pytest.fixture(scope="class")

@@ -38,7 +38,9 @@ CALLS = (
     Call("topics.describe-filtered", "kafka-topics.sh $SERVER --describe --under-min-isr-partitions", r"\A\Z"),
     Call(
         "producer-perf-test",
-        "kafka-producer-perf-test.sh $SERVER --topic orders --num-records 3000 --record-size 100 --throughput -1",
+        "kafka-producer-perf-test.sh $SERVER --topic orders --num-records 3000 --record-size 100 --throughput -1 "
+        # Later calls need records in each partition.
+        "--command-property partitioner.class=org.apache.kafka.clients.producer.RoundRobinPartitioner",
         "^3000 records sent",
     ),
     Call(
