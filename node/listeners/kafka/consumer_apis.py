@@ -98,7 +98,7 @@ async def _serve(
     is_repeat = request.rebalance_timeout_ms > 0
     members.release(member, member.consumer.on_heartbeat(view, reads, is_repeat=is_repeat))
     view = member.consumer.known_part(view, context.services.image.topics, request.member_epoch)
-    told = member.consumer.to_tell(request.member_epoch, view, is_full=reads is not None)
+    told = member.consumer.to_tell(view, is_full=reads is not None)
     return _told(member, view, told)
 
 

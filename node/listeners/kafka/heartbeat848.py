@@ -17,7 +17,7 @@ nothing of the partitions that its application has just got. Invariants:
 from collections.abc import Container, Mapping, Sequence
 
 from penstock.node.coordinators.group.membership.readable_pattern import ReadablePattern
-from penstock.node.listeners.kafka.member_view import MemberView, generation_of, was_told
+from penstock.node.listeners.kafka.member_view import MemberView, generation_of
 from penstock.raft.metadata.image import GroupPartition
 
 CALM_INTERVAL_MS = 3_000
@@ -104,16 +104,14 @@ class ConsumerMember:
             view = view._replace(kept_number=number)
         return view._replace(partitions=known, is_whole=False) if self.held_back and self._doubts <= DOUBTS else view
 
-    def to_tell(self, number: int, view: MemberView, *, is_full: bool) -> Mapping[GroupPartition, int] | None:
+    def to_tell(self, view: MemberView, *, is_full: bool) -> Mapping[GroupPartition, int] | None:
         """Return the partitions for the answer; None: the member knows them.
 
-        `number`: from the heartbeat. `is_full`: the heartbeat named what the member reads.
+        `is_full`: the heartbeat named what the member reads. A coordinator's first answer always has the partitions:
+        the member's number does not show whether it knows that some have gone with their topic.
         """
         partitions = self._to_read(view)
-        if self._told is None:
-            is_known = was_told(number, view) and not is_full
-        else:
-            is_known = self._told == partitions and (not is_full or self._reads == frozenset(partitions))
+        is_known = self._told == partitions and (not is_full or self._reads == frozenset(partitions))
         self._told = partitions
         self._unnamed |= partitions.keys() - (self._reads or frozenset())
         return None if is_known else partitions

@@ -22,22 +22,22 @@ def view(generation: int, *partitions: object, revoked: tuple = (), whole: bool 
 def test_a_member_is_told_its_partitions_once_and_again_when_it_says_that_it_has_others() -> None:
     member, first = ConsumerMember(), view(1, ZERO, ONE)
     assert member.on_heartbeat(first, frozenset()) == []
-    assert member.to_tell(0, first, is_full=True) == first.partitions
+    assert member.to_tell(first, is_full=True) == first.partitions
     member.on_heartbeat(first, frozenset({ZERO, ONE}))
-    assert member.to_tell(first.number, first, is_full=True) is None
+    assert member.to_tell(first, is_full=True) is None
     member.on_heartbeat(first, None)
-    assert member.to_tell(first.number, first, is_full=False) is None
+    assert member.to_tell(first, is_full=False) is None
     member.on_heartbeat(first, frozenset())  # the answer was lost
-    assert member.to_tell(first.number, first, is_full=True) == first.partitions
+    assert member.to_tell(first, is_full=True) == first.partitions
 
 
 def test_a_revoked_partition_is_released_when_the_member_was_told_so_and_no_longer_names_it() -> None:
     member, first = ConsumerMember(), view(1, ZERO, ONE)
     member.on_heartbeat(first, frozenset())
-    member.to_tell(0, first, is_full=True)
+    member.to_tell(first, is_full=True)
     second = view(2, ZERO, revoked=(ONE,), whole=False)
     assert member.on_heartbeat(second, None) == []  # it may be about to read what it was told
-    assert member.to_tell(first.number, second, is_full=False) == second.partitions
+    assert member.to_tell(second, is_full=False) == second.partitions
     assert member.on_heartbeat(second, frozenset({ZERO, ONE})) == []
     assert member.on_heartbeat(second, frozenset({ZERO})) == [ONE]
 
@@ -45,11 +45,11 @@ def test_a_revoked_partition_is_released_when_the_member_was_told_so_and_no_long
 def test_rule_46_what_a_member_reads_is_open_while_its_application_gets_what_it_was_told() -> None:
     member, first = ConsumerMember(), view(1, ZERO, ONE)
     member.on_heartbeat(first, frozenset())
-    member.to_tell(0, first, is_full=True)
+    member.to_tell(first, is_full=True)
     second = view(2, ZERO, revoked=(ONE,), whole=False)
     for _ in range(3):  # its callback takes longer than some heartbeats
         assert member.on_heartbeat(second, None) == []
-        member.to_tell(second.number, second, is_full=False)
+        member.to_tell(second, is_full=False)
     assert member.on_heartbeat(second, frozenset({ZERO, ONE})) == []
     assert member.on_heartbeat(second, frozenset({ZERO})) == [ONE]
 
@@ -58,32 +58,30 @@ def test_rule_46_who_repeats_everything_is_told_again_to_read_what_it_may_have()
     """A member names nothing new in a repeat. If it had finished before, it would stay silent from then on."""
     member, first = ConsumerMember(), view(1, ZERO, ONE)
     member.on_heartbeat(first, frozenset(), is_repeat=True)
-    member.to_tell(0, first, is_full=True)
+    member.to_tell(first, is_full=True)
     second = view(2, ZERO, revoked=(ONE,), whole=False)
     member.on_heartbeat(second, None)
-    assert member.to_tell(first.number, second, is_full=False) == second.partitions
+    assert member.to_tell(second, is_full=False) == second.partitions
     assert member.on_heartbeat(second, frozenset({ZERO}), is_repeat=True) == []
-    told = member.to_tell(second.number, second, is_full=True)
+    told = member.to_tell(second, is_full=True)
     assert told is not None
     assert told.keys() == {ZERO, ONE}
     assert member.on_heartbeat(second, frozenset({ZERO, ONE})) == []
-    assert member.to_tell(second.number, second, is_full=True) == second.partitions
+    assert member.to_tell(second, is_full=True) == second.partitions
     assert member.on_heartbeat(second, frozenset({ZERO})) == [ONE]
 
 
 def test_a_new_coordinator_does_not_take_a_members_first_word_for_its_last() -> None:
     member, present = ConsumerMember(), view(3, ZERO, revoked=(ONE,), whole=False)
     assert member.on_heartbeat(present, frozenset({ZERO})) == []
-    told = member.to_tell(present.number, present, is_full=True)
+    told = member.to_tell(present, is_full=True)
     assert told is not None
     assert told.keys() == {ZERO, ONE}
 
 
-def test_a_new_coordinator_tells_only_members_that_may_not_know() -> None:
-    present = view(3, ZERO)
-    assert ConsumerMember().to_tell(present.number, present, is_full=False) is None
-    assert ConsumerMember().to_tell(present.number - 1, present, is_full=False) == present.partitions
-    assert ConsumerMember().to_tell(present.number, present, is_full=True) == present.partitions
+def test_a_new_coordinator_tells_each_member_its_partitions_once() -> None:
+    member, present = ConsumerMember(), view(3, ZERO)
+    assert [member.to_tell(present, is_full=False) for _ in range(2)] == [present.partitions, None]
 
 
 def test_heartbeats_are_frequent_while_partitions_move() -> None:
@@ -103,19 +101,19 @@ def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_del
     """Its client knows topics by name: it would go on at the offset that it had in the deleted one."""
     member, first = ConsumerMember(), view(1, ZERO)
     member.on_heartbeat(first, frozenset())
-    member.to_tell(0, member.known_part(first, {ZERO.topic_id}), is_full=True)
+    member.to_tell(member.known_part(first, {ZERO.topic_id}), is_full=True)
     member.on_heartbeat(first, frozenset({ZERO}))
     (new,) = parts("again", 0)
     second = view(2, new)
     for _ in range(2):
         known = member.known_part(second, {new.topic_id})
         assert (known.partitions, known.is_whole, member.held_back) == ({}, False, {new})
-        member.to_tell(first.number, known, is_full=False)
+        member.to_tell(known, is_full=False)
         assert member.on_heartbeat(second, None) == []
     member.on_heartbeat(second, frozenset())
     known = member.known_part(second, {new.topic_id})
     assert (known, member.held_back) == (second, frozenset())
-    assert member.to_tell(known.number, known, is_full=True) == second.partitions
+    assert member.to_tell(known, is_full=True) == second.partitions
 
 
 def test_a_new_coordinator_that_does_not_know_what_the_member_reads_holds_back_what_is_new() -> None:
@@ -126,7 +124,7 @@ def test_a_new_coordinator_that_does_not_know_what_the_member_reads_holds_back_w
     for _ in range(DOUBTS + 1):
         member.on_heartbeat(second, None)
         known = member.known_part(second, {new.topic_id}, number)
-        answers.append(member.to_tell(number, known, is_full=False))
+        answers.append(member.to_tell(known, is_full=False))
         number = known.number
         assert member.held_back == {new}, "a commit would be one for the deleted topic"
     assert answers == [{}, *[None] * (DOUBTS - 1), second.partitions]
@@ -142,14 +140,22 @@ def test_while_it_may_read_a_deleted_topic_its_number_commits_nothing_of_the_new
     number = first.number
     if has_named:
         member.on_heartbeat(first, frozenset({ZERO}))
-        member.to_tell(number, member.known_part(first, {ZERO.topic_id}, number), is_full=True)
+        member.to_tell(member.known_part(first, {ZERO.topic_id}, number), is_full=True)
     second = MemberView(2, {new: 2} if is_owned else {}, frozenset(), is_whole=is_owned)
     for _ in range(DOUBTS + 2):
         member.on_heartbeat(second, None)
         known = member.known_part(second, {new.topic_id}, number)
-        member.to_tell(number, known, is_full=False)
+        member.to_tell(known, is_full=False)
         assert known.number >= number
         number = known.number
         assert generation_of(number) < 2
     member.on_heartbeat(second, frozenset())
     assert member.known_part(second, {new.topic_id}, number).number == second.number
+
+
+def test_a_new_coordinator_tells_the_member_that_the_partitions_of_a_deleted_topic_are_gone() -> None:
+    """Else it keeps them, and takes those of the next topic of that name for the same."""
+    member, number = ConsumerMember(), view(1, ZERO).number  # from the former coordinator
+    nothing = view(2)
+    member.on_heartbeat(nothing, None)
+    assert member.to_tell(member.known_part(nothing, (), number), is_full=False) == {}

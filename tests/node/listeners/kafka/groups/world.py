@@ -184,7 +184,7 @@ class KafkaWorld(GroupWorld):
         self._note_released(client, term, before)
         if term.image is not None:
             view = side.consumer.known_part(view, term.image.topics, request.number)
-        told = side.consumer.to_tell(request.number, view, is_full=request.reads is not None)
+        told = side.consumer.to_tell(view, is_full=request.reads is not None)
         return view.number, told
 
 
