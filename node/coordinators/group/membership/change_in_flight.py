@@ -28,6 +28,11 @@ class ChangeInFlight:
         """The group's metadata has changed since the change was sent."""
         self._joins: tuple[str, ...] = ()
 
+    @property
+    def admits(self) -> bool:
+        """Whether a change is under way with which members join, although they may have gone meanwhile."""
+        return self.is_under_way and bool(self._joins) and not self._has_moved
+
     def is_possible(self, now_ms: int) -> bool:
         """Return whether a change may be sent now."""
         return not self._is_over and not self.is_under_way and now_ms >= self.hold_ms

@@ -183,7 +183,7 @@ class GroupCore:
     def _refusal_without_member(self, *, is_deleting: bool = False) -> PenstockError | None:
         return refusal_without_member(
             self.group,
-            is_joining=bool(self._joins),
+            is_joining=bool(self._joins) or self._change.admits,
             is_deleting=is_deleting,
             opaque_members=self._opaque_members(),
         )

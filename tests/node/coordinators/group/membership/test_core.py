@@ -359,3 +359,13 @@ def test_whose_stream_breaks_before_it_has_joined_does_not_join() -> None:
     driver.core.on_stream_end("a", stream)
     assert driver.settle() == []
     assert driver.core.is_idle
+
+
+def test_rule_20_no_offset_is_set_from_outside_while_the_join_of_a_member_that_has_gone_is_on_its_way() -> None:
+    driver = CoreDriver(t=1)
+    stream = driver.join("a")
+    assert driver.decide() is not None
+    driver.core.on_stream_end("a", stream)
+    (error,) = driver.core.check_commit("", 0, parts("t", 0))
+    assert error is not None
+    assert error.reason is Reason.GROUP_NOT_EMPTY
