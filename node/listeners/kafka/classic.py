@@ -15,7 +15,7 @@ Invariants:
 States: JoinGroup is answered (promised) -> SyncGroup is answered (told) -> Heartbeat until the partitions differ.
 """
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Mapping
 
 from penstock.node.listeners.kafka.member_view import MemberView, generation_of, was_told
 from penstock.raft.metadata.image import GroupPartition
@@ -41,8 +41,8 @@ class ClassicMember:
         """The number in the latest answer to a JoinGroup."""
         self._promised: MemberView | None = None
         self._told: Mapping[GroupPartition, int] | None = None
-        self._latest: Mapping[GroupPartition, int] | None = None
-        """What it was told last, also while it joins again."""
+        self._heard_of: frozenset[GroupPartition] | None = None
+        """Those of its partitions that it was told here at some time; None: it was told nothing yet."""
         self._came_with = 0
         """The number that it had from a former coordinator; not positive: none is known."""
         self.held_back: frozenset[GroupPartition] = frozenset()
@@ -65,7 +65,7 @@ class ClassicMember:
         with which it got them, if it says so.
         """
         self._note(named)
-        untold = {one: view.partitions[one] for one in self._untold(view)}
+        untold = self._untold(view)
         first = min((granted for one, granted in untold.items() if one in reads), default=None)
         self.held_back = frozenset(one for one, granted in untold.items() if first is not None and granted >= first)
         if first is not None:
@@ -77,15 +77,13 @@ class ClassicMember:
         if self._promised is None and self._came_with <= 0:
             self._came_with = number
 
-    def _untold(self, view: MemberView) -> Iterable[GroupPartition]:
-        """Return its partitions that it has not heard of, if it may know others by their names."""
-        latest = self._latest
-        if latest is not None:
-            is_any_deleted = bool(latest.keys() - view.partitions.keys() - view.revoked)
-            return view.partitions.keys() - latest.keys() if is_any_deleted else ()
-        if self._came_with <= 0:
-            return ()
-        return [one for one, granted in view.partitions.items() if granted > generation_of(self._came_with)]
+    def _untold(self, view: MemberView) -> dict[GroupPartition, int]:
+        """Return its partitions that it has never heard of, revoked ones too, with their grants."""
+        if self._heard_of is None and self._came_with <= 0:
+            return {}
+        heard_of, latest = self._heard_of or frozenset(), generation_of(self._came_with)
+        owned = {**view.partitions, **view.revoked_grants}
+        return {one: granted for one, granted in owned.items() if granted > latest and one not in heard_of}
 
     def on_sync(self, number: int, view: MemberView) -> Mapping[GroupPartition, int] | None:
         """Return the partitions to tell the member. None: it must join again."""
@@ -95,7 +93,8 @@ class ClassicMember:
         if promised.is_whole and view.partitions != promised.partitions:
             return None
         told = {one: granted for one, granted in view.partitions.items() if one not in self.held_back}
-        self._told = self._latest = told
+        self._told = told
+        self._heard_of = frozenset(told) | ((self._heard_of or frozenset()) & (view.revoked | view.partitions.keys()))
         return told
 
     def is_settled(self, number: int, view: MemberView) -> bool:

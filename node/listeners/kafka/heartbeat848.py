@@ -9,9 +9,9 @@ nothing of the partitions that its application has just got. Invariants:
   that it was told since, until it names its partitions again (rule 46).
 - A member that reads partitions of deleted topics is told nothing new until it has given them up. Clients keep their
   positions by the topic's name: in a topic that was deleted and made again at once, they would go on at the old offset.
-  A coordinator to which it has named nothing yet does not know whether it does. It waits DOUBTS heartbeats with what
-  was granted after the member's number, and takes no commit for that until the member names its partitions.
-  In both cases the member keeps its number (see member_view).
+  The coordinator does not know whether it does if it has named nothing here yet, or not since it was told them. Then
+  it waits DOUBTS heartbeats with what was granted after the member's number, and takes no commit for that until the
+  member names its partitions. In all these cases the member keeps its number (see member_view).
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -89,15 +89,17 @@ class ConsumerMember:
             return self._part_in_doubt(view, number)
         reads = (self._reads or frozenset()) | (self._told or {}).keys()
         if all(partition.topic_id in topics for partition in reads):
-            self.held_back = frozenset()
+            if any(partition.topic_id not in topics for partition in self._unnamed):
+                return self._part_in_doubt(view, number)
+            self.held_back, self._doubts = frozenset(), 0
             return view
         known = {partition: granted for partition, granted in view.partitions.items() if partition in reads}
         self.held_back = frozenset(view.partitions.keys() - known.keys())
         return view._replace(partitions=known, is_whole=False, kept_number=number)
 
     def _part_in_doubt(self, view: MemberView, number: int) -> MemberView:
-        latest = generation_of(self._came_with)
-        known = {partition: granted for partition, granted in view.partitions.items() if granted <= latest}
+        latest, reads = generation_of(number), self._reads or frozenset()
+        known = {one: granted for one, granted in view.partitions.items() if granted <= latest or one in reads}
         self.held_back = frozenset(view.partitions.keys() - known.keys())
         self._doubts += bool(self.held_back)
         if self.held_back or not view.is_whole:

@@ -10,6 +10,7 @@ by their names, so only the number tells every coordinator which of the two a co
 """
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.membership.core import GroupCore
@@ -26,6 +27,8 @@ class MemberView(NamedTuple):
     """To be given up."""
     is_whole: bool
     """The member has its whole target, and nothing else."""
+    revoked_grants: Mapping[GroupPartition, int] = MappingProxyType({})
+    """When those that are to be given up were granted."""
     kept_number: int = 0
     """Positive: the member keeps this number for now."""
 
@@ -40,9 +43,10 @@ def view_of(core: GroupCore, member_id: str, now_ms: int) -> MemberView | None:
     assigned = core.assignment(member_id, now_ms)
     if assigned is None:
         return None
-    target = core.group.members[member_id].target
-    is_whole = not assigned.revoked and len(assigned.partitions) == len(target)
-    return MemberView(assigned.generation, dict(assigned.partitions), frozenset(assigned.revoked), is_whole)
+    member = core.group.members[member_id]
+    is_whole = not assigned.revoked and len(assigned.partitions) == len(member.target)
+    grants = {one: member.owned[one] for one in assigned.revoked if one in member.owned}
+    return MemberView(assigned.generation, dict(assigned.partitions), frozenset(assigned.revoked), is_whole, grants)
 
 
 def generation_of(number: int) -> int:

@@ -141,7 +141,7 @@ class KafkaWorld(GroupWorld):
         if request.kind == "consumer":
             side.consumer = ConsumerMember()
         before = self._revoked(client, term)
-        joining = Joining(request.wanted, request.reads or ())
+        joining = self._joining(request, term)
         self.perform(term, begin_join(term.core, side.stream, joining, self.now_ms))
         self._note_released(client, term, before)
         request.began_ms = self.now_ms
@@ -165,7 +165,14 @@ class KafkaWorld(GroupWorld):
         if view is None:
             term.core.on_heartbeat(request.member_id, 0, self.now_ms)  # says why it was removed
         assert view is not None
-        return WAITS if side.classic.hold_ms(view, self.now_ms) else side.classic.on_joined(view)
+        return WAITS if side.classic.hold_ms(view, self.now_ms) else self._joined(side, view, request, term)
+
+    def _joining(self, request: Request, term: CoordinatorTerm) -> Joining:
+        return Joining(request.wanted, request.reads or ())
+
+    def _joined(self, side: Side, view: MemberView, request: Request, term: CoordinatorTerm) -> int:
+        joining = self._joining(request, term)
+        return side.classic.on_joined(view, joining.reads, joining.number)
 
     def _consumer_join(self, client: KafkaClient, request: Request, term: CoordinatorTerm) -> object:
         if request.began_ms is None:

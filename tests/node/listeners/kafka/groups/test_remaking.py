@@ -1,0 +1,51 @@
+"""Random schedules in which a topic is made again under Kafka's members, while coordinators change."""
+
+from unittest import mock
+
+import pytest
+
+from penstock.node.listeners.kafka.classic import ClassicMember
+from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
+from penstock.node.listeners.kafka.member_view import MemberView
+from tests.node.coordinators.group.membership.world import Violation
+from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
+
+FOUND_FAULTS = (77, 122, 124, 173, 181, 220, 482)
+BUDGET = 200
+
+_untold, _known_part = ClassicMember._untold, ConsumerMember.known_part
+
+
+def _forgets_what_was_told(member: ConsumerMember, *arguments: object) -> MemberView:
+    with mock.patch.object(member, "_unnamed", frozenset()):
+        return _known_part(member, *arguments)
+
+
+MUTANTS = {
+    "the number goes on": (MemberView, "number", property(lambda view: 2 * view.generation + view.is_whole), 0),
+    "only what it has named counts": (ConsumerMember, "known_part", _forgets_what_was_told, 77),
+    "revoked partitions do not count": (
+        ClassicMember,
+        "_untold",
+        lambda member, view: _untold(member, view._replace(revoked_grants={})),
+        181,
+    ),
+}
+"""What to replace, and the seed at which the search begins."""
+
+
+def test_no_member_takes_the_new_topic_for_the_deleted_one() -> None:
+    at_risk = 0
+    for seed in (*range(8), *FOUND_FAULTS):
+        world = RemakingWorld()
+        run_remaking(world, seed)
+        at_risk += bool(world.at_risk)
+    assert at_risk > 8
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_rule_taken_away_is_missed(name: str) -> None:
+    *replaced, first_seed = MUTANTS[name]
+    with mock.patch.object(*replaced), pytest.raises(Violation, match=r"^I[89]"):  # noqa: PT012  the first seed that shows it
+        for seed in range(first_seed, first_seed + BUDGET):
+            run_remaking(RemakingWorld(), seed)
