@@ -239,16 +239,16 @@ class Connections:
             return error
         others_answer = any(other.is_connected for other in self._open.values())
         if down := outage(address, node, was_reached=connection.was_reached, others_answer=others_answer):
-            return self._logged(address, down, SAY_AFTER_S)
+            return self._logged(address, down, SAY_AFTER_S, logging.INFO)  # the program may not notice
         others_work = any(other.was_reached and self.advertised_by(other.address) for other in self._open.values())
         wrong = unreachable(address, node.node_id, self._address_map.get(address), why)
-        return self._logged(address, wrong, SAY_AFTER_S * (PATIENCE if others_work else 1))
+        return self._logged(address, wrong, SAY_AFTER_S * (PATIENCE if others_work else 1), logging.WARNING)
 
-    def _logged(self, address: str, error: UnavailableError, after_s: float) -> UnavailableError:
+    def _logged(self, address: str, error: UnavailableError, after_s: float, level: int) -> UnavailableError:
         now_s = asyncio.get_running_loop().time()
         if now_s - self._failing_since_s.setdefault(address, now_s) >= after_s:
             self._failing_since_s[address] = math.inf
-            _LOG.warning("%s", error.message)
+            _LOG.log(level, "%s", error.message)
         return error
 
     async def close(self) -> None:

@@ -234,7 +234,7 @@ async def test_the_log_has_each_outage_of_a_node_once(
     session: tuple[Cluster, ClientSession], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("penstock.client.network.connection.SAY_AFTER_S", 0.0)
-    caplog.set_level(logging.WARNING, "penstock.client")
+    caplog.set_level(logging.INFO, "penstock.client")
     cluster, client = session
     address = cluster.brokers[3].address
     for outage in (1, 2):
@@ -244,7 +244,7 @@ async def test_the_log_has_each_outage_of_a_node_once(
         await stop(cluster, client, 3)
         await failure(client, address)
         await failure(client, address)
-        assert [one.message for one in caplog.records] == [down(address, 3)] * outage
+        assert [(one.levelname, one.message) for one in caplog.records] == [("INFO", down(address, 3))] * outage
         await cluster.brokers[3].start()
 
 
@@ -252,7 +252,7 @@ async def test_the_log_gives_the_cluster_time_to_notice_an_outage(
     session: tuple[Cluster, ClientSession], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("penstock.client.network.connection.SAY_AFTER_S", 1_000.0)
-    caplog.set_level(logging.WARNING, "penstock.client")
+    caplog.set_level(logging.INFO, "penstock.client")
     cluster, client = session
     address = await stop(cluster, client, 3)
     await failure(client, address)
