@@ -54,6 +54,8 @@ class MembershipShell:
         self._due = DueTimes()
         self._wake = asyncio.Event()
         self._ticked_ms = dependencies.now_ms()
+        self._deaf_ms = 0
+        """For so long this node has not served, and has refused heartbeats. No session runs out meanwhile."""
         self._waiting: dict[asyncio.Event, None] = {}
         """One event for each call that waits for a change."""
         self._change_sender = ChangeSender(dependencies, self._cores, self.perform)
@@ -394,6 +396,12 @@ class MembershipShell:
     async def _run_timers(self) -> None:
         while True:
             now_ms = self._dependencies.now_ms()
+            if not self._dependencies.serving():
+                self._deaf_ms += now_ms - self._ticked_ms
+                self._ticked_ms = now_ms
+                self._wake.clear()
+                await occasion(self._wake, TICK_MS / 1000)
+                continue
             self._check_pause(now_ms)
             for group_id in self._due.take(now_ms):
                 core = self._cores.get(group_id)
@@ -406,10 +414,12 @@ class MembershipShell:
 
     def _check_pause(self, now_ms: int) -> None:
         pause_ms = now_ms - self._ticked_ms - TICK_MS
-        self._ticked_ms = now_ms
+        self._ticked_ms, lost_ms, self._deaf_ms = now_ms, self._deaf_ms, 0
         if pause_ms > PAUSE_MS:
+            lost_ms += pause_ms
             if self._cores:
                 self._dependencies.pauses.tell(pause_ms)
+        if lost_ms:
             for core in self._cores.values():
-                core.on_pause(pause_ms)
+                core.on_pause(lost_ms)
                 self._schedule(core)

@@ -199,6 +199,22 @@ async def test_without_contact_to_the_controller_nothing_is_acknowledged(stand: 
     assert (await stream.error()).reason is Reason.NOT_SERVING
 
 
+async def test_the_time_in_which_heartbeats_are_refused_does_not_count_against_sessions(stand: Stand) -> None:
+    """Kafka's clients read on meanwhile, and would share their partitions with the next owner."""
+    await stand.joined("a")
+    session_ms = group_of(stand.world).members["a"].session_timeout_ms
+    stand.is_serving = False
+    for _ in range(2 * session_ms // 500):  # the event loop runs all the time
+        stand.now_ms += 500
+        await stand.pass_time(0)
+    stand.is_serving = True
+    await stand.pass_time(0)
+    await stand.pass_time(session_ms - 100)
+    assert group_of(stand.world).members
+    await stand.pass_time(200)
+    assert not group_of(stand.world).members
+
+
 async def test_the_end_of_the_leadership_ends_all_streams(stand: Stand) -> None:
     stream = await stand.joined("a")
     stand.members.close(PenstockError(Reason.NOT_COORDINATOR, "node 2 is"))
