@@ -6,7 +6,7 @@ same result on every node, because members are processed in the order of their k
 
 from collections.abc import Callable, Iterable, Mapping
 
-from penstock.node.coordinators.group.membership.sticky_assignor import sticky
+from penstock.node.coordinators.group.membership.sticky_assignor import Leaving, Previous, sticky
 from penstock.raft.metadata.image import GroupPartition
 from penstock.v1 import group_service_pb2 as pb
 
@@ -20,14 +20,16 @@ def assign(
     assignor: int,
     subscriptions: Subscriptions,
     partitions: Mapping[bytes, int],
-    previous: Mapping[str, frozenset[GroupPartition]],
+    previous: Previous,
+    leaving: Leaving = frozenset(),
 ) -> Shares:
     """Return the partitions of each member.
 
     `assignor`: a v1.Assignor. `partitions`: the number of partitions by topic; other topics have none. `previous`: what
-    members had before, for STICKY; if two members claim a partition, the first one counts.
+    members had before, for STICKY; if two members claim a partition, the first one counts. `leaving`: those of
+    them that their members were told to give up. A member that has too many loses these first.
     """
-    return _ASSIGNORS[assignor](subscriptions, partitions, previous)
+    return _ASSIGNORS[assignor](subscriptions, partitions, previous, leaving)
 
 
 def chosen_assignor(wanted: Iterable[int]) -> int:
@@ -40,10 +42,10 @@ def chosen_assignor(wanted: Iterable[int]) -> int:
 
 
 def _range(
-    subscriptions: Subscriptions, partitions: Mapping[bytes, int], previous: Mapping[str, frozenset[GroupPartition]]
+    subscriptions: Subscriptions, partitions: Mapping[bytes, int], previous: Previous, leaving: Leaving
 ) -> Shares:
     """Give each member a range of neighbouring partitions of each topic. The first members get one more if needed."""
-    del previous
+    del previous, leaving
     shares: dict[str, set[GroupPartition]] = {member: set() for member in subscriptions}
     for topic_id, members in _subscribers(subscriptions, partitions).items():
         each, more = divmod(partitions[topic_id], len(members))
@@ -56,10 +58,10 @@ def _range(
 
 
 def _round_robin(
-    subscriptions: Subscriptions, partitions: Mapping[bytes, int], previous: Mapping[str, frozenset[GroupPartition]]
+    subscriptions: Subscriptions, partitions: Mapping[bytes, int], previous: Previous, leaving: Leaving
 ) -> Shares:
     """Deal all partitions to the members in turn. Members that do not subscribe to the topic are skipped."""
-    del previous
+    del previous, leaving
     members = sorted(subscriptions)
     shares: dict[str, set[GroupPartition]] = {member: set() for member in members}
     turn = 0
@@ -73,9 +75,10 @@ def _round_robin(
 
 
 def _sticky(
-    subscriptions: Subscriptions, partitions: Mapping[bytes, int], previous: Mapping[str, frozenset[GroupPartition]]
+    subscriptions: Subscriptions, partitions: Mapping[bytes, int], previous: Previous, leaving: Leaving
 ) -> Shares:
-    return _frozen(sticky(_subscribers(subscriptions, partitions), sorted(subscriptions), partitions, previous))
+    subscribers = _subscribers(subscriptions, partitions)
+    return _frozen(sticky(subscribers, sorted(subscriptions), partitions, previous, leaving))
 
 
 def _subscribers(subscriptions: Subscriptions, partitions: Mapping[bytes, int]) -> dict[bytes, list[str]]:
@@ -92,5 +95,5 @@ def _frozen(shares: Mapping[str, Iterable[GroupPartition]]) -> Shares:
     return {member: frozenset(share) for member, share in shares.items()}
 
 
-_ASSIGNORS: dict[int, Callable[[Subscriptions, Mapping[bytes, int], Mapping[str, frozenset[GroupPartition]]], Shares]]
+_ASSIGNORS: dict[int, Callable[[Subscriptions, Mapping[bytes, int], Previous, Leaving], Shares]]
 _ASSIGNORS = {pb.ASSIGNOR_STICKY: _sticky, pb.ASSIGNOR_RANGE: _range, pb.ASSIGNOR_ROUND_ROBIN: _round_robin}

@@ -14,6 +14,7 @@ from penstock.raft.metadata.image import GroupPartition
 
 Held = dict[str, set[GroupPartition]]
 Previous = Mapping[str, frozenset[GroupPartition]]
+Leaving = frozenset[GroupPartition]
 
 
 def sticky(
@@ -21,13 +22,14 @@ def sticky(
     members: Sequence[str],
     partitions: Mapping[bytes, int],
     previous: Previous,
+    leaving: Leaving = frozenset(),
 ) -> Held:
     """Return the partitions of each member. `subscribers`: by topic, in order; each topic has at least one."""
     held, free = _kept(subscribers, members, partitions, previous)
     if all(len(those) == len(members) for those in subscribers.values()):
-        _level(held, free)
+        _level(held, free, leaving)
     else:
-        _balance(held, free, subscribers)
+        _balance(held, free, subscribers, leaving)
     return held
 
 
@@ -48,7 +50,7 @@ def _kept(
     return held, sorted(free)
 
 
-def _level(held: Held, free: list[GroupPartition]) -> None:
+def _level(held: Held, free: list[GroupPartition], leaving: Leaving) -> None:
     """All members subscribe to the same topics: give each a quota.
 
     Members that have more partitions get the larger quotas.
@@ -59,7 +61,7 @@ def _level(held: Held, free: list[GroupPartition]) -> None:
     order = sorted(held, key=lambda member: -len(held[member]))  # the sort is stable, so ties keep the members' order
     quotas = {member: each + (place < more) for place, member in enumerate(order)}
     for member, kept in held.items():
-        for partition in sorted(kept)[quotas[member] :]:
+        for partition in sorted(kept, key=lambda p: (p in leaving, p))[quotas[member] :]:
             kept.remove(partition)
             free.append(partition)
     free.sort(reverse=True)
@@ -71,13 +73,15 @@ def _level(held: Held, free: list[GroupPartition]) -> None:
         needy = [member for member in needy if len(held[member]) < quotas[member]]
 
 
-def _balance(held: Held, free: list[GroupPartition], subscribers: Mapping[bytes, Sequence[str]]) -> None:
+def _balance(
+    held: Held, free: list[GroupPartition], subscribers: Mapping[bytes, Sequence[str]], leaving: Leaving
+) -> None:
     """Deal the free partitions, topics with the fewest subscribers first, then move partitions until balanced."""
     in_turn = sorted(free, key=lambda p: (len(subscribers[p.topic_id]), p))
     for topic_id, partitions in groupby(in_turn, key=lambda p: p.topic_id):
         _deal(partitions, subscribers[topic_id], held)
     of_topic = {member: Counter(p.topic_id for p in those) for member, those in held.items()}
-    fresh = set(free)
+    fresh = {*free, *leaving}
     moved = True
     while moved:  # each move lowers the sum of squared loads, so this ends
         moved = False
@@ -107,7 +111,7 @@ def _even_out(
         if len(held[most]) - len(held[least]) < 2:
             return moved
         of_this = [p for p in held[most] if p.topic_id == topic_id]
-        # prefer a partition that the member did not have before
+        # prefer a partition that the member did not have before, or is giving up
         partition = min(of_this, key=lambda p: (p not in fresh, -p.partition))
         held[most].remove(partition)
         held[least].add(partition)

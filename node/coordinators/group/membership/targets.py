@@ -33,6 +33,7 @@ def compute_targets(members: Members, catalog: TopicCatalog) -> Targets:
         {keys[member_id]: selects(subscription_of(member)) for member_id, member in members.items()},
         catalog.counts,
         {keys[member_id]: member.target | (member.owned.keys() - claimed) for member_id, member in members.items()},
+        frozenset().union(*(member.owned for member in members.values())) - claimed,
     )
     return Targets(assignor, {member_id: shares[key] for member_id, key in keys.items()})
 

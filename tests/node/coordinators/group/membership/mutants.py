@@ -138,8 +138,9 @@ def _not_sticky(
     subscriptions: Mapping[str, frozenset[bytes]],
     partitions: Mapping[bytes, int],
     previous: Mapping[str, frozenset[GroupPartition]],
+    leaving: frozenset[GroupPartition],
 ) -> Shares:
-    del previous
+    del previous, leaving
     return assign(assignor, subscriptions, partitions, {})
 
 

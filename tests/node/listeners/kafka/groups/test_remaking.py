@@ -10,7 +10,7 @@ from penstock.node.listeners.kafka.member_view import MemberView
 from tests.node.coordinators.group.membership.world import Violation
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
 
-FOUND_FAULTS = (77, 122, 124, 173, 181, 220, 482)
+FOUND_FAULTS = (77, 122, 124, 173, 181, 220, 482, 829)
 BUDGET = 200
 
 _untold, _known_part = ClassicMember._untold, ConsumerMember.known_part
