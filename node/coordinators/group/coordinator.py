@@ -387,7 +387,7 @@ class Coordinator:
         self._committer.expire(now_ms)
         self._log.retry()
         self._staging.tick(now_ms)
-        self.opaque.tick(now_ms)
+        self.opaque.tick(now_ms, is_serving=self.membership.is_serving())
         if now_ms >= self._expire_ms:
             self._expire_ms = now_ms + min(EXPIRY_MAX_MS, max(EXPIRY_MIN_MS, self._dependencies.retention_ms // 10))
             self._expire()

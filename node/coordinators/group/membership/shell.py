@@ -393,10 +393,14 @@ class MembershipShell:
         if due_ms is not None and due_ms < now_ms + TICK_MS:
             self._wake.set()
 
+    def is_serving(self) -> bool:
+        """Return whether this node takes heartbeats."""
+        return self._dependencies.serving()
+
     async def _run_timers(self) -> None:
         while True:
             now_ms = self._dependencies.now_ms()
-            if not self._dependencies.serving():
+            if not self.is_serving():
                 self._deaf_ms += now_ms - self._ticked_ms
                 self._ticked_ms = now_ms
                 self._wake.clear()

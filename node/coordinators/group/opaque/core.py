@@ -248,6 +248,12 @@ class OpaqueCore:
         if member is not None and member.waits:
             member.waits, member.heard_ms = False, now_ms
 
+    def on_pause(self, pause_ms: int, now_ms: int) -> None:
+        """The coordinator has not listened for so long. That time does not count against the members."""
+        self._deadline_ms += pause_ms
+        for member in self._members.values():
+            member.heard_ms = min(now_ms, member.heard_ms + pause_ms)
+
     def tick(self, now_ms: int) -> Outputs:
         """Time passed."""
         silent = [

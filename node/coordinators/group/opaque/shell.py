@@ -28,6 +28,8 @@ _REASONS = {
     Verdict.REBALANCING: Reason.STALE_GENERATION,
     Verdict.FENCED: Reason.INSTANCE_FENCED,
 }
+PAUSE_MS = 1_000
+"""With more time than this between two ticks, the process has stood still."""
 Answer = Joined | Synced | Refused
 SaveGroup = Callable[[str, SavedGroup, Callable[[bool], None]], None]
 
@@ -38,7 +40,7 @@ class OpaqueGroups:
     def __init__(self, saved: Mapping[str, SavedGroup], save: SaveGroup, now_ms: Callable[[], int]) -> None:
         self._save = save
         self._now_ms = now_ms
-        now = now_ms()
+        now = self._ticked_ms = now_ms()
         self._cores = {group_id: OpaqueCore(group, now, MAX_GROUP_MEMBERS) for group_id, group in saved.items()}
         self._waiting: dict[tuple[str, str], asyncio.Future[Answer]] = {}
         self._error: PenstockError | None = None
@@ -148,9 +150,12 @@ class OpaqueGroups:
         if core is not None:
             self._perform(group_id, core.on_leave(member_id, self._now_ms()))
 
-    def tick(self, now_ms: int) -> None:
-        """Called every few hundred ms."""
+    def tick(self, now_ms: int, *, is_serving: bool = True) -> None:
+        """Called every few hundred ms. No session runs out while this node refuses heartbeats, or stands still."""
+        passed_ms, self._ticked_ms = now_ms - self._ticked_ms, now_ms
         for group_id, core in list(self._cores.items()):
+            if not is_serving or passed_ms > PAUSE_MS:
+                core.on_pause(passed_ms, now_ms)
             self._perform(group_id, core.tick(now_ms))
 
     def close(self, error: PenstockError) -> None:

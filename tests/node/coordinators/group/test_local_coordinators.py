@@ -199,7 +199,12 @@ class Node:
 
     def _new_membership(self, coordinator: Coordinator) -> MembershipShell:
         dependencies = MembershipDependencies(
-            1, coordinator.index, coordinator.leader_epoch, lambda: self.image, self._propose
+            1,
+            coordinator.index,
+            coordinator.leader_epoch,
+            lambda: self.image,
+            self._propose,
+            serving=lambda: self.serving,
         )
         return MembershipShell(dependencies, coordinator, GroupLimits())
 

@@ -8,6 +8,7 @@ import pytest
 
 from penstock.node.coordinators.group.coordinator import Coordinator
 from penstock.node.coordinators.group.opaque.state import Joined, JoinRequest, Protocol, Refused, Synced, Verdict
+from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.group_reset import reset
 from penstock.node.services.leader_offsets import LeaderOffsets
 from penstock.protocol.errors import PenstockError, from_status
@@ -146,6 +147,28 @@ async def test_the_next_coordinator_goes_on_with_the_same_members(node: Node) ->
     assert later.opaque.heartbeat("g", "m", 1) is Verdict.OK
     assert await later.opaque.sync("g", "m", 1, {}) == Synced("m", b"work", "connect", "p")
     assert await later.opaque.sync("g", "n", 1, {}) == Refused("n", Verdict.UNKNOWN)
+
+
+@pytest.mark.parametrize("cause", ["no controller", "stood still"])
+async def test_the_time_in_which_nobody_listens_does_not_count_against_sessions(node: Node, cause: str) -> None:
+    """The member would work on beside the one that gets its work."""
+    coordinator = await leading(node, image_of())
+    await member(coordinator)
+    now_ms = monotonic_ms()
+
+    def pass_time(time_ms: int, step_ms: int = 500) -> None:
+        nonlocal now_ms
+        for _ in range(time_ms // step_ms):
+            now_ms += step_ms
+            coordinator.tick(now_ms)
+
+    node.serving = cause != "no controller"
+    pass_time(120_000, 120_000 if node.serving else 500)
+    node.serving = True
+    pass_time(30_000)
+    assert coordinator.opaque.has_members("g")
+    pass_time(32_000)
+    assert not coordinator.opaque.has_members("g")
 
 
 async def test_a_member_whose_connection_closed_no_longer_waits(node: Node) -> None:
