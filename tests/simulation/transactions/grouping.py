@@ -44,6 +44,10 @@ class Membership:
         """See MembershipShell."""
         self.in_flight.ended(partitions)
 
+    def is_serving(self) -> bool:
+        """See MembershipShell."""
+        return True
+
     def removals(self, group_id: str) -> Mapping[str, str]:
         """See MembershipShell."""
         return self.removed
