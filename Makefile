@@ -28,8 +28,8 @@ define ENVIRONMENT
 endef
 
 # One stamp an extra, which stands for the extras within it too. Installing again happens only when one of these has changed.
-COMPILED := proto/penstock/protocol client/producer
-INSTALLED := pyproject.toml requirements.lock setup.py $(wildcard $(COMPILED:=/*.c))
+COMPILED := proto/penstock/protocol client/producer storage
+INSTALLED := pyproject.toml requirements.lock setup.py $(wildcard $(COMPILED:=/*.[ch]))
 WITHIN_test := node
 WITHIN_bench := node
 WITHIN_dev := test bench node

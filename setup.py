@@ -1,4 +1,4 @@
-"""Builds the compiled modules, which make clients faster, and notes the commit. All else is in pyproject.toml.
+"""Builds the compiled modules, which make Penstock faster, and notes the commit. All else is in pyproject.toml.
 
 The modules are optional: without a compiler, or with PENSTOCK_PURE=1, the package has only Python.
 """
@@ -15,6 +15,8 @@ from setuptools.command.sdist import sdist
 
 STABLE_ABI = "cp311"
 """One wheel serves this version of CPython and all later ones."""
+PARTS = "proto/penstock/protocol"
+"""Has what the compiled modules have in common."""
 PACKAGE = Path(__file__).resolve().parent / "penstock"
 
 
@@ -53,10 +55,13 @@ pure = (
     or sysconfig.get_config_var("Py_GIL_DISABLED") == 1  # has no stable ABI
 )
 compiled = [
-    Extension(name, [source], py_limited_api=True, optional=True)
+    Extension(name, [source], [PARTS], depends=[f"{PARTS}/compiled_parts.h"], py_limited_api=True, optional=True)
     for name, source in {
         "penstock.protocol.compiled_records": "proto/penstock/protocol/compiled_records.c",
         "penstock.protocol.compiled_record_set": "proto/penstock/protocol/compiled_record_set.c",
+        "penstock.protocol.compiled_headers": "proto/penstock/protocol/compiled_headers.c",
+        "penstock.protocol.compiled_messages": "proto/penstock/protocol/compiled_messages.c",
+        "penstock.storage.compiled_appends": "storage/compiled_appends.c",
         "penstock.client.producer.compiled_collected": "client/producer/compiled_collected.c",
     }.items()
 ]

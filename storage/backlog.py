@@ -11,7 +11,15 @@ from collections import deque
 from collections.abc import Iterable
 
 from penstock.storage.types import PartitionKey
-from penstock.storage.writes import Append, CreateLog, DropLog, ExpireProducers, ForgetStarts, RecordStart, Write
+from penstock.storage.writes import (
+    CreateLog,
+    DropLog,
+    ExpireProducers,
+    ForgetStarts,
+    RecordStart,
+    Write,
+    appended_bytes,
+)
 
 COMMIT_BYTES = 1024 * 1024
 """Of batches in one commit. The last write may exceed it."""
@@ -45,16 +53,16 @@ class Backlog:
 
     def next_group(self, arrived: list[Write]) -> list[Write]:
         """Return what to commit now, of what waits and of the writes that have just arrived."""
-        sizes = [_size(write) for write in arrived]
-        if not self._lanes and sum(sizes) <= SHORT_BYTES:
+        if not self._lanes and appended_bytes(arrived) <= SHORT_BYTES:
             return arrived
-        self._add(arrived, sizes)
+        self._add(arrived)
         little = self._take_little()
         self._gave_way = bool(little and self._lanes) and not self._gave_way
         return little if self._gave_way else little + self._take_turns()
 
-    def _add(self, writes: Iterable[Write], sizes: Iterable[int]) -> None:
-        for write, size in zip(writes, sizes, strict=True):
+    def _add(self, writes: Iterable[Write]) -> None:
+        for write in writes:
+            size = appended_bytes((write,))
             lane = self._lanes.setdefault(_key(write), _Lane())
             lane.writes.append((write, size))
             lane.bytes += size
@@ -76,10 +84,6 @@ class Backlog:
             if lane.writes:
                 self._lanes[key] = lane  # behind the others
         return taken
-
-
-def _size(write: Write) -> int:
-    return sum([len(batch.payload) for batch in write.batches]) if isinstance(write, Append) else 0
 
 
 def _key(write: Write) -> PartitionKey | None:

@@ -32,7 +32,7 @@ from penstock.storage.layout import KAFKA_FORMAT, TRANSACTION_FORMAT, damaged
 from penstock.storage.room import RoomState
 from penstock.storage.rows import Rows
 from penstock.storage.write_group import WriteGroup, log_of
-from penstock.storage.writes import Append, Outcome, Write
+from penstock.storage.writes import Append, Outcome, Write, appended_bytes
 
 if TYPE_CHECKING:
     from penstock.storage.store import Store
@@ -113,12 +113,12 @@ class Committer:
     def _attempt(self, writes: Sequence[Write], refused: StoreFullError | None = None) -> list[Outcome]:
         """Perform one transaction. `refused`: the error with which appends fail."""
         store = self._store
-        appended = sum([len(batch.payload) for write in writes if isinstance(write, Append) for batch in write.batches])
+        appended = appended_bytes(writes)
         with self._transaction() as txn:
             if appended and refused is None:
                 store.room.check(appended, lambda: store.environment.used_bytes(txn))
             group = WriteGroup(store, txn, self._failed, refused)
-            outcomes = [group.perform(write) for write in writes]
+            outcomes = group.perform_all(writes)
             group.flush()
         group.publish()
         self._failed = frozenset(group.failed)

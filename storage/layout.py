@@ -25,7 +25,6 @@ transactions by `aborted_known`. A missing row of `times` only makes a search lo
 
 import struct
 from collections.abc import Mapping
-from itertools import chain
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -259,7 +258,7 @@ def unpack_epoch(body: bytes) -> tuple[int, int]:
 def pack_producer(state: ProducerState) -> bytes:
     """Return the content of a row of `producers`."""
     epoch, batches, timestamp_ms = state
-    return _PRODUCERS[len(batches)].pack(epoch, timestamp_ms, len(batches), *chain.from_iterable(batches))
+    return _PRODUCERS[len(batches)].pack(*sum(batches, (epoch, timestamp_ms, len(batches))))
 
 
 def unpack_producer(body: bytes) -> ProducerState:

@@ -61,15 +61,15 @@ class ProducerRows:
     def __init__(self, rows: Rows, cache: Mapping[Identity, ProducerState | None]) -> None:
         self.changed: dict[Identity, ProducerState | None] = {}
         self._rows = rows
-        self._cache = cache
+        self.cache = cache
 
     def get(self, data: int, producer_id: int) -> ProducerState | None:
         """Return what is known about a producer."""
         identity = (data, producer_id)
         if identity in self.changed:
             return self.changed[identity]
-        if identity in self._cache:
-            return self._cache[identity]
+        if identity in self.cache:
+            return self.cache[identity]
         return read_producer(self._rows, data, producer_id)
 
     def set(self, data: int, producer_id: int, state: ProducerState | None) -> None:
@@ -115,6 +115,6 @@ class ProducerRows:
                 self._rows.delete("producers", key)
                 self._rows.delete("known", key)
                 continue
-            if self._cache.get(identity) is None and self._rows.get("known", key) is None:
+            if self.cache.get(identity) is None and self._rows.get("known", key) is None:
                 self._rows.put("known", key, b"")
             put(key, layout.seal(key, layout.pack_producer(state)), db=database)

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader, advance_sequence
+from penstock.protocol.tuples import new
 
 REMEMBERED_BATCHES = 5
 """The number of batches that a producer may have in flight."""
@@ -63,8 +64,9 @@ def check(state: ProducerState | None, header: BatchHeader) -> Verdict:
         return Refusal.FENCED
     if header.producer_epoch > state.producer_epoch:
         return ACCEPT if header.base_sequence == 0 else Refusal.OUT_OF_ORDER
+    base_sequence = header.base_sequence
     for batch in state.batches:
-        if batch.base_sequence == header.base_sequence and batch.last_sequence == header.last_sequence:
+        if batch.base_sequence == base_sequence and batch.last_sequence == header.last_sequence:
             return Duplicate(batch.base_offset, batch.last_offset)
     if not state.batches:
         return ACCEPT if header.base_sequence == 0 else Refusal.UNKNOWN_PRODUCER
@@ -107,7 +109,7 @@ def advance(
         last_offset = base_offset + header.record_count - 1
     epoch, base_sequence = header.producer_epoch, header.base_sequence
     last_sequence = advance_sequence(base_sequence, last_offset - base_offset)
-    batch = ProducerBatch(base_sequence, last_sequence, base_offset, last_offset)
+    batch = new(ProducerBatch, (base_sequence, last_sequence, base_offset, last_offset))
     if state is None or state.producer_epoch != epoch or header.producer_id < NO_PRODUCER:
         return ProducerState(epoch, (batch,), timestamp_ms)
-    return ProducerState(epoch, (*state.batches, batch)[-REMEMBERED_BATCHES:], timestamp_ms)
+    return new(ProducerState, (epoch, (*state.batches[1 - REMEMBERED_BATCHES :], batch), timestamp_ms))

@@ -103,7 +103,7 @@ class Store:
             for key, body in rows.all("partitions"):
                 local, row = layout.LOCAL.unpack(key)[0], layout.unpack_log(body)
                 self.add_log(Log(self.environment, row.key, local, row.state))
-                self.replace(local, row)
+                self.replace({local: row})
             for key, body in rows.all("garbage"):
                 self.garbage[layout.LOCAL.unpack(key)[0]] = layout.U64.unpack(body)[0]
 
@@ -119,10 +119,11 @@ class Store:
         """Add a log that was created."""
         self._logs[log.key] = log
 
-    def replace(self, local: int, row: LogRow) -> None:
-        """Replace a log's row after it was committed."""
-        self._rows[local] = row
-        self._logs[row.key].state = row.state
+    def replace(self, rows: Mapping[int, LogRow]) -> None:
+        """Replace the rows of logs, by local id, after they were committed."""
+        self._rows.update(rows)
+        for row in rows.values():
+            self._logs[row.key].state = row.state
 
     def remove(self, log: Log) -> None:
         """Remove a log that was deleted."""

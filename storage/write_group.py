@@ -4,9 +4,10 @@ Works on copies of the rows and producers that it touches. After the commit, `pu
 write changes its log is defined in `changes`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from penstock.protocol.tuples import new
 from penstock.storage import changes, layout
 from penstock.storage.apply_compaction import rewrite
 from penstock.storage.errors import (
@@ -22,6 +23,7 @@ from penstock.storage.producer_rows import ProducerRows
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
 from penstock.storage.rows import Rows
 from penstock.storage.types import LogState, PartitionKey
+from penstock.storage.usual_appends import UsualAppends
 from penstock.storage.writes import (
     ActIn,
     Append,
@@ -63,6 +65,7 @@ class WriteGroup:
         self._store = store
         self._rows = Rows(txn, store.environment.db)
         self._producers = ProducerRows(self._rows, store.producer_cache)
+        self._usual = UsualAppends(self._rows, self._producers)
         self._former = store.rows()
         self._logs: dict[int, LogRow] = {}  # by local id
         self._dropped: dict[Log, None] = {}
@@ -71,6 +74,21 @@ class WriteGroup:
         self._starts: list[bytes] | None = None
         self._next_id = store.next_id
         self._expiry_position = store.expiry_position
+
+    def perform_all(self, writes: Sequence[Write]) -> list[Outcome]:
+        """Perform writes in order. As long as nothing is amiss, usual appends go a shorter way."""
+        outcomes: list[Outcome] = []
+        logs, former, usual = self._logs, self._former, self._usual.perform
+        for write in writes:
+            if type(write) is Append and not (self.failed or self._dropped or self._refused):
+                log = write.log
+                row = logs.get(log.local) or former.get(log.local)
+                if row is not None and (row := usual(row, write)) is not None:
+                    logs[log.local] = row
+                    outcomes.append(new(Outcome, (write, log, None)))
+                    continue
+            outcomes.append(self.perform(write))
+        return outcomes
 
     def perform(self, write: Write) -> Outcome:
         """Perform one write. If it is refused, nothing changes."""
@@ -105,8 +123,7 @@ class WriteGroup:
         store = self._store
         for log in self._created.values():
             store.add_log(log)
-        for local, row in self._logs.items():
-            store.replace(local, row)
+        store.replace(self._logs)
         for log in self._dropped:
             store.remove(log)
         store.remember_producers(self._producers.changed)

@@ -1,5 +1,6 @@
 """The writes that a store performs in order and commits in groups, and their outcomes."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -141,6 +142,11 @@ Write = (
     | ForgetStarts
     | ExpireProducers
 )
+
+
+def appended_bytes(writes: Iterable[Write]) -> int:
+    """Return the size of the payloads that these writes append."""
+    return sum([len(batch.payload) for write in writes if type(write) is Append for batch in write.batches])
 
 
 class Outcome(NamedTuple):  # not a dataclass: the hot path makes many

@@ -1,5 +1,6 @@
 # docker build --tag penstock --file deploy/docker/Dockerfile .
-FROM python:3.13-slim AS build
+# This one has a C compiler.
+FROM python:3.13 AS build
 WORKDIR /source
 COPY . .
 # Which versions fit is said in pyproject.toml.

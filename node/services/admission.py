@@ -18,7 +18,7 @@ from penstock.protocol.batch import (
     BatchHeader,
     CorruptBatchError,
     InvalidBatchError,
-    parse,
+    check_record_batch,
     read,
 )
 from penstock.protocol.compression import decompress
@@ -52,12 +52,12 @@ def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_s
     refuse_producers(topic)
     check_size(topic, len(payload))
     try:  # this is the hot path, and `_named` is slow
-        header, batch = parse(payload)
+        header = check_record_batch(payload)
     except InvalidBatchError as error:
         raise _refused(error) from error
     _check_header(topic, header, now_ms)
     if topic.config.reads_records:
-        _check_content(topic, header, batch, schemas)
+        _check_content(topic, header, record_pb2.RecordBatch.FromString(payload), schemas)
     return header
 
 
@@ -71,8 +71,10 @@ def admit_kafka(
     """
     refuse_producers(topic)
     check_size(topic, len(batch))
-    with _named():
+    try:
         header, payload = parse_kafka(batch)
+    except InvalidBatchError as error:
+        raise _refused(error) from error
     _check_header(topic, header, now_ms)
     if topic.config.reads_records:
         _check_kafka_content(topic, header, payload, schemas)

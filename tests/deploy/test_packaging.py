@@ -21,7 +21,7 @@ from tests.ports import base_port
 ROOT = Path(__file__).parents[2]
 LINKS = {link.name: link.resolve() for link in (ROOT / "penstock").iterdir() if link.is_symlink()}
 COMMIT = "0123abcd"
-SHIPPED = (".py", ".pyi", ".proto", "py.typed", ".html", ".js", ".css", ".svg", ".c")
+SHIPPED = (".py", ".pyi", ".proto", "py.typed", ".html", ".js", ".css", ".svg", ".c", ".h")
 
 
 def build(tree: Path, kind: str, out: Path, **environment: str) -> Path:

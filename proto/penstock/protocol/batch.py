@@ -11,6 +11,7 @@ from typing import NamedTuple
 import google_crc32c
 from google.protobuf.message import DecodeError
 
+from penstock.protocol.compiled import checked_header
 from penstock.protocol.compression import compress, decompress
 from penstock.protocol.record_set import varint
 from penstock.v1 import record_pb2 as pb
@@ -139,6 +140,11 @@ def parse(payload: bytes) -> tuple[BatchHeader, pb.RecordBatch]:
     if crc != batch.crc32c:
         raise CorruptBatchError(f"the CRC-32C of the batch is {crc:#010x}, but the batch states {batch.crc32c:#010x}")
     return header, batch
+
+
+def check_record_batch(payload: bytes) -> BatchHeader:
+    """Do the same as `parse`, and return only the header. This is faster, and does not copy the records."""
+    return checked_header(payload, BatchHeader, google_crc32c.extend) or parse(payload)[0]
 
 
 def _check_form(batch: pb.RecordBatch, header: BatchHeader) -> None:

@@ -1,9 +1,18 @@
 """What is compiled, where it was built (setup.py). Elsewhere its functions always decline."""
 
-from collections.abc import Mapping, Sequence
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
 
-__all__ = ["decline", "decline_to_write", "read_records", "write_records"]
+__all__ = [
+    "checked_header",
+    "checked_kafka_header",
+    "decline",
+    "decline_to_write",
+    "read_records",
+    "read_tuple",
+    "write_records",
+    "write_tuple",
+]
 
 R = TypeVar("R", bound=tuple[object, ...])
 
@@ -30,6 +39,30 @@ def decline_to_write(
     """Return what `record_set.encode_record_set` returns. None: the arguments are not lists and a dict."""
     return None
 
+
+def decline_header(payload: bytes, kind: type[R], extend: Callable[[int, bytes], int], /) -> R | None:
+    """Return the header of a batch whose form and CRC are right. `extend` continues a CRC-32C.
+
+    None: it is not as producers write it, or not intact.
+    """
+    del payload, kind, extend
+    return None
+
+
+def decline_message(form: object, given: Any, /) -> Any:
+    """Return the tuple of a serialized message, or the other way round (see `messages`). None: it is not usual."""
+    del form, given
+
+
+try:
+    from penstock.protocol.compiled_headers import checked_header, checked_kafka_header
+except ImportError:
+    checked_header = checked_kafka_header = decline_header
+
+try:
+    from penstock.protocol.compiled_messages import read_tuple, write_tuple
+except ImportError:
+    read_tuple = write_tuple = decline_message
 
 try:
     from penstock.protocol.compiled_records import read_records

@@ -2,14 +2,9 @@
 
    It reads the form that encoders write: the fields of a message in the order of their numbers, each at most once. For
    anything else, valid or not, `read_records` returns None, and the caller reads the batch in Python. So this file
-   has no errors of its own except a lack of memory. It never reads outside `data`, and keeps nothing between calls.
-   It uses the stable ABI only: one build serves all versions of CPython from 3.11 on. */
+   has no errors of its own except a lack of memory. It never reads outside `data`, and keeps nothing between calls. */
 
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000
-#include <Python.h>
-#include <stdint.h>
-#include <string.h>
+#include "compiled_parts.h"
 
 /* Tags of the fields: the number, and how the field is encoded. See record.proto. */
 enum { RECORDS = 0x0a };
@@ -18,11 +13,6 @@ enum { HEADER_KEY = 0x0a, HEADER_VALUE = 0x12 };
 
 /* The fields of a client's Record, by their places. */
 enum { TOPIC, PARTITION, OFFSET, TIMESTAMP_MS, ITS_KEY, ITS_VALUE, ITS_HEADERS, LEADER_EPOCH, FIELDS };
-
-typedef struct {
-    const uint8_t *at;
-    const uint8_t *end;
-} Span;
 
 typedef struct {
     uint64_t offset_delta;
@@ -39,42 +29,6 @@ typedef struct {
     int64_t base_offset, base_timestamp_ms, timestamp_ms;
     int has_own_times;
 } Maker;
-
-static int read_varint(Span *span, uint64_t *number)
-{
-    uint64_t value = 0;
-    for (int shift = 0; shift < 64 && span->at < span->end; shift += 7) {
-        uint8_t byte = *span->at++;
-        if (shift == 63 && byte > 1)
-            return 0;
-        value |= (uint64_t)(byte & 0x7f) << shift;
-        if (byte < 0x80) {
-            *number = value;
-            return 1;
-        }
-    }
-    return 0;
-}
-
-/* Read the length of a field and its content. */
-static int read_content(Span *span, Span *content)
-{
-    uint64_t size;
-    if (!read_varint(span, &size) || size > (uint64_t)(span->end - span->at))
-        return 0;
-    content->at = span->at;
-    content->end = span->at += size;
-    return 1;
-}
-
-/* Skip a tag if it is the next byte. */
-static int has_field(Span *span, uint8_t tag)
-{
-    if (span->at == span->end || *span->at != tag)
-        return 0;
-    span->at++;
-    return 1;
-}
 
 static int read_fields(Span record, Fields *fields)
 {

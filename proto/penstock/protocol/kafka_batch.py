@@ -19,6 +19,7 @@ from penstock.protocol.batch import (
     InvalidBatchError,
     ProducerStamp,
 )
+from penstock.protocol.compiled import checked_kafka_header
 from penstock.protocol.markers import COMMIT, is_commit
 from penstock.v1 import record_pb2 as pb
 
@@ -71,6 +72,8 @@ def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, b
     if length != len(view) - _LENGTH_END:
         raise InvalidBatchError(f"the batch states a length of {length}, but {len(view) - _LENGTH_END} bytes follow")
     payload = bytes(view[PREFIX_BYTES:])
+    if usual := checked_kafka_header(payload, BatchHeader, google_crc32c.extend):
+        return usual, payload
     header = check_kafka(payload)
     attributes, last_delta = _HEADER.unpack_from(payload)[2:4]
     if attributes & ~_FROM_PRODUCERS:
@@ -87,6 +90,8 @@ def check_kafka(payload: bytes) -> BatchHeader:
 
     Raises InvalidBatchError and CorruptBatchError.
     """
+    if usual := checked_kafka_header(payload, BatchHeader, google_crc32c.extend):
+        return usual
     if len(payload) < HEADER_BYTES or payload[0] != MAGIC:
         raise InvalidBatchError("not a Kafka batch of format 2")
     _, crc, attributes, last_delta, _, _, *stamp, count = _HEADER.unpack_from(payload)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
+import google_crc32c
 from google.protobuf.message import DecodeError
 
 from penstock.protocol.batch import (
@@ -21,6 +22,7 @@ from penstock.protocol.batch import (
     seal,
     serialized_head,
 )
+from penstock.protocol.compiled import checked_header
 from penstock.protocol.compression import DecompressionError, decompress
 from penstock.protocol.kafka_batch import (
     HEADER_BYTES,
@@ -65,6 +67,8 @@ class Conversion(NamedTuple):
 
 def check_payload(payload: bytes) -> BatchHeader:
     """Check the CRC of a stored batch, and return its header. Raises InvalidBatchError, CorruptBatchError."""
+    if usual := checked_header(payload, BatchHeader, google_crc32c.extend):
+        return usual
     if is_kafka(payload):
         return check_kafka(payload)
     batch = _parsed(payload)

@@ -1,0 +1,255 @@
+/* Reads protobuf messages into tuples, and writes them from tuples: as messages.py does in Python.
+
+   It knows no message of its own: each call brings a form, which messages.py has made of the descriptor. For a message
+   with other fields, with a field that appears twice, or with a value out of range, it returns None, and the caller
+   does the work in Python. So this file has no errors of its own. It keeps nothing between calls. */
+
+#include "compiled_parts.h"
+
+/* As `Kind` in messages.py. */
+enum { NOTHING, INT32, INT64, UINT32, UINT64, BOOL, BYTES, MESSAGE, MESSAGES };
+enum { MOST_FIELDS = 8, MOST_FORMS = 8, LAST_NUMBER = 15, WITH_LENGTH = 2 };
+enum { MOST_ITEMS = 100000 }; /* of a list that is read; Python decides about longer ones */
+
+typedef struct Form Form;
+
+typedef struct {
+    int kind, has_presence;
+    uint8_t tag;
+    PyObject *absent;
+    const Form *form; /* of MESSAGE and MESSAGES */
+} Field;
+
+struct Form {
+    PyObject *type;
+    Py_ssize_t count;
+    Field fields[MOST_FIELDS];
+};
+
+typedef struct {
+    int count;
+    Form all[MOST_FORMS];
+} Forms;
+
+/* Take over (type, ((number, kind, has_presence, absent, form), ...)). NULL: it is something else. */
+static const Form *form_of(PyObject *given, Forms *forms)
+{
+    if (forms->count == MOST_FORMS || !is_tuple(given, 2))
+        return NULL;
+    Form *form = &forms->all[forms->count++];
+    PyObject *fields = PyTuple_GetItem(given, 1);
+    form->type = PyTuple_GetItem(given, 0);
+    if (!is_tuple_type(form->type) || !PyTuple_Check(fields) || (form->count = PyTuple_Size(fields)) > MOST_FIELDS)
+        return NULL;
+    for (Py_ssize_t place = 0; place < form->count; place++) {
+        PyObject *one = PyTuple_GetItem(fields, place);
+        Field *field = &form->fields[place];
+        int64_t number, kind;
+        if (!is_tuple(one, 5) || !number_of(PyTuple_GetItem(one, 0), &number) || !number_of(PyTuple_GetItem(one, 1), &kind) ||
+            number < 0 || number > LAST_NUMBER || kind < NOTHING || kind > MESSAGES)
+            return NULL;
+        field->kind = (int)kind;
+        field->tag = (uint8_t)(number << 3 | (kind >= BYTES ? WITH_LENGTH : 0));
+        field->has_presence = PyTuple_GetItem(one, 2) == Py_True;
+        field->absent = PyTuple_GetItem(one, 3);
+        if (kind >= MESSAGE && (field->form = form_of(PyTuple_GetItem(one, 4), forms)) == NULL)
+            return NULL;
+    }
+    return form;
+}
+
+static int is_in_range(int kind, int64_t number)
+{
+    switch (kind) {
+    case INT32: return number >= INT32_MIN && number <= INT32_MAX;
+    case UINT32: return number >= 0 && number <= UINT32_MAX;
+    case UINT64: return number >= 0;
+    case BOOL: return number == 0 || number == 1;
+    default: return 1;
+    }
+}
+
+/* ---- reading. NULL without an exception: declined. */
+
+static PyObject *read_message(const Form *form, Span span);
+
+static PyObject *read_value(const Field *field, Span *span)
+{
+    uint64_t number;
+    Span content;
+    if (field->kind < BYTES) {
+        if (!read_varint(span, &number) || !is_in_range(field->kind, (int64_t)number))
+            return NULL;
+        return field->kind == BOOL ? PyBool_FromLong((long)number) : PyLong_FromLongLong((int64_t)number);
+    }
+    if (!read_content(span, &content))
+        return NULL;
+    if (field->kind == BYTES)
+        return PyBytes_FromStringAndSize((const char *)content.at, content.end - content.at);
+    return read_message(field->form, content);
+}
+
+/* Read the next field into its place among the items. */
+static int read_field(const Form *form, Span *span, PyObject **items)
+{
+    Py_ssize_t place = 0;
+    while (place < form->count && (form->fields[place].kind == NOTHING || !has_field(span, form->fields[place].tag)))
+        place++;
+    if (place == form->count)
+        return 0;
+    const Field *field = &form->fields[place];
+    if (field->kind != MESSAGES)
+        return items[place] == NULL && (items[place] = read_value(field, span)) != NULL;
+    if (items[place] == NULL && (items[place] = PyList_New(0)) == NULL)
+        return 0;
+    PyObject *value = PyList_Size(items[place]) < MOST_ITEMS ? read_value(field, span) : NULL;
+    int is_added = value != NULL && PyList_Append(items[place], value) == 0;
+    Py_XDECREF(value);
+    return is_added;
+}
+
+static PyObject *read_message(const Form *form, Span span)
+{
+    PyObject *items[MOST_FIELDS] = {NULL};
+    while (span.at < span.end)
+        if (!read_field(form, &span, items)) {
+            for (Py_ssize_t place = 0; place < form->count; place++)
+                Py_XDECREF(items[place]);
+            return NULL;
+        }
+    for (Py_ssize_t place = 0; place < form->count; place++)
+        if (items[place] == NULL)
+            items[place] = form->fields[place].kind == MESSAGES ? PyList_New(0) : Py_NewRef(form->fields[place].absent);
+    return new_tuple(form->type, items, form->count);
+}
+
+/* ---- writing: once to count, then into bytes of that size. No code of Python runs in between. 0: declined. */
+
+typedef struct {
+    uint8_t *begin; /* NULL: only count */
+    Py_ssize_t size;
+} Output;
+
+static void write_varint(Output *output, uint64_t number)
+{
+    do {
+        if (output->begin != NULL)
+            output->begin[output->size] = (uint8_t)(number & 0x7f) | (number >= 0x80 ? 0x80 : 0);
+        output->size++;
+    } while (number >>= 7);
+}
+
+static int write_message(Output *output, const Form *form, PyObject *items);
+
+static int write_inner(Output *output, const Field *field, PyObject *items)
+{
+    Output counted = {NULL, 0};
+    if (!write_message(&counted, field->form, items))
+        return 0;
+    write_varint(output, field->tag);
+    write_varint(output, (uint64_t)counted.size);
+    if (output->begin != NULL)
+        return write_message(output, field->form, items);
+    output->size += counted.size;
+    return 1;
+}
+
+static int write_all(Output *output, const Field *field, PyObject *all)
+{
+    int is_list = PyList_Check(all);
+    if (!is_list && !PyTuple_Check(all))
+        return 0;
+    Py_ssize_t count = is_list ? PyList_Size(all) : PyTuple_Size(all);
+    for (Py_ssize_t place = 0; place < count; place++)
+        if (!write_inner(output, field, is_list ? PyList_GetItem(all, place) : PyTuple_GetItem(all, place)))
+            return 0;
+    return 1;
+}
+
+static int write_field(Output *output, const Field *field, PyObject *value)
+{
+    int64_t number = 0;
+    Span content = {NULL, NULL};
+    if (field->kind == NOTHING || value == Py_None)
+        return 1;
+    if (field->kind >= MESSAGE)
+        return field->kind == MESSAGE ? write_inner(output, field, value) : write_all(output, field, value);
+    if (field->kind == BYTES ? !span_of(value, &content) : !number_of(value, &number) || !is_in_range(field->kind, number))
+        return 0;
+    if (field->kind == BYTES)
+        number = content.end - content.at;
+    if (number == 0 && !field->has_presence)
+        return 1;
+    write_varint(output, field->tag);
+    write_varint(output, (uint64_t)number);
+    if (field->kind == BYTES) {
+        if (output->begin != NULL)
+            memcpy(output->begin + output->size, content.at, (size_t)number);
+        output->size += (Py_ssize_t)number;
+    }
+    return 1;
+}
+
+static int write_message(Output *output, const Form *form, PyObject *items)
+{
+    if (!is_tuple(items, form->count))
+        return 0;
+    for (Py_ssize_t place = 0; place < form->count; place++)
+        if (!write_field(output, &form->fields[place], PyTuple_GetItem(items, place)))
+            return 0;
+    return 1;
+}
+
+/* ---- for Python */
+
+static const Form *take_form(PyObject *const *arguments, Py_ssize_t count, Forms *forms)
+{
+    forms->count = 0;
+    const Form *form = count == 2 ? form_of(arguments[0], forms) : NULL;
+    if (form == NULL)
+        PyErr_SetString(PyExc_TypeError, "takes a form of at most 8 messages with 8 fields numbered up to 15, and a message");
+    return form;
+}
+
+static PyObject *read_tuple(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
+{
+    (void)module;
+    Forms forms;
+    Span data;
+    const Form *form = take_form(arguments, count, &forms);
+    PyObject *items = form != NULL && span_of(arguments[1], &data) ? read_message(form, data) : NULL;
+    return items != NULL ? items : declined();
+}
+
+static PyObject *write_tuple(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
+{
+    (void)module;
+    Forms forms;
+    Output output = {NULL, 0};
+    const Form *form = take_form(arguments, count, &forms);
+    if (form == NULL || !write_message(&output, form, arguments[1]))
+        return declined();
+    PyObject *data = PyBytes_FromStringAndSize(NULL, output.size);
+    if (data != NULL && output.size) {
+        output = (Output){(uint8_t *)PyBytes_AsString(data), 0};
+        write_message(&output, form, arguments[1]);
+    }
+    return data;
+}
+
+static PyMethodDef functions[] = {
+    {"read_tuple", (PyCFunction)(void (*)(void))read_tuple, METH_FASTCALL, "See compiled.py."},
+    {"write_tuple", (PyCFunction)(void (*)(void))write_tuple, METH_FASTCALL, "See compiled.py."},
+    {NULL, NULL, 0, NULL},
+};
+
+static PyModuleDef_Slot slots[] = {{0, NULL}};
+
+static struct PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT, "compiled_messages", "See compiled.py.", 0, functions, slots, NULL, NULL, NULL,
+};
+
+PyMODINIT_FUNC PyInit_compiled_messages(void)
+{
+    return PyModuleDef_Init(&definition);
+}

@@ -1,0 +1,147 @@
+"""Protobuf messages as tuples, for those that have a part for each batch. Pure.
+
+Getting or setting a field of a generated class costs as much as several steps of Python. A `Codec` reads or writes a
+whole message in one compiled call. Where nothing is compiled, or that declines, the generated class does it.
+"""
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message import Message
+
+from penstock.protocol.compiled import read_tuple, write_tuple
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_MESSAGE_ITEMS
+from penstock.protocol.reasons import Reason
+
+M = TypeVar("M", bound=Message)
+T = TypeVar("T", bound=tuple[Any, ...])
+
+
+class Kind(IntEnum):
+    """Of a field. As in compiled_messages.c."""
+
+    NOTHING, INT32, INT64, UINT32, UINT64, BOOL, BYTES, MESSAGE, MESSAGES = range(9)
+
+
+_KINDS = {
+    FieldDescriptor.TYPE_INT32: Kind.INT32,
+    FieldDescriptor.TYPE_ENUM: Kind.INT32,
+    FieldDescriptor.TYPE_INT64: Kind.INT64,
+    FieldDescriptor.TYPE_UINT32: Kind.UINT32,
+    FieldDescriptor.TYPE_UINT64: Kind.UINT64,
+    FieldDescriptor.TYPE_BOOL: Kind.BOOL,
+    FieldDescriptor.TYPE_BYTES: Kind.BYTES,
+}
+"""With these, a repeated field is not supported."""
+
+
+class Form:
+    """Which fields of a message are in a tuple, and at which places."""
+
+    def __init__(
+        self,
+        names: str,
+        kind: type[tuple[Any, ...]] = tuple,
+        absent: Mapping[str, object] | None = None,
+        **inner: "Form",
+    ) -> None:
+        """`names`: separated by spaces; `_` is a place that the message does not have. `inner`: for fields that are
+        messages; repeated ones are lists.
+
+        `absent`: what is read for an optional field that is not set, instead of None. None is not written.
+        """
+        self.names = names.split()
+        self.kind = kind
+        self.absent = absent or {}
+        self.inner = inner
+
+
+class _Field(NamedTuple):
+    """As compiled_messages.c takes it."""
+
+    number: int
+    kind: Kind
+    has_presence: bool
+    absent: object
+    inner: Any
+    """(type, fields), for a field that is a message."""
+
+
+class Codec(Generic[M, T]):
+    """Reads and writes one type of message."""
+
+    def __init__(self, message_type: type[M], kind: type[T], **inner: Form) -> None:
+        """`kind`: a named tuple whose fields have the names of the message's. `inner`: as for Form."""
+        self._type = message_type
+        self._form = Form(" ".join(kind._fields), kind, None, **inner)  # type: ignore[attr-defined]  # it is named
+        self._resolved = (kind, _fields(message_type.DESCRIPTOR, self._form))
+
+    def read(self, data: bytes) -> tuple[T, M | None]:
+        """Return the tuple, and the message if it may have other fields as well.
+
+        Raises DecodeError, and INVALID_ARGUMENT if a list has more than MAX_MESSAGE_ITEMS.
+        """
+        items = read_tuple(self._resolved, data)
+        if items is not None:
+            return items, None
+        message = self._type.FromString(data)
+        return _items(message, self._form, self._resolved), message
+
+    def write(self, items: T) -> bytes:
+        """Return the serialized message. Other fields may be joined to it, in a serialized message of their own."""
+        data = write_tuple(self._resolved, items)
+        if data is not None:
+            return data
+        message = self._type()
+        _fill(message, self._form, self._resolved, items)
+        return message.SerializeToString()
+
+
+def _fields(descriptor: Any, form: Form) -> tuple[_Field, ...]:
+    nothing = _Field(0, Kind.NOTHING, has_presence=False, absent=None, inner=None)
+    return tuple(nothing if name == "_" else _field(descriptor.fields_by_name[name], form) for name in form.names)
+
+
+def _field(described: Any, form: Form) -> _Field:
+    absent = form.absent.get(described.name)
+    if described.message_type is None:
+        absent = absent if described.has_presence else described.default_value
+        return _Field(described.number, _KINDS[described.type], described.has_presence, absent, None)
+    inner = form.inner[described.name]
+    kind = Kind.MESSAGE if described.has_presence else Kind.MESSAGES
+    resolved = (inner.kind, _fields(described.message_type, inner))
+    return _Field(described.number, kind, described.has_presence, absent, resolved)
+
+
+def _items(message: Any, form: Form, resolved: Any) -> Any:
+    items: list[object] = []
+    for name, (number, _, has_presence, absent, inner) in zip(form.names, resolved[1], strict=True):
+        if not number or (has_presence and not message.HasField(name)):
+            items.append(absent)
+        elif inner is None:
+            items.append(getattr(message, name))
+        elif has_presence:
+            items.append(_items(getattr(message, name), form.inner[name], inner))
+        elif (count := len(getattr(message, name))) > MAX_MESSAGE_ITEMS:
+            text = f"the message has {count} {name}, but the limit is {MAX_MESSAGE_ITEMS}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        else:
+            items.append([_items(one, form.inner[name], inner) for one in getattr(message, name)])
+    return tuple.__new__(resolved[0], items)
+
+
+def _fill(message: Any, form: Form, resolved: Any, items: Any) -> None:
+    for name, (number, _, has_presence, _, inner), value in zip(form.names, resolved[1], items, strict=True):
+        if not number or value is None:
+            continue
+        if inner is None:
+            setattr(message, name, value)
+        elif has_presence:
+            getattr(message, name).SetInParent()
+            _fill(getattr(message, name), form.inner[name], inner, value)
+        else:
+            for one in value:
+                _fill(getattr(message, name).add(), form.inner[name], inner, one)
