@@ -29,6 +29,7 @@ from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.unanswered import Unanswered
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.services.locate import Locator
+from penstock.node.services.produce_wire import read_request
 from penstock.node.services.producer_service import ProduceStream
 from penstock.node.settings.config import Limits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
@@ -74,7 +75,7 @@ class Client:
 
     def __init__(self, node: WiredNode, view: Any, load: Load) -> None:
         server: Any  # the stream takes it for gRPC's
-        self._wire, server = wires(twin.ProduceRequest.FromString, pb.ProduceResponse.FromString)
+        self._wire, server = wires(read_request, pb.ProduceResponse.FromString)
         self._load = load
         self._due: list[int] = []
         self._changed = asyncio.Event()

@@ -13,8 +13,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from penstock.internal.v1 import replication_pb2 as replication
 from penstock.node.partitions.replicas import Replicas, ReplicationDependencies, ReplicationOptions
+from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
 from penstock.node.process.clock import monotonic_ms
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
@@ -69,8 +69,7 @@ class Channel:
         return self._replicate
 
     def _replicate(self) -> Wire:
-        request, response = replication.ReplicateRequest.FromString, replication.ReplicateResponse.FromString
-        client, server = wires(request, response)
+        client, server = wires(REQUESTS.read, RESPONSES.read)
         self._tasks.append(asyncio.create_task(self._replicas.source.replicate(None, server)))
         return client
 

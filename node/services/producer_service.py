@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 import grpc
 from google.protobuf.message import Message
 
-from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.cluster.producer_ids import ProducerIds
 from penstock.node.coordinators.transaction.owners import UnknownOwnerError
 from penstock.node.guard.access.authorizer import RIGHTS
@@ -29,12 +28,14 @@ from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
 from penstock.node.services.admission import admit, check_transactions
 from penstock.node.services.locate import Locator
+from penstock.node.services.produce_wire import PartitionBatch, ProduceRequest, Result, read_request, write_response
 from penstock.node.services.publish import Publisher
 from penstock.node.services.status import Context
 from penstock.node.settings.config import Limits
 from penstock.protocol.batch import BatchHeader
-from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
@@ -90,7 +91,7 @@ class ProducerService:
         return await self._publisher.publish(request, context.time_remaining())
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """Return the service for a server. Produce uses twin messages, which keep batches as bytes."""
+        """Return the service for a server. The messages of Produce are tuples, which keep batches as bytes."""
         respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
         return grpc.method_handlers_generic_handler(
             SERVICE,
@@ -98,7 +99,7 @@ class ProducerService:
                 "InitProducer": grpc.unary_unary_rpc_method_handler(
                     self.init_producer, pb.InitProducerRequest.FromString, respond
                 ),
-                "Produce": grpc.stream_stream_rpc_method_handler(self.produce, twin.ProduceRequest.FromString, respond),
+                "Produce": grpc.stream_stream_rpc_method_handler(self.produce, read_request, None),
                 "Publish": grpc.unary_unary_rpc_method_handler(self.publish, pb.PublishRequest.FromString, respond),
             },
         )
@@ -125,8 +126,7 @@ class ProduceStream:
         self._meter = meter
         self._pause_ms = 0  # which the client has yet to be told
         self._quota = ""  # the limit that has caused it
-        self._results: list[tuple[int, AppendResult | PenstockError]] = []
-        """By batch number."""
+        self._results: list[Result] = []
         self._changed = asyncio.Event()
         self._in_flight = 0  # batches
         self._ended = False
@@ -159,7 +159,7 @@ class ProduceStream:
                 await self._note(size, perf_counter() - began_s)
             await self._of_stream.room()
 
-    async def _reserve(self, request: twin.ProduceRequest) -> int:
+    async def _reserve(self, request: ProduceRequest) -> int:
         """Wait until the node has room for the request. Return the size of its batches."""
         size = sum([len(item.batch) for item in request.batches])
         is_little = size + self._of_stream.used <= LITTLE_BYTES
@@ -182,7 +182,7 @@ class ProduceStream:
             self._changed.set()
             await asyncio.sleep(pause_s)
 
-    async def _take(self, request: twin.ProduceRequest) -> None:
+    async def _take(self, request: ProduceRequest) -> None:
         """Append the batches of a request. What they share is checked once."""
         acks, is_named = request.acks, request.names_partitions
         is_answered = acks != common_pb2.ACKS_NONE
@@ -195,12 +195,11 @@ class ProduceStream:
             return
         shared = _Shared(acks, wall_ms(), monotonic_ms() + timeout_ms)
         for item in request.batches:
-            payload = item.batch
-            done = partial(self._done, item.batch_number, self._count(payload), is_answered)
+            done = partial(self._done, item.batch_number, self._count(item.batch), is_answered)
             try:
-                self._append(shared, item, payload, done, is_named=is_named)
+                self._append(shared, item, done, is_named=is_named)
             except UnknownOwnerError as error:
-                append = partial(self._append, shared, item, payload, done, is_named=is_named)
+                append = partial(self._append, shared, item, done, is_named=is_named)
                 await self._append_later(append, error.header, item, done)
             except PenstockError as error:
                 done(self._locator.explain(error, item.topic_id, item.partition))
@@ -214,7 +213,7 @@ class ProduceStream:
         return size
 
     async def _append_later(
-        self, append: Callable[[], None], header: BatchHeader, item: twin.PartitionBatch, done: Done
+        self, append: Callable[[], None], header: BatchHeader, item: PartitionBatch, done: Done
     ) -> None:
         """Find out first whose the batch's producer id is: once for each producer. Later batches must wait for it."""
         try:
@@ -228,40 +227,36 @@ class ProduceStream:
             done(PenstockError(Reason.NOT_SERVING, "the stream has ended"))
             raise
 
-    def _check(self, request: twin.ProduceRequest) -> int:
+    def _check(self, request: ProduceRequest) -> int:
         """Return the timeout of the request's batches in ms. Raises an error that refuses all of them."""
         if request.acks not in _ACKS:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"acks is {request.acks}, not one of NONE, LEADER, ALL")
         self._locator.check_serving()
         limit = self._limits.produce_timeout_max_ms
-        if not request.HasField("timeout"):
+        if request.timeout is None:
             return limit
-        asked = request.timeout.ToMilliseconds()
+        seconds, nanos = request.timeout
+        asked = 1000 * seconds + int(nanos / 1_000_000)
         if asked <= 0:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {asked} ms; it must be above 0")
         return min(limit, asked)
 
-    def _append(
-        self, shared: "_Shared", item: twin.PartitionBatch, payload: bytes, done: Done, *, is_named: bool
-    ) -> None:
-        topic_id, rights = item.topic_id, self._rights
+    def _append(self, shared: "_Shared", item: PartitionBatch, done: Done, *, is_named: bool) -> None:
+        _, topic_id, index, expected_offset, leader_epoch, payload = item
+        rights = self._rights
         topic = self._locator.topic_of(topic_id)
         if not rights.is_open:
             rights.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, topic.name, topic_id.hex())
-        partition = self._locator.leading(topic_id, item.partition)
+        partition = self._locator.leading(topic_id, index)
         header = admit(payload, topic, shared.now_ms, self._schemas)
         if header.transactional:
             check_transactions(self._locator.image)
         if not rights.is_open:
             self._locator.owners.check(rights, header)
-        expected_offset = item.expected_offset if item.HasField("expected_offset") else None
-        leader_epoch = item.leader_epoch if item.HasField("leader_epoch") else None
-        partition.append_batch(
-            AppendRequest(
-                header, payload, *shared, expected_offset, leader_epoch, topic.config.timestamp_type, is_named
-            ),
-            done,
-        )
+        acks, now_ms, deadline_ms = shared
+        kind = topic.config.timestamp_type
+        fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
+        partition.append_batch(new(AppendRequest, fields), done)
 
     def _done(self, batch_number: int, size: int, answered: bool, outcome: "AppendResult | PenstockError") -> None:
         self._in_flight -= 1
@@ -282,25 +277,7 @@ class ProduceStream:
                 sending, pause_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms
                 del self._results[:RESULTS_PER_RESPONSE]
                 self._pause_ms, self._shows_life = 0, False
-                await self._context.write(_response(sending, pause_ms, self._quota if pause_ms else ""))
-
-
-def _response(
-    results: "list[tuple[int, AppendResult | PenstockError]]", pause_ms: int, quota: str
-) -> pb.ProduceResponse:
-    """Protobuf sets fields one by one several times as fast as it takes them as arguments."""
-    response = pb.ProduceResponse(throttle_time_ms=pause_ms, quota=quota)
-    add = response.results.add
-    for batch_number, outcome in results:
-        result = add()
-        result.batch_number = batch_number
-        if isinstance(outcome, PenstockError):
-            result.error.CopyFrom(to_status(outcome))
-            continue
-        place = result.appended
-        place.base_offset, place.leader_epoch, place.append_time_ms, place.log_start_offset = outcome[:4]
-        place.durability, place.duplicate = outcome.durability, outcome.duplicate  # type: ignore[assignment]  # an int
-    return response
+                await self._context.write(write_response(sending, pause_ms, self._quota))
 
 
 def appended(outcome: AppendResult) -> pb.BatchAppended:

@@ -14,10 +14,19 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.internal.v1 import replication_pb2_grpc as pb_grpc
 from penstock.node.partitions.replication.events import Position, SessionKey
 from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.partitions.replication.wire import SLOTS_PER_STREAM, put_position, seed_of
+from penstock.node.partitions.replication.wire import (
+    REQUESTS,
+    RESPONSES,
+    SERVICE,
+    SLOTS_PER_STREAM,
+    Fetches,
+    Pushed,
+    position_message,
+    seed_of,
+    size_of,
+)
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.storage import PartitionKey
 
@@ -215,16 +224,17 @@ class LeaderLink:
     async def _serve(self, channel: grpc.aio.Channel, node_epoch: int) -> bool:
         """Use one stream until it breaks. Return whether the leader had accepted it."""
         welcomed = False
-        self._call = call = pb_grpc.ReplicationServiceStub(channel).Replicate()
+        call: Call = channel.stream_stream(f"/{SERVICE}/Replicate", None, RESPONSES.read)()
+        self._call = call
         try:
             await self._hello(call, node_epoch)
-            welcome: Any = await call.read()
-            if welcome is grpc.aio.EOF or not welcome.HasField("welcome"):
+            first: Any = await call.read()
+            if first is grpc.aio.EOF or first[1] is None or not first[1].HasField("welcome"):
                 return False
             welcomed = True
             if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
                 LOG.info("the replication stream from node %d is open, after %.1f s without one", self.leader, lasted_s)
-            await self._exchange(call, welcome)
+            await self._exchange(call, first)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the latter: a write after the end of the call
             await self._note_break(call)
         except asyncio.CancelledError:  # also raised when the leader cancels the call
@@ -250,11 +260,12 @@ class LeaderLink:
             stream_number=self._stream_number,
         )
         window = self._dependencies.credit_bytes
-        await call.write(
-            pb.ReplicateRequest(hello=hello, node_epoch=node_epoch, hot_credit_bytes=window, cold_credit_bytes=window)
+        request = pb.ReplicateRequest(
+            hello=hello, node_epoch=node_epoch, hot_credit_bytes=window, cold_credit_bytes=window
         )
+        await call.write(request.SerializeToString())
 
-    async def _exchange(self, call: Call, first: pb.ReplicateResponse) -> None:
+    async def _exchange(self, call: Call, first: tuple[Pushed, pb.ReplicateResponse]) -> None:
         self._connected = True
         for replica in list(self._members.values()):
             self._connect(replica)
@@ -263,7 +274,7 @@ class LeaderLink:
         try:
             response: Any = first
             while response is not grpc.aio.EOF:
-                self._take(response)
+                self._take(*response)
                 response = await call.read()
         finally:
             writer.cancel()
@@ -281,21 +292,16 @@ class LeaderLink:
             self._changed.clear()
             await call.write(self._message())
 
-    def _message(self) -> pb.ReplicateRequest:
-        request = pb.ReplicateRequest(node_epoch=self._node_epoch, closes=self._closes)
-        opens, fetches = self._opens, self._fetches
-        self._closes, self._opens, self._fetches = [], {}, {}
-        for number, (key, position) in opens.items():
-            opened = request.opens.add(slot=number, topic_id=key.topic_id, partition=key.partition)
-            put_position(opened.position, position)
-        add = request.fetches.add
-        for number, position in fetches.items():
-            fetch = add()
-            fetch.slot = number
-            put_position(fetch.position, position)
-        request.hot_credit_bytes, request.cold_credit_bytes = self._credit[False], self._credit[True]
-        self._credit = {False: 0, True: 0}
-        return request
+    def _message(self) -> bytes:
+        closes, opens, fetches, credit = self._closes, self._opens, self._fetches, self._credit
+        self._closes, self._opens, self._fetches, self._credit = [], {}, {}, {False: 0, True: 0}
+        message = REQUESTS.write(Fetches(self._node_epoch, list(fetches.items()), credit[False], credit[True]))
+        if not closes and not opens:
+            return message
+        rest = pb.ReplicateRequest(closes=closes)
+        for number, ((topic_id, partition), position) in opens.items():
+            rest.opens.add(slot=number, topic_id=topic_id, partition=partition, position=position_message(position))
+        return message + rest.SerializeToString()
 
     def _break(self) -> None:
         self._connected = False
@@ -313,19 +319,21 @@ class LeaderLink:
 
     # ---- messages from the leader
 
-    def _take(self, response: pb.ReplicateResponse) -> None:
-        self._take_appends(response)
+    def _take(self, pushed: Pushed, whole: pb.ReplicateResponse | None) -> None:
         slots = self._slots
-        for progress in response.progress:
-            if (known := slots.get(progress.slot)) is not None:
-                replica, session = known
-                replica.on_progress(
-                    session,
-                    progress.high_watermark,
-                    progress.log_start_offset,
-                    progress.passed_offset,
-                    progress.announced_start,
-                )
+        for number, cold, batches in pushed.appends:
+            if (known := slots.get(number)) is not None:
+                known[0].on_batches(self, known[1], batches, cold=cold)
+            else:  # the replica has left the session
+                self.return_credit(size_of(batches), cold=cold)
+        for number, high_watermark, log_start_offset, passed_offset, announced_start in pushed.progress:
+            if (known := slots.get(number)) is not None:
+                known[0].on_progress(known[1], high_watermark, log_start_offset, passed_offset, announced_start)
+        if whole is not None:
+            self._take_orders(whole)
+
+    def _take_orders(self, response: pb.ReplicateResponse) -> None:
+        slots = self._slots
         for cut in response.divergences:
             if (known := slots.get(cut.slot)) is not None:
                 known[0].on_divergence(known[1], cut.leader_epoch, cut.end_offset)
@@ -335,15 +343,6 @@ class LeaderLink:
         for refusal in response.refusals:
             if (known := slots.get(refusal.slot)) is not None:
                 known[0].on_refused(known[1])
-
-    def _take_appends(self, response: pb.ReplicateResponse) -> None:
-        slots = self._slots
-        for append in response.appends:
-            if (known := slots.get(append.slot)) is not None:
-                replica, session = known
-                replica.on_batches(self, session, append.batches, cold=append.cold)
-            else:  # the replica has left the session
-                self.return_credit(sum(len(batch.batch) for batch in append.batches), cold=append.cold)
 
 
 class Fetcher:

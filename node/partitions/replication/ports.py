@@ -25,6 +25,10 @@ class FollowerSlot(Protocol):
         """Tell the follower that the high watermark or the log start has moved."""
         ...
 
+    def passed(self, offset: int) -> None:
+        """Tell the follower what every replica has passed, unless it knows."""
+        ...
+
     def diverge(self, leader_epoch: int, end_offset: int) -> None:
         """Tell the follower where the logs diverge."""
         ...

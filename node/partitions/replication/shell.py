@@ -7,11 +7,8 @@ leader. Runs in the loop thread only.
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, ClassVar
 
-from google.protobuf.message import DecodeError
-
-from penstock.internal.v1 import data_pb2
 from penstock.node.partitions.replication.epochs import EpochTable, LogBounds
 from penstock.node.partitions.replication.events import (
     Advance,
@@ -36,7 +33,6 @@ from penstock.node.partitions.replication.events import (
     SendOpen,
     SendSeed,
     SessionKey,
-    Span,
     WriteActIn,
     WriteAppend,
     WriteCheckpoint,
@@ -47,8 +43,9 @@ from penstock.node.partitions.replication.events import (
 from penstock.node.partitions.replication.ports import FollowerSlot, LeaderLink, Owner, ReplicaDependencies
 from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.node.partitions.replication.tail import Tail
-from penstock.node.partitions.replication.wire import batch_of
+from penstock.node.partitions.replication.wire import Stored, batches_of, size_of
 from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.tuples import new
 from penstock.storage import (
     ActIn,
     Append,
@@ -88,7 +85,7 @@ class ReplicaShell:
         self._slots: dict[int, tuple[FollowerSlot, int]] = {}
         """For each follower its newest slot, and the leader epoch for which that was opened."""
         self._link: LeaderLink | None = None
-        self._received: list[LogBatch] = []
+        self._received: tuple[LogBatch, ...] = ()
         self._credits: deque[tuple[LeaderLink, int, bool]] = deque()
         self._seed: ReplicaSeed | None = None
         self._done = 0
@@ -106,31 +103,6 @@ class ReplicaShell:
         """Time changes nothing here, so `tick` only writes checkpoints."""
         self.on_stir: Callable[[], None] = lambda: None
         """Called when something happens and the replica was calm."""
-        self._handlers = self._table()
-
-    def _table(self) -> dict[type[Output], Callable[[Any], None]]:
-        return {
-            Advance: self._advance,
-            Align: lambda out: self._to_slot(out, lambda slot: slot.wake()),
-            Diverge: lambda out: self._to_slot(out, lambda slot: slot.diverge(out.leader_epoch, out.end_offset)),
-            SendSeed: lambda out: self._to_slot(out, lambda slot: slot.seed()),
-            Remind: lambda out: self._to_slot(out, lambda slot: slot.remind()),
-            Refuse: lambda out: self._to_slot(out, lambda slot: slot.refuse(out.reason)),
-            Propose: lambda out: self._dependencies.propose(self, out.proposal),
-            Resign: lambda out: self._dependencies.resign(self, out.leader_epoch),
-            SendOpen: self._send_open,
-            SendFetch: self._send_fetch,
-            Leave: lambda out: self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once),
-            WriteAppend: self._write_append,
-            WriteTruncate: lambda out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
-            WriteReset: self._write_reset,
-            WriteStart: lambda out: self._submit(MoveStart(self._log(), out.leader_epoch, out.log_start_offset)),
-            WriteActIn: lambda out: self._submit(ActIn(self._log(), out.leader_epoch)),
-            WriteCheckpoint: lambda out: self._submit(CheckpointHighWatermark(self._log(), out.high_watermark)),
-            Ended: self._ended,
-            Lead: lambda _: self._owner.role_began(),
-            Follow: self._follow,
-        }
 
     @property
     def name(self) -> str:
@@ -154,7 +126,7 @@ class ReplicaShell:
             return
         try:
             for output in step(core):
-                self._handlers[type(output)](output)
+                self._HANDLERS[type(output)](self, output)
             if self.is_calm and core.is_timed:
                 self._stir()
         except InvariantViolationError:
@@ -174,7 +146,7 @@ class ReplicaShell:
         core, self.failed = self.core, True
         if core is not None:
             for output in core.close():
-                self._handlers[type(output)](output)
+                self._HANDLERS[type(output)](self, output)
         # Nobody will report writes in progress to this shell: free their batches in the tail and their credit now.
         self.tail.reset(self.tail.end_offset)
         while self._credits:
@@ -217,7 +189,7 @@ class ReplicaShell:
         if passed != self._passed:
             self._passed = passed
             for slot, _ in self._slots.values():
-                slot.advanced()
+                slot.passed(passed)
         self.is_calm = self.core is not None and self.core.is_calm
 
     def move_start(self, log_start_offset: int) -> None:
@@ -231,7 +203,7 @@ class ReplicaShell:
         if self.is_calm:
             self._stir()
         self.tail.add_batch(batch)
-        self._dependencies.submit(Append(self._log(), batch.leader_epoch, (batch,)))
+        self._dependencies.submit(new(Append, (self._log(), batch.leader_epoch, (batch,))))
         for slot, _ in self._slots.values():
             slot.wake()
 
@@ -274,7 +246,9 @@ class ReplicaShell:
         if self.core is None or not (done or failed):
             return
         self._done = self._failures = 0
-        end = max(self._durable_end, self.core.log.durable_end) if done else self.core.log.durable_end
+        end = self.core.log.durable_end
+        if done and self._durable_end > end:
+            end = self._durable_end
         self.tail.on_durable(end)
         self._owner_notified = False
         self.run(lambda core: core.on_commits(done, failed, end))
@@ -392,27 +366,22 @@ class ReplicaShell:
         """The leader refused the session."""
         self.run(lambda core: core.on_refused(session))
 
-    def on_batches(
-        self, link: LeaderLink, session: SessionKey, stored: Sequence[data_pb2.StoredBatch], *, cold: bool
-    ) -> None:
+    def on_batches(self, link: LeaderLink, session: SessionKey, stored: Sequence[Stored], *, cold: bool) -> None:
         """Batches arrived from the leader."""
         if not stored:
             return
         try:
-            received = [batch_of(item) for item in stored]
-        except (InvalidBatchError, DecodeError) as error:
+            self._received, spans, size = batches_of(stored)
+        except InvalidBatchError as error:
             LOG.warning("partition %s: the leader sent a damaged batch, fetching again: %s", self.name, error)
-            link.return_credit(sum([len(item.batch) for item in stored]), cold=cold)
+            link.return_credit(size_of(stored), cold=cold)
             self.run(lambda core: core.on_refused(session))
             return
-        self._received = received
-        size = sum([len(batch.payload) for batch in received])
-        spans = [Span(batch.base_offset, batch.last_offset + 1, batch.leader_epoch) for batch in received]
         waiting = len(self._credits)
         self._credits.append((link, size, cold))
         self.run(lambda core: core.on_batches(session, spans))
         if self._received:  # the core did not take them
-            self._received = []
+            self._received = ()
             if len(self._credits) > waiting:
                 self._credits.pop()
                 link.return_credit(size, cold=cold)
@@ -436,8 +405,8 @@ class ReplicaShell:
             self._link.send_fetch(out.session, out.position)
 
     def _write_append(self, out: WriteAppend) -> None:
-        batches, self._received = tuple(self._received), []
-        self._dependencies.submit(Append(self._log(), out.leader_epoch, batches))
+        batches, self._received = self._received, ()
+        self._dependencies.submit(new(Append, (self._log(), out.leader_epoch, batches)))
 
     def _write_reset(self, out: WriteReset) -> None:
         if self._seed is None:
@@ -460,3 +429,26 @@ class ReplicaShell:
         Returns the batches, and the base offsets of those that are part of aborted transactions.
         """
         return await self._dependencies.read_decided(self._log(), start, end, max_bytes)
+
+    _HANDLERS: ClassVar[dict[type[Output], Callable[["ReplicaShell", Any], None]]] = {
+        Advance: _advance,
+        Align: lambda self, out: self._to_slot(out, lambda slot: slot.wake()),
+        Diverge: lambda self, out: self._to_slot(out, lambda slot: slot.diverge(out.leader_epoch, out.end_offset)),
+        SendSeed: lambda self, out: self._to_slot(out, lambda slot: slot.seed()),
+        Remind: lambda self, out: self._to_slot(out, lambda slot: slot.remind()),
+        Refuse: lambda self, out: self._to_slot(out, lambda slot: slot.refuse(out.reason)),
+        Propose: lambda self, out: self._dependencies.propose(self, out.proposal),
+        Resign: lambda self, out: self._dependencies.resign(self, out.leader_epoch),
+        SendOpen: _send_open,
+        SendFetch: _send_fetch,
+        Leave: lambda self, out: self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once),
+        WriteAppend: _write_append,
+        WriteTruncate: lambda self, out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
+        WriteReset: _write_reset,
+        WriteStart: lambda self, out: self._submit(MoveStart(self._log(), out.leader_epoch, out.log_start_offset)),
+        WriteActIn: lambda self, out: self._submit(ActIn(self._log(), out.leader_epoch)),
+        WriteCheckpoint: lambda self, out: self._submit(CheckpointHighWatermark(self._log(), out.high_watermark)),
+        Ended: _ended,
+        Lead: lambda self, _: self._owner.role_began(),
+        Follow: _follow,
+    }

@@ -9,7 +9,7 @@ streams and their slots. The replica cores implement the protocol.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 import grpc
@@ -20,16 +20,22 @@ from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.tail import Tail
 from penstock.node.partitions.replication.wire import (
     REFUSALS,
+    REQUESTS,
+    RESPONSES,
+    SERVICE,
     SLOTS_PER_STREAM,
-    append_parts,
+    Appended,
+    Fetches,
+    Pushed,
+    Reported,
     position_of,
     seed_message,
+    size_of,
 )
 from penstock.storage import Log, LogBatch, PartitionKey, StorageError
 from penstock.storage.compaction import begin_at
 
 LOG = logging.getLogger(__name__)
-SERVICE = "penstock.internal.v1.ReplicationService"
 MESSAGE_BYTES = 1024 * 1024
 """Once a message has this size, no further batch is added. Whatever comes next waits until it is sent."""
 LITTLE_BYTES = 64 * 1024
@@ -43,6 +49,8 @@ READ_PAUSE_MS = 1_000
 PROGRESS_DELAY_MS = 20
 """How long a new high watermark waits for batches to travel with. Nobody depends on it arriving sooner: followers serve
 no reads, and a follower that becomes leader derives the high watermark from what its own followers hold."""
+
+_PASSED = 3  # its place in Reported
 
 Context = Any  # grpc.aio.ServicerContext; its published types lack EOF and bytes
 
@@ -80,8 +88,8 @@ class Slot:
         self.queued = False
         self.reading = False
         self.cold: list[LogBatch] = []
-        self.reported: tuple[int, int, int, int] | None = None
-        """High watermark, log start, passed offset and announced start, as last sent to the follower."""
+        self.reported: Reported | None = None
+        """What was last sent to the follower."""
         self._stream = stream
 
     def wake(self) -> None:
@@ -91,6 +99,11 @@ class Slot:
     def advanced(self) -> None:
         """Tell the follower that the high watermark or the log start has moved."""
         self._stream.note_advance(self)
+
+    def passed(self, offset: int) -> None:
+        """Tell the follower what every replica has passed, unless it was told with a high watermark."""
+        if self.reported is None or self.reported[_PASSED] != offset:
+            self._stream.note_advance(self)
 
     def diverge(self, leader_epoch: int, end_offset: int) -> None:
         """Tell the follower where the logs diverge."""
@@ -171,7 +184,7 @@ class FollowerStream:
 
     async def _read(self) -> None:
         while (request := await self._context.read()) is not grpc.aio.EOF:
-            self._take(request)
+            self._take(*request)
 
     def _note_end(self, part: "asyncio.Task[Any]") -> None:
         error = None if part.cancelled() else part.exception()
@@ -183,10 +196,11 @@ class FollowerStream:
 
         Return False if the follower disconnected at once.
         """
-        first = await self._context.read()
-        if first is grpc.aio.EOF:
+        request = await self._context.read()
+        if request is grpc.aio.EOF:
             return False
-        hello = first.hello
+        first, whole = request
+        hello = pb.Hello() if whole is None else whole.hello
         if hello.cluster_id != self._dependencies.cluster_id or hello.leader_node_id != self._dependencies.node_id:
             text = (
                 f"this is node {self._dependencies.node_id} of cluster {self._dependencies.cluster_id!r}, "
@@ -197,7 +211,7 @@ class FollowerStream:
         self._debt_bytes = first.hot_credit_bytes // DEBT_SHARE
         self.outbox.welcome.cluster_id = self._dependencies.cluster_id
         self.outbox.welcome.node_id = self._dependencies.node_id
-        self._take(first)
+        self._take(first, whole)
         self._changed.set()
         return True
 
@@ -213,18 +227,19 @@ class FollowerStream:
 
     # ---- from the follower
 
-    def _take(self, request: pb.ReplicateRequest) -> None:
+    def _take(self, request: Fetches, whole: pb.ReplicateRequest | None) -> None:
         if request.node_epoch != self.node_epoch:  # rule 7: a follower with a new node_epoch must open a new stream
             LOG.warning("ignoring a request of node %d: its node_epoch changed within a stream", self.node_id)
             return
-        for number in request.closes:
-            self.close_slot(number)
-        for message in request.opens:  # before the fetches, which may be of the same sessions
-            self._open(message)
+        if whole is not None:
+            for number in whole.closes:
+                self.close_slot(number)
+            for message in whole.opens:  # before the fetches, which may be of the same sessions
+                self._open(message)
         slots = self._slots
-        for fetch in request.fetches:
-            if (slot := slots.get(fetch.slot)) is not None:
-                slot.replica.on_fetch(slot, position_of(fetch.position))
+        for number, position in request.fetches:
+            if (slot := slots.get(number)) is not None:
+                slot.replica.on_fetch(slot, position)
         if request.hot_credit_bytes or request.cold_credit_bytes:
             self._credit[False] += request.hot_credit_bytes
             self._credit[True] += request.cold_credit_bytes
@@ -287,7 +302,7 @@ class FollowerStream:
 
     def _message(self) -> bytes:
         """Build one message with everything that may be sent now. b"": nothing."""
-        parts: list[bytes] = []
+        appends: list[Appended] = []
         room = MESSAGE_BYTES
         waiting: list[Slot] = []
         served: list[Slot] = []
@@ -296,7 +311,7 @@ class FollowerStream:
             slot.queued = False
             if slot.session.slot not in self._slots:
                 continue
-            size, has_more = self._fill(slot, parts, room)
+            size, has_more = self._fill(slot, appends, room)
             room -= size
             if has_more:
                 (served if size else waiting).append(slot)
@@ -310,23 +325,29 @@ class FollowerStream:
             self._ready.append(slot)
         if waiting and room <= 0:
             self._changed.set()
-        if outbox is not None:
-            parts.append(outbox.SerializeToString())
-        if self._advanced and (self._progress_is_due or parts):
-            parts.append(self._progress())
-        return b"".join(parts)
+        is_due = self._advanced and (self._progress_is_due or appends or outbox is not None)
+        message = RESPONSES.write(Pushed(appends, self._progress() if is_due else []))
+        return message if outbox is None else message + outbox.SerializeToString()
 
-    def _progress(self) -> bytes:
-        """Encode the high watermarks and log starts that the follower does not know yet."""
+    def _progress(self) -> list[Reported]:
+        """Return the high watermarks and log starts that the follower does not know yet."""
         self._progress_is_due = False
         advanced, self._advanced = self._advanced, {}
-        progress = pb.ReplicateResponse()
+        progress = []
         for slot in advanced:
-            if slot.session.slot in self._slots:
-                self._note_progress(slot, progress)
-        return progress.SerializeToString()
+            core, session = slot.replica.core, slot.session
+            if core is None or (leader := core.leader) is None or session.slot not in self._slots:
+                continue
+            if leader.next_push(self.node_id, session) is None:
+                continue
+            mark = core.log.high_watermark
+            reported = (session.slot, mark, leader.agreed_start, core.passed_offset, leader.announced_start)
+            if reported != slot.reported:
+                slot.reported = reported
+                progress.append(reported)
+        return progress
 
-    def _fill(self, slot: Slot, parts: list[bytes], room: int) -> tuple[int, bool]:
+    def _fill(self, slot: Slot, appends: list[Appended], room: int) -> tuple[int, bool]:
         """Add the slot's next batches, as far as size limit and credit allow.
 
         Return their size in bytes, and whether the slot has more to send as soon as there is room or credit.
@@ -342,9 +363,9 @@ class FollowerStream:
         batches, cold = self._next_batches(slot, start, log_end, room)
         if not batches:
             return 0, not slot.reading
-        size = sum([len(batch.payload) for batch in batches])
+        size = size_of(batches)
         self._credit[cold] -= size
-        parts += append_parts(slot.session.slot, batches, cold=cold)
+        appends.append((slot.session.slot, cold, batches))
         end = batches[-1].last_offset + 1
         leader.on_pushed(self.node_id, slot.session, end)
         return size, end < log_end and not slot.reading
@@ -352,8 +373,8 @@ class FollowerStream:
     def _next_batches(self, slot: Slot, start: int, end: int, room: int) -> tuple[Sequence[LogBatch], bool]:
         tail = slot.replica.tail
         if start >= tail.start_offset:
-            if self._credit[False] > 0:
-                return tail.read(start, end, min(room, self._credit[False])) or (), False
+            if (credit := self._credit[False]) > 0:
+                return tail.read(start, end, credit if credit < room else room) or (), False
             return self._little(tail, start, end), False
         if slot.cold and slot.cold[0].base_offset == start:
             batches, slot.cold = slot.cold, []
@@ -372,7 +393,7 @@ class FollowerStream:
             return []
         batches = list(tail.read(start, end, LITTLE_BYTES) or ())
         is_all = bool(batches) and batches[-1].last_offset + 1 >= end
-        return batches if is_all and sum(len(batch.payload) for batch in batches) <= LITTLE_BYTES else []
+        return batches if is_all and size_of(batches) <= LITTLE_BYTES else []
 
     async def _read_cold(self, slot: Slot, start: int) -> None:
         log = slot.replica.log
@@ -395,19 +416,6 @@ class FollowerStream:
         finally:
             slot.reading = False
         self.queue(slot)
-
-    def _note_progress(self, slot: Slot, progress: pb.ReplicateResponse) -> None:
-        core = slot.replica.core
-        if core is None or core.leader is None or core.leader.next_push(self.node_id, slot.session) is None:
-            return
-        leader = core.leader
-        reported = (core.log.high_watermark, leader.agreed_start, core.passed_offset, leader.announced_start)
-        if reported == slot.reported:
-            return
-        slot.reported = reported
-        message = progress.progress.add()
-        message.slot = slot.session.slot
-        message.high_watermark, message.log_start_offset, message.passed_offset, message.announced_start = reported
 
 
 class Source:
@@ -441,8 +449,7 @@ class Source:
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the peer listener. Its responses are already bytes."""
-        decode: Callable[[bytes], pb.ReplicateRequest] = pb.ReplicateRequest.FromString
-        method: Any = grpc.stream_stream_rpc_method_handler(self.replicate, decode, None)
+        method: Any = grpc.stream_stream_rpc_method_handler(self.replicate, REQUESTS.read, None)
         return grpc.method_handlers_generic_handler(SERVICE, {"Replicate": method})
 
     def close(self) -> None:

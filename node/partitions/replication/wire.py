@@ -1,28 +1,22 @@
-"""Encoding and decoding of the replication messages.
+"""Encoding and decoding of the replication messages, which internal/v1/replication.proto defines.
 
-Messages that carry batches are encoded by hand, so that each payload is copied only once, when the message is joined.
-The generated classes do the rest. The wire form of PartitionAppend is defined in internal/v1/replication.proto;
-tests/node/partitions/replication/test_wire.py checks that both agree.
+What they have for each batch is read and written as tuples (see protocol.messages). The generated classes do the rest.
 """
 
-from collections.abc import Iterable
-from functools import lru_cache
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
-from penstock.internal.v1 import data_pb2
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import ANY_START, Position, RefusalKind
-from penstock.node.partitions.stored_batch import prefix_of
+from penstock.node.partitions.replication.events import ANY_START, Position, RefusalKind, Span
 from penstock.protocol.batch import CorruptBatchError
+from penstock.protocol.messages import Codec, Form
 from penstock.protocol.payload import check_payload
-from penstock.protocol.record_set import varint
+from penstock.protocol.tuples import new
 from penstock.storage import EpochStart, LogBatch, ReplicaSeed
 from penstock.storage.producers import ProducerBatch, ProducerState
-from penstock.v1 import common_pb2
+from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
 
-_APPENDS = bytes([2 << 3 | 2])  # ReplicateResponse.appends
-_BATCHES = bytes([3 << 3 | 2])  # PartitionAppend.batches
-HEADS = 16_384
-"""Cache size: the slots to which followers get batches again and again."""
+SERVICE = "penstock.internal.v1.ReplicationService"
 SLOTS_PER_STREAM = 1_000_000
 """Number of sessions that one stream may open during its life. Then the follower opens a new stream."""
 REFUSALS = {
@@ -32,34 +26,63 @@ REFUSALS = {
     RefusalKind.SESSION_OVER: pb.REFUSAL_REASON_SESSION_OVER,
 }
 
-
-def append_parts(slot: int, batches: Iterable[LogBatch], *, cold: bool) -> list[bytes]:
-    """Encode a PartitionAppend as a field of ReplicateResponse. Returns parts to be joined."""
-    head = _append_head(slot, cold)
-    parts = [head]
-    size = len(head)
-    for batch in batches:
-        prefix = prefix_of(batch)
-        parts += (_BATCHES, prefix, batch.payload)
-        size += len(_BATCHES) + len(prefix) + len(batch.payload)
-    return [_APPENDS, varint(size), *parts]
+Stored = tuple[int, int, int, int, object, bytes, int]
+"""A batch in a message: a LogBatch, whose header is not sent."""
+Appended = tuple[int, bool, Sequence[Stored]]
+"""The slot, whether the batches use cold credit, and the batches."""
+Reported = tuple[int, int, int, int, int]
+"""The slot, high watermark, log start, passed offset and announced start."""
 
 
-@lru_cache(maxsize=HEADS)
-def _append_head(slot: int, cold: bool) -> bytes:
-    return pb.PartitionAppend(slot=slot, cold=cold).SerializeToString()
+class Pushed(NamedTuple):
+    """The usual fields of a ReplicateResponse."""
+
+    appends: list[Appended]
+    progress: list[Reported]
 
 
-def batch_of(stored: data_pb2.StoredBatch) -> LogBatch:
-    """Read the header of a received batch and check its CRC. Raises InvalidBatchError."""
-    payload = stored.batch
-    try:
-        header = check_payload(payload)
-    except CorruptBatchError as error:
-        raise CorruptBatchError(f"replicated batch at offset {stored.base_offset} is damaged: {error}") from error
-    kind = stored.timestamp_type or common_pb2.TIMESTAMP_TYPE_CREATE
-    place = (stored.base_offset, stored.last_offset, stored.leader_epoch, stored.append_time_ms)
-    return LogBatch(*place, header, payload, kind)
+class Fetches(NamedTuple):
+    """The usual fields of a ReplicateRequest."""
+
+    node_epoch: int
+    fetches: list[tuple[int, Position]]
+    """By slot."""
+    hot_credit_bytes: int
+    cold_credit_bytes: int
+
+
+_STORED = Form("base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type")
+_REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start")
+_POSITION = Form(" ".join(Position._fields), Position, {"accepted_start": ANY_START})
+_FETCH = Form("slot position", absent={"position": Position(0, 0, 0, 0, 0, ANY_START)}, position=_POSITION)
+RESPONSES = Codec(pb.ReplicateResponse, Pushed, appends=Form("slot cold batches", batches=_STORED), progress=_REPORTED)
+REQUESTS = Codec(pb.ReplicateRequest, Fetches, fetches=_FETCH)
+
+
+def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[Span], int]:
+    """Check the CRCs of batches. Return them with their headers, their spans, and their size.
+
+    Raises InvalidBatchError.
+    """
+    batches, spans, size = [], [], 0
+    for base_offset, last_offset, epoch, time_ms, _, payload, kind in received:
+        try:
+            header = check_payload(payload)
+        except CorruptBatchError as error:
+            raise CorruptBatchError(f"replicated batch at offset {base_offset} is damaged: {error}") from error
+        fields = (base_offset, last_offset, epoch, time_ms, header, payload, kind or TIMESTAMP_TYPE_CREATE)
+        batches.append(new(LogBatch, fields))
+        spans.append(new(Span, (base_offset, last_offset + 1, epoch)))
+        size += len(payload)
+    return tuple(batches), spans, size
+
+
+def size_of(batches: Iterable[Stored]) -> int:
+    """Return how much credit batches use."""
+    size = 0
+    for _, _, _, _, _, payload, _ in batches:
+        size += len(payload)
+    return size
 
 
 def position_of(message: pb.FetchPosition) -> Position:
@@ -74,10 +97,9 @@ def position_of(message: pb.FetchPosition) -> Position:
     )
 
 
-def put_position(message: pb.FetchPosition, position: Position) -> None:
-    """Encode a position. Setting fields is several times as fast as giving them as arguments."""
-    message.leader_epoch, message.fetch_offset, message.last_epoch = position[:3]
-    message.log_start_offset, message.tombstones_below, message.accepted_start = position[3:]
+def position_message(position: Position) -> pb.FetchPosition:
+    """Encode a position."""
+    return pb.FetchPosition(**position._asdict())
 
 
 def seed_message(slot: int, seed: ReplicaSeed) -> pb.PartitionSeed:

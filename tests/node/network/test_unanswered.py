@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.unanswered import LEAST_BYTES, LITTLE_BYTES, Unanswered
 from penstock.node.partitions import AppendResult, Done
 from penstock.node.services import producer_service
+from penstock.node.services.produce_wire import PartitionBatch, ProduceRequest
 from penstock.node.services.producer_service import ProduceStream
 from penstock.node.settings.config import Limits
 from penstock.v1 import producer_service_pb2 as pb
@@ -30,15 +30,19 @@ class Client:
     def __init__(self, unanswered: Unanswered) -> None:
         self.appended: list[Done] = []
         self.responses: asyncio.Queue[pb.ProduceResponse] = asyncio.Queue()
-        self._requests: asyncio.Queue[twin.ProduceRequest] = asyncio.Queue()
-        context = SimpleNamespace(read=self._requests.get, write=self.responses.put)
+        self._requests: asyncio.Queue[ProduceRequest] = asyncio.Queue()
+        context = SimpleNamespace(
+            read=self._requests.get, write=lambda data: self.responses.put(pb.ProduceResponse.FromString(data))
+        )
         locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
         stream = ProduceStream(context, locator, unanswered, Limits(), UNLIMITED.meter("", ""))
-        stream._append = lambda _, __, ___, done, is_named: self.appended.append(done)
+        stream._append = lambda _, __, done, is_named: self.appended.append(done)
         self.task = asyncio.create_task(stream.run())
 
     async def send(self, size: int) -> None:
-        self._requests.put_nowait(twin.ProduceRequest(acks=ACKS_ALL, batches=[twin.PartitionBatch(batch=bytes(size))]))
+        self._requests.put_nowait(
+            ProduceRequest(ACKS_ALL, None, [PartitionBatch(0, b"", 0, None, None, bytes(size))], names_partitions=False)
+        )
         await settle()
 
     async def answer(self) -> None:

@@ -42,6 +42,9 @@ class FollowerSlot:
     def wake(self) -> None:
         """See the protocol of this name."""
 
+    def passed(self, offset: int) -> None:
+        """See the protocol of this name."""
+
     def advanced(self) -> None:
         """See the protocol of this name."""
 

@@ -29,7 +29,7 @@ def test_a_leader_that_leads_again_tells_again_what_every_replica_has() -> None:
     told: list[None] = []
 
     class Slot(FollowerSlot):
-        def advanced(self) -> None:
+        def passed(self, offset: int) -> None:
             told.append(None)
 
     replica = Replica()

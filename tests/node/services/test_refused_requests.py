@@ -11,6 +11,7 @@ from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.unanswered import Unanswered
 from penstock.node.services.locate import Locator
+from penstock.node.services.produce_wire import read_request
 from penstock.node.services.producer_service import ProduceStream
 from penstock.node.services.status import StatusInterceptor
 from penstock.node.settings.config import Limits
@@ -18,6 +19,7 @@ from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2
+from penstock.v1.producer_service_pb2 import ProduceResponse
 
 LARGE = 1_000_000
 
@@ -77,14 +79,17 @@ class Stream:
 
     def __init__(self):
         batch = twin.PartitionBatch(batch_number=1, topic_id=b"t" * 16, batch=bytes(LARGE))
-        self.requests = [grpc.aio.EOF, twin.ProduceRequest(acks=common_pb2.ACKS_ALL, batches=[batch])]
+        self.requests = [
+            grpc.aio.EOF,
+            read_request(twin.ProduceRequest(acks=common_pb2.ACKS_ALL, batches=[batch]).SerializeToString()),
+        ]
         self.results = []
 
     async def read(self):
         return self.requests.pop()
 
     async def write(self, response):
-        self.results += response.results
+        self.results += ProduceResponse.FromString(response).results
 
 
 @pytest.mark.parametrize(("serves", "reason"), [(False, Reason.NOT_SERVING), (True, Reason.UNKNOWN_TOPIC)])

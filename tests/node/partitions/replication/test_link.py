@@ -112,11 +112,11 @@ async def test_what_is_said_before_the_opening_is_sent_becomes_part_of_it() -> N
     (session,) = follower.sessions
     link.send_open(session, KEY, at(4))
     link.send_fetch(session, at(5))
-    request = link._message()
+    request = pb.ReplicateRequest.FromString(link._message())
     assert [open_.position.fetch_offset for open_ in request.opens] == [5]
     assert not request.fetches
     link.send_fetch(session, at(6))
-    assert [fetch.position.fetch_offset for fetch in link._message().fetches] == [6]
+    assert [fetch.position.fetch_offset for fetch in pb.ReplicateRequest.FromString(link._message()).fetches] == [6]
 
 
 async def test_a_session_that_was_left_before_it_was_opened_is_not_mentioned() -> None:
@@ -125,10 +125,10 @@ async def test_a_session_that_was_left_before_it_was_opened_is_not_mentioned() -
     link.send_open(follower.sessions[0], KEY, at(4))
     link.leave(follower, follower.sessions[0], retry=True, at_once=True)
     link.send_open(follower.sessions[1], KEY, at(3))
-    request = link._message()
+    request = pb.ReplicateRequest.FromString(link._message())
     assert ([open_.slot for open_ in request.opens], list(request.closes)) == ([2], [])
     link.leave(follower, follower.sessions[1], retry=True, at_once=True)
-    assert list(link._message().closes) == [2]
+    assert list(pb.ReplicateRequest.FromString(link._message()).closes) == [2]
 
 
 def test_when_a_stream_has_no_slot_left_another_one_begins(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,12 +1,22 @@
-"""Hand-written wire forms against the generated classes; the tail, the waiters and the producers in memory."""
+"""Wire forms against the generated classes; the tail, the waiters and the producers in memory."""
 
 import pytest
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions import producing
 from penstock.node.partitions.producing import Producers
+from penstock.node.partitions.replication.events import ANY_START, Position
 from penstock.node.partitions.replication.tail import BATCH_OVERHEAD_BYTES, Tail, TailBudget
-from penstock.node.partitions.replication.wire import append_parts, batch_of, seed_message, seed_of
+from penstock.node.partitions.replication.wire import (
+    REQUESTS,
+    RESPONSES,
+    Fetches,
+    Pushed,
+    batches_of,
+    seed_message,
+    seed_of,
+    size_of,
+)
 from penstock.node.partitions.waiters import Waiters
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
 from penstock.storage import EpochStart, LogBatch, ReplicaSeed
@@ -21,15 +31,36 @@ def batch(base: int, size: int = 10, producer: int = 7, sequence: int | None = N
 
 
 @pytest.mark.parametrize("size", [0, 1, 100, 127, 128, 20_000, 3_000_000])
-def test_append_parts_are_a_partition_append(size: int) -> None:
-    batches = [batch(0, size), batch(1, size, producer=-5)]
-    rest = pb.ReplicateResponse(progress=[pb.PartitionProgress(slot=9, high_watermark=1)])
-    data = b"".join((*append_parts(300, batches, cold=True), rest.SerializeToString()))
+def test_batches_and_progress_come_through_whole(size: int) -> None:
+    batches = (batch(0, size), batch(1, size, producer=-5))
+    data = RESPONSES.write(Pushed([(300, True, batches)], [(9, 1, 2, 3, 4)]))
     response = pb.ReplicateResponse.FromString(data)
-    (append,) = response.appends
+    (append,), (progress,) = response.appends, response.progress
     assert (append.slot, append.cold) == (300, True)
-    assert [batch_of(stored) for stored in append.batches] == batches
-    assert response.progress[0].slot == 9
+    assert [(stored.base_offset, stored.leader_epoch, stored.append_time_ms) for stored in append.batches] == [
+        (0, 4, 99),
+        (1, 4, 99),
+    ]
+    assert progress == pb.PartitionProgress(
+        slot=9, high_watermark=1, log_start_offset=2, passed_offset=3, announced_start=4
+    )
+    ((_, _, received),) = RESPONSES.read(data)[0].appends
+    assert batches_of(received) == (batches, [(0, 1, 4), (1, 2, 4)], size_of(batches))
+
+
+def test_what_older_nodes_leave_out_has_its_meaning() -> None:
+    """Those before 0.6 do not name the usual type of timestamps, and those of 0.1 no accepted start."""
+    response = pb.ReplicateResponse()
+    response.appends.add().batches.add(leader_epoch=4, append_time_ms=99, batch=batch(0).payload)
+    ((_, _, received),) = RESPONSES.read(response.SerializeToString())[0].appends
+    assert batches_of(received)[0] == (batch(0),)
+    request = pb.ReplicateRequest()
+    request.fetches.add(slot=1, position=pb.FetchPosition(fetch_offset=5, last_epoch=-1))
+    request.fetches.add(slot=2, position=pb.FetchPosition(fetch_offset=5, accepted_start=0))
+    fetches = REQUESTS.read(request.SerializeToString())[0].fetches
+    assert fetches == [(1, Position(0, 5, -1, 0, 0, ANY_START)), (2, Position(0, 5, 0, 0, 0, 0))]
+    written = pb.ReplicateRequest.FromString(REQUESTS.write(Fetches(0, fetches[1:], 0, 0)))
+    assert list(written.fetches) == [request.fetches[1]]
 
 
 def test_a_seed_comes_through_whole() -> None:
