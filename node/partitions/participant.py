@@ -222,8 +222,9 @@ class Participant:
         for local in self._transactions.on_high_watermark(mark):
             if local.standing is Standing.ABORTED and local.marker_offset is not None:
                 self.aborts.add(local.transaction.producer_id, local.first_offset, local.marker_offset)
-        for done in self._ends.reached(mark):
-            done(None)
+        if self._ends:
+            for done in self._ends.reached(mark):
+                done(None)
 
     def cut(self, error: PenstockError) -> None:
         """A local write failed, and the log was cut."""

@@ -21,6 +21,7 @@ from penstock.protocol.batch import BatchHeader, header_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import marker
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
 from penstock.storage import LogBatch, PartitionKey, StorageError, StoreFullError, TransactionEnd
 from penstock.storage.producers import Duplicate, ProducerState, Refusal, Verdict
 from penstock.v1 import common_pb2
@@ -83,8 +84,8 @@ class Partition(ReadablePartition):
             return
         self._check_append(request, verdict)
         batch = self._append(header, request.payload, request.now_ms, request.timestamp_type)
-        item = PendingAppend(
-            batch.base_offset, batch.leader_epoch, request.now_ms, request.acks, duplicate=False, done=done
+        item = new(
+            PendingAppend, (batch.base_offset, batch.leader_epoch, request.now_ms, request.acks, False, done, None, 0)
         )
         if header.transactional:
             local = self._participant.on_batch(header, batch.base_offset, is_named=request.is_named)
@@ -96,7 +97,7 @@ class Partition(ReadablePartition):
         core = self.shell.leading()
         base = core.append_records(header.record_count)
         last = base + header.record_count - 1
-        batch = LogBatch(base, last, core.acted_epoch, now_ms, header, payload, timestamp_type)
+        batch = new(LogBatch, (base, last, core.acted_epoch, now_ms, header, payload, timestamp_type))
         self._producers.note(batch, core.log.durable_end)
         self.traffic.received_batches += 1
         self.traffic.received_records += header.record_count
@@ -184,15 +185,14 @@ class Partition(ReadablePartition):
         start = self.log_start_offset
         core, dependencies, own = self.shell.core, self._dependencies, self._own
         isr = core.leader.isr if core is not None and core.leader is not None else own
-        all_acks, in_sync, local = common_pb2.ACKS_ALL, dependencies.durability_of(isr), dependencies.durability_of(own)
         now_ms, acknowledging = wall_ms(), self._acknowledging
         for item in items:
             base_offset, leader_epoch, append_time_ms, acks, duplicate, done, transaction, _ = item
             if transaction is not None and not self._participant.lets_pass(item, transaction):
                 continue
-            durability = in_sync if acks == all_acks else local
+            durability = dependencies.durability_of(isr if acks == common_pb2.ACKS_ALL else own)
             acknowledging.add(max(0, now_ms - append_time_ms) / 1000)  # the clock may have been set back
-            done(AppendResult(base_offset, leader_epoch, append_time_ms, start, durability, duplicate))
+            done(new(AppendResult, (base_offset, leader_epoch, append_time_ms, start, durability, duplicate)))
 
     # ---- transactions
 
@@ -325,9 +325,9 @@ class Partition(ReadablePartition):
             log = core.log
             mark, durable_end = log.high_watermark, log.durable_end
             self._replication_wait.look(durable_end, mark)
-            if reached := self._in_sync.reached(mark):
+            if self._in_sync and (reached := self._in_sync.reached(mark)):
                 self._succeed(reached)
-            if reached := self._local.reached(durable_end):
+            if self._local and (reached := self._local.reached(durable_end)):
                 self._succeed(reached)
             self._participant.advanced(mark)
         if self._watchers:

@@ -54,7 +54,8 @@ class ReadablePartition:
     @property
     def is_leader(self) -> bool:
         """Whether this node leads the partition."""
-        return self.role is Role.LEADING
+        core = self.shell.core
+        return core is not None and core.role is Role.LEADING
 
     @property
     def leader(self) -> int:

@@ -10,6 +10,7 @@ from penstock.node.process.counters import Counters
 from penstock.node.services.late_schemas import LateSchemas
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
 from penstock.raft.metadata.schema_image import SchemaRegistry
 from penstock.raft.metadata.view import View
@@ -71,7 +72,7 @@ class Locator:
 
     def leading(self, topic_id: bytes, index: int) -> Partition:
         """Do the same as `leader_of`, after a call of `check_serving`."""
-        partition = self._replicas.find(PartitionKey(topic_id, index))
+        partition = self._replicas.find(new(PartitionKey, (topic_id, index)))
         if partition is not None and partition.is_leader:
             return partition
         topic, info = self.known(topic_id, index)

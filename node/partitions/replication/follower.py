@@ -29,6 +29,7 @@ from penstock.node.partitions.replication.events import (
     WriteStart,
     WriteTruncate,
 )
+from penstock.protocol.tuples import new
 
 
 class FollowerState(Enum):
@@ -111,20 +112,15 @@ class FollowerCore:
     def _position(self) -> Position:
         self._sent_end = end = self._ackable_end()
         log = self._log
-        return Position(
-            self.leader_epoch,
-            end,
-            log.epochs.epoch_below(end),
-            log.log_start_offset,
-            log.tombstones_below,
-            self._accepted_start,
-        )
+        last_epoch = log.epochs.epoch_below(end)
+        fields = (self.leader_epoch, end, last_epoch, log.log_start_offset, log.tombstones_below, self._accepted_start)
+        return new(Position, fields)
 
     def _fetch(self) -> Outputs:
         if self.session is None or self.state is not FollowerState.FETCHING:
             return []
         self._has_fetched = True
-        return [SendFetch(self.session, self._position())]
+        return [new(SendFetch, (self.session, self._position()))]
 
     def _ackable_end(self) -> int:
         """The offset that may be acknowledged: only what is durable (rule 10)."""
@@ -141,20 +137,20 @@ class FollowerCore:
             return []
         if not self._continues(spans):
             return self._leave()
-        for span in spans:
-            self._log.epochs.append_epoch(span.leader_epoch, span.base_offset, span.end_offset)
+        for base_offset, end_offset, leader_epoch in spans:
+            self._log.epochs.append_epoch(leader_epoch, base_offset, end_offset)
         self._writes += 1
         self._follow_mark()
-        return [WriteAppend(self.leader_epoch), *self._follow_start()]
+        return [new(WriteAppend, (self.leader_epoch,)), *self._follow_start()]
 
     def _continues(self, spans: Sequence[Span]) -> bool:
         """Whether the batches continue the log without gaps, in epochs that neither fall nor exceed the leader's."""
-        end = self._log.log_end_offset
-        epoch = self._log.epochs.last_epoch
-        for span in spans:
-            if span.base_offset != end or span.end_offset <= end or not epoch <= span.leader_epoch <= self.leader_epoch:
+        epochs = self._log.epochs
+        end, epoch = epochs.log_end_offset, epochs.last_epoch
+        for base_offset, end_offset, leader_epoch in spans:
+            if base_offset != end or end_offset <= end or not epoch <= leader_epoch <= self.leader_epoch:
                 return False
-            end, epoch = span.end_offset, span.leader_epoch
+            end, epoch = end_offset, leader_epoch
         return True
 
     def on_progress(

@@ -34,6 +34,7 @@ from penstock.node.partitions.replication.events import (
 )
 from penstock.node.partitions.replication.log_start import LogStart
 from penstock.node.partitions.replication.progress import NO_SESSION, Progress
+from penstock.protocol.tuples import new
 
 
 @dataclass(slots=True)
@@ -108,8 +109,12 @@ class LeaderCore:
 
         It is 0 while the end of one replica is unknown.
         """
-        ends = [progress.acked if progress.aligned else 0 for progress in self._progress.values()]
-        return min([self._log.high_watermark, *ends])
+        passed = self._log.high_watermark
+        for progress in self._progress.values():
+            if not progress.aligned:
+                return 0
+            passed = min(passed, progress.acked)
+        return passed
 
     def has_trimmed(self, offset: int) -> bool:
         """Whether the log starts at or after `offset`, durably, on every node that may lead next.
@@ -155,8 +160,8 @@ class LeaderCore:
     def on_pushed(self, follower: int, session: SessionKey, end_offset: int) -> None:
         """Batches up to `end_offset` were handed to a stream, so a follower may have them (rule 26)."""
         progress = self._progress[follower]
-        if progress.session == session:
-            progress.next_offset = max(progress.next_offset, end_offset)
+        if progress.session == session and end_offset > progress.next_offset:
+            progress.next_offset = end_offset
         self._pushed_end = max(self._pushed_end, end_offset)
 
     def on_durable(self) -> Outputs:
@@ -314,7 +319,7 @@ class LeaderCore:
         """The follower's log is a prefix of this one, up to its fetch offset, which is an acknowledgement."""
         start = position.log_start_offset
         progress.log_start_offset = start
-        progress.accepted_start = max(position.accepted_start, start)
+        progress.accepted_start = position.accepted_start if position.accepted_start > start else start
         progress.count(position.fetch_offset)
         outputs = self._recalculate()
         if start > self._start.announced:
@@ -340,7 +345,7 @@ class LeaderCore:
                 return []
             mark = min(mark, progress.acked)
         self._log.high_watermark = mark
-        return [Advance(mark)]
+        return [new(Advance, (mark,))]
 
     def _counted(self) -> frozenset[int]:
         """The members of the committed and the pending ISR.
@@ -417,11 +422,10 @@ class LeaderCore:
         if self.resigned:
             return [Resign(self.leader_epoch)]
         end = self._log.log_end_offset
-        lagging = {
-            node
-            for node, progress in self._progress.items()
-            if progress.lags(now_ms, end, self._lag_max_ms) and node in self._view.isr
-        }
+        lagging = set()
+        for node, progress in self._progress.items():
+            if progress.lags(now_ms, end, self._lag_max_ms) and node in self._view.isr:
+                lagging.add(node)
         if not lagging and self._is_complete():
             return []
         starts = self._remind() + self._take_over_start() + self._settle_start()
@@ -439,17 +443,21 @@ class LeaderCore:
     @property
     def is_calm(self) -> bool:
         """Whether `tick` has nothing to do until something else happens: all replicas have the whole log."""
-        if self.resigned or self._change.pending is not None or not self._is_complete():
-            return False
         end = self._log.log_end_offset
-        return all(progress.is_at(end) for progress in self._progress.values())
+        for progress in self._progress.values():
+            if not progress.is_at(end):
+                return False
+        return not self.resigned and self._change.pending is None and self._is_complete()
 
     def _is_complete(self) -> bool:
         """Whether all replicas are in the ISR, and all logs begin where they are to begin."""
         if self._lost or len(self._view.isr) != len(self._view.replicas) or not self._start.is_settled:
             return False
         start = self._start.agreed
-        return all(progress.log_start_offset == start for progress in self._progress.values())
+        for progress in self._progress.values():  # noqa: SIM110  `all` takes three times as long
+            if progress.log_start_offset != start:
+                return False
+        return True
 
     def _shrink(self, lagging: set[int]) -> Outputs:
         out = (lagging | self._lost) & self._view.isr

@@ -109,11 +109,13 @@ class Tail:
 
         None: `start` is not cached.
         """
-        if not self.start_offset <= start < min(end, self.end_offset):
+        if start >= end or start >= self.end_offset or self._head == len(self._batches):
             return None
         newest = self._batches[-1]
         if newest.base_offset <= start:  # nearly always, if batches are small and rare
             return [newest]
+        if start < self.start_offset:
+            return None
         i = bisect_right(self._batches, start, lo=self._head, key=_base) - 1
         first = i
         size = 0
