@@ -3,6 +3,7 @@
 import contextlib
 import random
 import struct
+from functools import partial
 from unittest import mock
 
 import google_crc32c
@@ -12,6 +13,7 @@ from penstock.protocol import batch, compiled, kafka_batch
 from penstock.protocol.batch import BatchHeader, InvalidBatchError, check_record_batch, parse, serialized_head
 from penstock.protocol.kafka_batch import kafka_prefix, parse_kafka
 from tests.protocol.changed import changed
+from tests.protocol.leaks import check_for_leaks
 
 pytestmark = pytest.mark.skipif(compiled.checked_header is compiled.decline_header, reason="pip install --editable .")
 USUAL = BatchHeader(1, 3, 50, 1_700_000_000_000, 1_700_000_000_009, 7, 2, 40, transactional=False, control=False)
@@ -82,3 +84,11 @@ def test_a_usual_batch_needs_no_python() -> None:
 def test_kafkas_form_is_no_record_batch() -> None:
     with pytest.raises(InvalidBatchError):
         check_record_batch(as_kafka(USUAL, b"records", random.Random(1)))
+
+
+@pytest.mark.parametrize("size", [10, 1_000])
+def test_nothing_is_kept(size: int) -> None:
+    native, kafkas = serialized_head(USUAL, bytes(size)) + bytes(size), as_kafka(USUAL, bytes(size), random.Random(1))
+    for check in (compiled.checked_header, compiled.checked_kafka_header):
+        for payload in (native, native[:-1] + b"x", kafkas, kafkas + b"x"):
+            check_for_leaks(partial(check, payload, BatchHeader, google_crc32c.extend), payload)

@@ -1,6 +1,7 @@
 """Messages as tuples: the compiled code and the generated classes agree, on all that nodes read and write so."""
 
 import random
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -14,6 +15,7 @@ from penstock.protocol.limits import MAX_MESSAGE_ITEMS
 from penstock.protocol.messages import Kind
 from penstock.protocol.reasons import Reason
 from tests.protocol.changed import changed
+from tests.protocol.leaks import check_for_leaks
 
 CODECS = pytest.mark.parametrize(
     "codec",
@@ -108,3 +110,13 @@ def test_a_request_may_have_only_so_many_batches() -> None:
         produce_wire.read_request(empty * (MAX_MESSAGE_ITEMS + 1))
     assert caught.value.reason is Reason.INVALID_ARGUMENT
     assert len(produce_wire.read_request(empty * MAX_MESSAGE_ITEMS).batches) == MAX_MESSAGE_ITEMS
+
+
+@is_compiled
+def test_nothing_is_kept() -> None:
+    form, payload = wire.RESPONSES._resolved, bytes(300)
+    items = ([(1_000, True, [(1_000, 1_001, 1_002, 1_003, None, payload, 1)] * 2)], [(1_000,) * 5])
+    data = compiled.write_tuple(form, items)
+    check_for_leaks(lambda: compiled.write_tuple(form, items), payload, items)
+    for given in (data, data[:-1], data + b"\x0a\x00"):
+        check_for_leaks(partial(compiled.read_tuple, form, given), given, form)

@@ -1,9 +1,11 @@
 """Compiled appends leave the same store as Python's: each row, all that is in memory, and each outcome."""
 
 import random
+from functools import partial
 from pathlib import Path
 from unittest import mock
 
+import google_crc32c
 import pytest
 
 from penstock.protocol.batch import MAX_SEQUENCE, NOT_STAMPED, ProducerStamp
@@ -20,7 +22,11 @@ from penstock.storage import (
     Write,
     usual_appends,
 )
+from penstock.storage.layout import LogRow
+from penstock.storage.producers import ProducerBatch, ProducerState
+from penstock.storage.types import LogState
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
+from tests.protocol.leaks import check_for_leaks
 from tests.storage.support import as_kafka, batch, commit, key, new_log, new_store
 
 pytestmark = pytest.mark.skipif(
@@ -102,3 +108,15 @@ def test_both_leave_the_same(tmp_path: Path, seed: int) -> None:
     with mock.patch.object(usual_appends, "prepare_append", usual_appends.decline):
         assert found == history(tmp_path / "python", seed)
     assert min(taken.count(True), taken.count(False)) > 15
+
+
+@pytest.mark.parametrize("next_offset", [1_001, 7])
+def test_nothing_is_kept(next_offset: int) -> None:
+    state = LogState(log_end_offset=1_000, last_epoch=0, acted_epoch=0)
+    row = LogRow(key(1), 1_000, state, 1_000, 1_000, 1_000)
+    known = ProducerState(0, (ProducerBatch(0, 0, 999, 999),) * 5, 1_000)
+    batches = tuple(batch(base, stamp=ProducerStamp(5, 0, 1)) for base in (1_000, next_offset))
+    tools = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend, 1)
+    call = partial(usual_appends.prepare_append, row, 0, batches, {}, {(1_000, 5): known}, tools)
+    assert (call() is not None) == (next_offset == 1_001)
+    check_for_leaks(call, row, state, row.key, known, known.batches[0], *batches, batches[0].payload)
