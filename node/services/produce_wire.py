@@ -6,6 +6,7 @@ from typing import NamedTuple
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.partitions import AppendResult
 from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.limits import MAX_REQUEST_BATCHES
 from penstock.protocol.messages import Codec, Form
 from penstock.v1 import producer_service_pb2 as pb
 
@@ -39,7 +40,9 @@ class _Response(NamedTuple):
 
 
 _BATCH = Form(" ".join(PartitionBatch._fields), PartitionBatch)
-_REQUESTS = Codec(twin.ProduceRequest, ProduceRequest, timeout=Form("seconds nanos"), batches=_BATCH)
+_REQUESTS = Codec(
+    twin.ProduceRequest, ProduceRequest, MAX_REQUEST_BATCHES, timeout=Form("seconds nanos"), batches=_BATCH
+)
 _RESULT = Form("batch_number appended", appended=Form(" ".join(AppendResult._fields)))
 _RESPONSES = Codec(pb.ProduceResponse, _Response, results=_RESULT)
 

@@ -11,7 +11,7 @@ from penstock.node.partitions.replication import wire
 from penstock.node.services import produce_wire
 from penstock.protocol import compiled, messages
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_MESSAGE_ITEMS
+from penstock.protocol.limits import MAX_REQUEST_BATCHES
 from penstock.protocol.messages import Kind
 from penstock.protocol.reasons import Reason
 from tests.protocol.changed import changed
@@ -107,9 +107,16 @@ def test_a_value_that_does_not_fit_is_not_written(wrong) -> None:
 def test_a_request_may_have_only_so_many_batches() -> None:
     empty = b"\x1a\x00"
     with pytest.raises(PenstockError, match="100001 batches") as caught:
-        produce_wire.read_request(empty * (MAX_MESSAGE_ITEMS + 1))
+        produce_wire.read_request(empty * (MAX_REQUEST_BATCHES + 1))
     assert caught.value.reason is Reason.INVALID_ARGUMENT
-    assert len(produce_wire.read_request(empty * MAX_MESSAGE_ITEMS).batches) == MAX_MESSAGE_ITEMS
+    assert len(produce_wire.read_request(empty * MAX_REQUEST_BATCHES).batches) == MAX_REQUEST_BATCHES
+
+
+def test_a_follower_takes_any_number_of_batches() -> None:
+    """A read of 1 MiB has more than a request may, if they are tiny. A refusal would end the follower each time."""
+    data = wire.RESPONSES.write(wire.Pushed([(1, True, [(0, 0, 0, 0, None, b"", 0)] * (MAX_REQUEST_BATCHES + 1))], []))
+    ((_, _, batches),) = wire.RESPONSES.read(data)[0].appends
+    assert len(batches) == MAX_REQUEST_BATCHES + 1
 
 
 @is_compiled

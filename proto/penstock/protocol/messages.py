@@ -13,7 +13,6 @@ from google.protobuf.message import Message
 
 from penstock.protocol.compiled import read_tuple, write_tuple
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_MESSAGE_ITEMS
 from penstock.protocol.reasons import Reason
 
 M = TypeVar("M", bound=Message)
@@ -73,8 +72,12 @@ class _Field(NamedTuple):
 class Codec(Generic[M, T]):
     """Reads and writes one type of message."""
 
-    def __init__(self, message_type: type[M], kind: type[T], **inner: Form) -> None:
-        """`kind`: a named tuple whose fields have the names of the message's. `inner`: as for Form."""
+    def __init__(self, message_type: type[M], kind: type[T], most: int | None = None, **inner: Form) -> None:
+        """`kind`: a named tuple whose fields have the names of the message's. `inner`: as for Form.
+
+        `most`: the limit for the outermost lists that are read. At least 100,000, up to which compiled code reads them.
+        """
+        self._most = most
         self._type = message_type
         self._form = Form(" ".join(kind._fields), kind, None, **inner)  # type: ignore[attr-defined]  # it is named
         self._resolved = (kind, _fields(message_type.DESCRIPTOR, self._form))
@@ -82,12 +85,17 @@ class Codec(Generic[M, T]):
     def read(self, data: bytes) -> tuple[T, M | None]:
         """Return the tuple, and the message if it may have other fields as well.
 
-        Raises DecodeError, and INVALID_ARGUMENT if a list has more than MAX_MESSAGE_ITEMS.
+        Raises DecodeError, and INVALID_ARGUMENT for a list that is too long.
         """
         items = read_tuple(self._resolved, data)
         if items is not None:
             return items, None
         message = self._type.FromString(data)
+        for name in self._form.inner:
+            found = getattr(message, name)
+            if self._most is not None and not isinstance(found, Message) and len(found) > self._most:
+                text = f"the message has {len(found)} {name}, but the limit is {self._most}"
+                raise PenstockError(Reason.INVALID_ARGUMENT, text)
         return _items(message, self._form, self._resolved), message
 
     def write(self, items: T) -> bytes:
@@ -125,9 +133,6 @@ def _items(message: Any, form: Form, resolved: Any) -> Any:
             items.append(getattr(message, name))
         elif has_presence:
             items.append(_items(getattr(message, name), form.inner[name], inner))
-        elif (count := len(getattr(message, name))) > MAX_MESSAGE_ITEMS:
-            text = f"the message has {count} {name}, but the limit is {MAX_MESSAGE_ITEMS}"
-            raise PenstockError(Reason.INVALID_ARGUMENT, text)
         else:
             items.append([_items(one, form.inner[name], inner) for one in getattr(message, name)])
     return tuple.__new__(resolved[0], items)
