@@ -1,7 +1,6 @@
 """Encodes a StoredBatch as a field of a message by hand, so that the payload is copied only once, when all is joined.
 
-The wire form is defined in internal/v1/data.proto. tests/node/services/test_consume_wire.py and
-tests/node/partitions/replication/test_wire.py check that both agree.
+The wire form is defined in internal/v1/data.proto. tests/node/services/test_consume_wire.py checks that both agree.
 """
 
 from functools import lru_cache
@@ -13,20 +12,15 @@ from penstock.storage import LogBatch
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
 
 PREFIXES = 4_096
-"""Cache size. The same few batches go to every follower, and to everyone who reads the end of the log."""
+"""Cache size. The same few batches go to everyone who reads the end of the log."""
 _PAYLOAD = bytes([5 << 3 | 2])  # StoredBatch.batch
 _KAFKA_PAYLOAD = bytes([7 << 3 | 2])  # StoredBatch.kafka_batch
 
 
-def prefix_of(batch: LogBatch) -> bytes:
-    """Encode everything between the field's tag and the batch's payload, for other nodes."""
-    base_offset, last_offset, leader_epoch, append_time_ms, _, payload, timestamp_type = batch
-    return _prefix(base_offset, last_offset, leader_epoch, append_time_ms, len(payload), timestamp_type)
-
-
 def client_prefix_of(batch: LogBatch) -> bytes:
-    """Like `prefix_of`, for clients: they get a Kafka batch in a field of its own."""
-    prefix = prefix_of(batch)
+    """Encode everything between the field's tag and the batch's payload. A Kafka batch has a field of its own."""
+    base_offset, last_offset, leader_epoch, append_time_ms, _, payload, timestamp_type = batch
+    prefix = _prefix(base_offset, last_offset, leader_epoch, append_time_ms, len(payload), timestamp_type)
     if not is_kafka(batch.payload):
         return prefix
     tag = len(prefix) - len(varint(len(batch.payload))) - 1

@@ -160,8 +160,8 @@ class LeaderCore:
     def on_pushed(self, follower: int, session: SessionKey, end_offset: int) -> None:
         """Batches up to `end_offset` were handed to a stream, so a follower may have them (rule 26)."""
         progress = self._progress[follower]
-        if progress.session == session and end_offset > progress.next_offset:
-            progress.next_offset = end_offset
+        if progress.session == session:
+            progress.next_offset = max(progress.next_offset, end_offset)
         self._pushed_end = max(self._pushed_end, end_offset)
 
     def on_durable(self) -> Outputs:
@@ -319,7 +319,7 @@ class LeaderCore:
         """The follower's log is a prefix of this one, up to its fetch offset, which is an acknowledgement."""
         start = position.log_start_offset
         progress.log_start_offset = start
-        progress.accepted_start = position.accepted_start if position.accepted_start > start else start
+        progress.accepted_start = max(position.accepted_start, start)
         progress.count(position.fetch_offset)
         outputs = self._recalculate()
         if start > self._start.announced:

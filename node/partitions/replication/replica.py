@@ -185,7 +185,7 @@ class ReplicaCore:
 
     def on_commits(self, done: int, failed: int, durable_end: int) -> Outputs:
         """Appends have finished; called once for each commit with their number and the log's durable end after it."""
-        self._appends = self._appends - done - failed if self._appends > done + failed else 0
+        self._appends = max(0, self._appends - done - failed)
         if self.leader is not None:
             return self._on_leader_commits(self.leader, failed, durable_end)
         if self.follower is not None:

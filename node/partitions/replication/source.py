@@ -374,7 +374,7 @@ class FollowerStream:
         tail = slot.replica.tail
         if start >= tail.start_offset:
             if (credit := self._credit[False]) > 0:
-                return tail.read(start, end, credit if credit < room else room) or (), False
+                return tail.read(start, end, min(room, credit)) or (), False
             return self._little(tail, start, end), False
         if slot.cold and slot.cold[0].base_offset == start:
             batches, slot.cold = slot.cold, []
