@@ -71,6 +71,6 @@ def of_files(node_id: int, opened: int, limit: int) -> Iterator[Condition]:
 def _span(time: dt.timedelta) -> str:
     seconds = time.total_seconds()
     for unit, size in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
-        if seconds >= 2 * size:
+        if seconds >= 1.98 * size:  # not "120 minutes" for a measurement that is a little short
             return f"{round(seconds / size)} {unit}"
     return f"{seconds:.0f} s"

@@ -54,6 +54,7 @@ def test_a_wrong_clock_is_named_until_it_is_trusted_again() -> None:
         return [one.message for one in of_clock(2, trust)]
 
     assert said(WALL_MS - 3 * HOUR_MS, 0) == ["the clock of broker 2 is 3 hours behind those of most brokers"]
+    assert said(WALL_MS - 2 * HOUR_MS + 900, 0) == ["the clock of broker 2 is 2 hours behind those of most brokers"]
     assert "has jumped" in said(WALL_MS, 1_000)[0]
     assert not said(WALL_MS, 1_000 + SETTLE_MS)
     assert trust.trusted
