@@ -129,6 +129,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "DISK_SLOW": Advice(
         "each write to its partitions waits for this disk, also where another node leads",
+        "if nodes are overloaded too, mend that first: then commits are slow on a good disk. Otherwise "
         "see what else uses the disk, and whether the machine's log reports errors of it. If it stays slow, "
         "replace it (docs/operations/disasters.md); or, if other nodes can take its partitions, "
         "`penstock broker drain {node_id}`",
