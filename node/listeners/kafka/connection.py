@@ -20,6 +20,7 @@ from penstock.node.listeners.kafka import frames, sasl, throttling
 from penstock.node.listeners.kafka.api import Api, Connection, Context, DisconnectError, Encoded, Services
 from penstock.node.listeners.kafka.gathering import Gathering
 from penstock.node.listeners.kafka.guard import Guard
+from penstock.node.listeners.kafka.memory import RequestMemory
 from penstock.node.listeners.kafka.request_counts import RequestCounts
 from penstock.node.listeners.kafka.turns import Turns
 from penstock.node.listeners.kafka.versions import API_VERSIONS, APIS
@@ -37,8 +38,6 @@ MAX_UNSENT_BYTES = 1 << 20
 PIECE_BYTES = 256 << 10
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its responses."""
-RETRY_S = 0.01
-"""How often a connection checks whether the node has room again."""
 
 
 class Shared:
@@ -53,26 +52,13 @@ class Shared:
         self.room = memoryview(bytearray(frames.ROOM_BYTES))
         self.connections: dict[int, KafkaConnection] = {}
         self.opened = 0
-        self.unanswered_bytes = 0
+        self.memory = RequestMemory(services.config.limits.produce_node_bytes)
         self.stopping = False
         self._complaints = Complaints(_log)
-        self.finishing: KafkaConnection | None = None
-        """While the node is full of requests that are arriving, this connection alone may go on with its own."""
 
     def complain(self, text: str) -> None:
         """Log what is wrong with a client."""
         self._complaints.say(text)
-
-    def lets_finish(self, connection: "KafkaConnection") -> bool:
-        """Whether the connection may go on although the node is full."""
-        if self.finishing is None or self.finishing.has_arrived:
-            self.finishing = connection
-        return self.finishing is connection
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the node has too many unanswered bytes."""
-        return self.unanswered_bytes > self.services.config.limits.produce_node_bytes
 
 
 class Request(NamedTuple):
@@ -113,7 +99,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._may_write = True
         self._may_read = True
         self._is_open = False
-        self._retry: asyncio.TimerHandle | None = None
         self._pause: asyncio.TimerHandle | None = None  # while the client is above a limit
         self._transport: asyncio.Transport
         self._gathering: Gathering
@@ -220,7 +205,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._gathering.expect(self._frames.missing_bytes)
         held, self._held = self._held, self._frames.held_bytes
         self._count(self._held - held)
-        self._check_room()
+        if not self._held:
+            self._shared.memory.arrived(self)
+        self.check_room()
 
     def _take(self, frame: memoryview) -> None:
         if not self._frames.has_headers:
@@ -235,7 +222,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         client_id, at = frames.client_id_of(frame, flexible=header.version >= api.request.flexible)
         if self._waiting or not self._may_begin(api, len(frame)):
-            frame = memoryview(bytes(frame))  # its records are read when it begins
+            frame = self._frames.lasting(frame)  # its records are read when it begins
         message = api.request.read(header.version, frame, at)
         self._enqueue(Request(api, header.version, header.correlation, message, client_id, len(frame)))
 
@@ -347,16 +334,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _count(self, size: int) -> None:
         self._bytes += size
-        self._shared.unanswered_bytes += size
+        self._shared.memory.count(size)
 
     def _go_on(self) -> None:
         """Take what has arrived already, then read on if there is room."""
         if self._is_open and self._frames.is_behind and len(self._waiting) < MAX_WAITING:
             self._take_all()
         else:
-            self._check_room()
+            self.check_room()
 
-    def _check_room(self) -> None:
+    def check_room(self) -> None:
+        """Stop reading, or go on with it."""
         if not self._is_open:
             return
         may_go_on = self._pause is None and not self._frames.is_behind and len(self._waiting) < MAX_WAITING
@@ -373,11 +361,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         shared, unanswered = self._shared, self._bytes - self._held
         if unanswered and self._bytes > shared.services.config.limits.produce_stream_bytes:
             return False
-        if not self._bytes or not shared.is_full or (not unanswered and shared.lets_finish(self)):
-            return True
-        if self._retry is None or self._retry.when() <= self._loop.time():
-            self._retry = self._loop.call_later(RETRY_S, self._check_room)
-        return False
+        return not self._bytes or shared.memory.may_read(self, has_unanswered=unanswered > 0)
 
     # ---- limits
 
@@ -389,7 +373,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._pause.cancel()
             pause_s = max(pause_s, self._pause.when() - self._loop.time())  # each response knows one kind of limit
         self._pause = self._loop.call_later(pause_s, self._resume)
-        self._check_room()
+        self.check_room()
 
     def _resume(self) -> None:
         self._pause = None
@@ -413,6 +397,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _forget(self) -> None:
         self._shared.connections.pop(self.info.id, None)
+        self._shared.memory.leave(self)
         self._shared.services.quotas.connected.discard(self)
 
     @property
@@ -424,11 +409,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def is_stranger(self) -> bool:
         """Whether the client must log in before it may do anything else."""
         return self._frames.limit == frames.MAX_LOGIN_BYTES
-
-    @property
-    def has_arrived(self) -> bool:
-        """Whether no part of a request is held."""
-        return not self._is_open or not self._held
 
     @property
     def is_idle(self) -> bool:

@@ -105,6 +105,11 @@ class Frames:
             self._begin_part(data)
         return None
 
+    def lasting(self, frame: memoryview) -> memoryview:
+        """Return a request in memory that is its own. One that has arrived in pieces has that already."""
+        is_own = isinstance(frame.obj, bytearray) and frame.obj is not self._shared.obj
+        return frame if is_own else memoryview(bytes(frame))
+
     def keep(self) -> None:
         """Copy what is not taken yet: the shared memory will be used again."""
         if self._data.obj is self._shared.obj:

@@ -72,6 +72,6 @@ class KafkaListener:
 def close_idle(shared: Shared) -> None:
     """Close the connections that nobody uses."""
     for connection in list(shared.connections.values()):
-        is_waited_for = connection is shared.finishing or connection.is_stranger
+        is_waited_for = connection is shared.memory.finishing or connection.is_stranger
         if connection.idle_s() > (STALLED_S if is_waited_for else IDLE_S):
             connection.close()

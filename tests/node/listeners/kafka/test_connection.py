@@ -16,6 +16,7 @@ from penstock.node.listeners.kafka import listener as listener_module
 from penstock.node.listeners.kafka import throttling
 from penstock.node.listeners.kafka.api import Api, DisconnectError, Encoded
 from penstock.node.listeners.kafka.connection import MAX_WAITING, KafkaConnection, Shared
+from penstock.node.listeners.kafka.frames import FIRST_PIECE_BYTES
 from penstock.node.listeners.kafka.messages.heartbeat import HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, HeartbeatResponse
 from penstock.node.listeners.kafka.versions import APIS
 from penstock.node.network.unanswered import LEAST_BYTES, LITTLE_BYTES, Unanswered
@@ -83,7 +84,7 @@ async def server(monkeypatch) -> AsyncIterator[Server]:
     for open_one in list(found.shared.connections.values()):
         open_one.abort()
     await until(lambda: not found.shared.connections)
-    assert found.shared.unanswered_bytes == 0
+    assert found.shared.memory.used == 0
     await until(lambda: found.shared.services.unanswered.used == 0)
 
 
@@ -370,3 +371,89 @@ async def test_a_client_that_takes_no_responses_is_paused_and_dropped(server, mo
     listener_module.close_idle(server.shared)
     await until(lambda: not connections)
     writer.close()
+
+
+class Crowd:
+    """Clients of a node that has memory for one `large` request, and whose timers come early, as uvloop's do."""
+
+    def __init__(self, server: Server, monkeypatch) -> None:
+        loop = asyncio.get_running_loop()
+
+        def call_early(delay_s, callback, *arguments):
+            handle = loop.call_soon(callback, *arguments)
+            return SimpleNamespace(when=lambda: loop.time() + delay_s, cancel=handle.cancel)
+
+        monkeypatch.setattr(loop, "call_later", call_early)
+        services = server.shared.services
+        services.config.limits = Limits(produce_node_bytes=LITTLE_BYTES // 4)
+        server.shared = Shared(services, server.shared.pass_on)
+        self.server = server
+        self.writers: dict[str, asyncio.StreamWriter] = {}
+        self.connections: dict[str, KafkaConnection] = {}
+
+    async def sends(self, name: str, part: slice = slice(None)) -> None:
+        """Send a part of this client's request. If it is the first, wait until the node has it."""
+        if name in self.writers:
+            self.writers[name].write(large(name)[part])
+            return
+        shared = self.server.shared
+        _, self.writers[name] = await asyncio.open_connection("127.0.0.1", self.server.port)
+        self.writers[name].write(large(name)[part])
+        number = len(self.writers)
+        await until(lambda: number in shared.connections and shared.connections[number]._bytes)
+        self.connections[name] = shared.connections[number]
+
+    def reading(self) -> str:
+        return "".join(name for name, connection in self.connections.items() if connection._may_read)
+
+    async def has_begun(self, names: str) -> None:
+        await until(lambda: "".join(name[0] for name in self.server.begun) == names)
+
+
+HEAD, REST = slice(100), slice(100, None)
+
+
+@pytest.fixture
+async def crowd(server, monkeypatch) -> AsyncIterator[Crowd]:
+    found = Crowd(server, monkeypatch)
+    await found.sends("a")  # fills the node
+    for name in "bcd":
+        await found.sends(name, HEAD)
+    yield found
+    for writer in found.writers.values():
+        writer.close()
+
+
+async def test_in_a_full_node_requests_arrive_one_after_the_other(crowd):
+    assert crowd.reading() == "b"
+    for name in "dcb":
+        await crowd.sends(name, REST)
+    await crowd.has_begun("abcd")
+
+
+async def test_all_read_on_when_the_node_has_room_again(crowd, monkeypatch):
+    monkeypatch.setattr(crowd.server.shared.memory, "limit", 3 * FIRST_PIECE_BYTES)
+    crowd.server.gates[crowd.server.begun[0]].set_result(0)
+    await until(lambda: crowd.reading() == "abcd")
+
+
+async def test_clients_that_leave_a_full_node_keep_nobody_waiting(crowd):
+    crowd.connections["c"].abort()
+    crowd.connections["b"].abort()
+    await crowd.sends("d", REST)
+    await crowd.has_begun("ad")
+
+
+async def test_only_a_client_that_others_wait_for_is_dropped_soon(crowd, monkeypatch):
+    monkeypatch.setattr(listener_module, "STALLED_S", -1.0)
+    shared = crowd.server.shared
+    listener_module.close_idle(shared)
+    await until(lambda: len(shared.connections) == 3)
+    for name in "cd":
+        await crowd.sends(name, REST)
+    await crowd.has_begun("acd")
+    for gate in crowd.server.gates.values():
+        gate.set_result(0)
+    await until(lambda: all(connection.is_idle for connection in shared.connections.values()))
+    listener_module.close_idle(shared)
+    assert not any(crowd.connections[name]._transport.is_closing() for name in "acd")

@@ -97,6 +97,20 @@ def test_what_is_kept_outlives_the_shared_memory(frames):
     assert bytes(frames.following()) == second[4:]
 
 
+def test_a_request_that_must_wait_is_copied_only_out_of_shared_memory(frames):
+    data = request(0, 100) + request(0, 40)
+    frames.room()[: len(data) - 1] = data[:-1]
+    frames.received(len(data) - 1)
+    first = frames.lasting(frames.following())
+    assert frames.following() is None
+    frames.room()[:1] = data[-1:]
+    frames.received(1)
+    second = frames.following()
+    assert frames.lasting(second) is second
+    receive(frames, request(1, 200), 1000)
+    assert [first, second] == [request(0, 100)[4:], request(0, 40)[4:]]
+
+
 def test_headers():
     header = b"\x00\x03\x00\x09\x00\x00\x00\x07"
     assert header_of(memoryview(header)) == (3, 9, 7)
