@@ -62,8 +62,8 @@ EXPIRY_INTERVAL_S = 1.0
 LEAVE_TIMEOUT_S = 1.0
 ALTER_TIMEOUT_S = 5.0
 REPORT_TIMEOUT_S = 1.0
-HEARTBEAT_MAX_S = 0.1
-"""Of consensus. More would cost processor time, also on idle nodes."""
+HEARTBEAT_MAX_S = 0.25
+"""Of consensus. News does not wait for a heartbeat, and heartbeats are most of what an idle node does."""
 HEARTBEATS = 3.1
 """So many fit into the shortest time after which a voter starts an election. Consensus wants more than three."""
 
