@@ -4,7 +4,8 @@
 
 Three nodes, and each producer in a process of its own, with records of 1 KiB. First the best throughput is found, with
 few producers. Then, for each number: the throughput, the latency of a producer of 100 records a second, what has
-happened to nodes and replicas, and the memory of the nodes. Exits with 1 if an acknowledged record is missing.
+happened to nodes and replicas, and the memory of the nodes. The producers run on the nodes' processors, so the time
+that the nodes need for a MB is stated too. Exits with 1 if an acknowledged record is missing.
 """
 
 import argparse
@@ -15,8 +16,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.cluster import new_cluster
-from benchmarks.kafka_flood import Flooded, flood
+from benchmarks.kafka_flood import RECORD_BYTES, Flooded, flood
 from benchmarks.memory import Peaks
+from benchmarks.procfs import usage
 from penstock.client import Admin
 from penstock.client.bench.crew import Workers
 from penstock.client.bench.plan import Phase, Plan
@@ -47,13 +49,23 @@ class Marks(NamedTuple):
         return cls([broker.node_epoch for broker in brokers], epochs, sum(end.offset for end in ends))
 
 
+def nodes_cpu_s(cluster: DevCluster) -> float:
+    """Return the processor time of all nodes so far."""
+    return sum(usage(process.pid).cpu_s for process in map(cluster.process, cluster.node_ids) if process is not None)
+
+
+def cost(cpu_s: float, heavy: Flooded) -> str:
+    """Say what the records have cost the nodes. That includes the small producer, and the start of the others."""
+    return f"{cpu_s * 1e9 / max(1, heavy.acknowledged * RECORD_BYTES):.0f} ms of the nodes' processor time for a MB"
+
+
 async def load(cluster: DevCluster, producers: int, seconds: float) -> tuple[Flooded, dict[str, float]]:
     """Return what the heavy producers have written, and the latency of the small one."""
     phase, buffer_bytes = Phase(seconds=seconds), ALL_BUFFERS_BYTES // max(producers, 50)
     if cluster.plan.nodes[0].kafka_port:
         ready = await flood(cluster.bootstrap, HEAVY, producers, seconds, buffer_bytes)
         return await asyncio.gather(ready.measure(), small_producer(cluster.bootstrap, seconds))
-    heavy = Plan(HEAVY, PARTITIONS, 1024, phase, options={"buffer_bytes": buffer_bytes}, producers=producers)
+    heavy = Plan(HEAVY, PARTITIONS, RECORD_BYTES, phase, options={"buffer_bytes": buffer_bytes}, producers=producers)
     async with Workers(cluster.bootstrap, heavy) as crew:
         await crew.warm_up()
         measured, latency = await asyncio.gather(crew.measure(), small_producer(cluster.bootstrap, seconds))
@@ -79,13 +91,14 @@ async def small_producer(servers: str, seconds: float) -> dict[str, float]:
 
 async def overload(cluster: DevCluster, admin: Admin, producers: int, seconds: float, best: float) -> bool:
     """Measure with so many producers. Return whether the log has all that was acknowledged."""
-    before, peaks = await Marks.of(admin), Peaks(cluster)
+    before, peaks, cpu_s = await Marks.of(admin), Peaks(cluster), nodes_cpu_s(cluster)
     watching = asyncio.create_task(peaks.watch())
     heavy, small = await load(cluster, producers, seconds)
     watching.cancel()
     after, speed = await Marks.of(admin), heavy.bytes_s / 1e6
     left = sum(one != other for one, other in zip(before.node_epochs, after.node_epochs, strict=True))
-    print(f"{producers} producers: {speed:.0f} MB/s, {speed / best:.2f} of the best")
+    print(f"{producers} producers: {speed:.0f} MB/s, {speed / best:.2f} of the best", end="; ")
+    print(cost(nodes_cpu_s(cluster) - cpu_s, heavy))
     print(f"  records: {heavy.acknowledged} acknowledged, {heavy.failed} failed or unknown", end=", ")
     print(f"{after.records - before.records} in the log")
     print("  small producer: " + ", ".join(f"{name} {small[f'{name}_ms']:.0f} ms" for name in ("p50", "p99", "max")))
@@ -94,13 +107,21 @@ async def overload(cluster: DevCluster, admin: Admin, producers: int, seconds: f
     return after.records - before.records >= heavy.acknowledged
 
 
+async def few_producers(cluster: DevCluster, producers: int) -> float:
+    """Measure without overload. Return MB/s."""
+    cpu_s = nodes_cpu_s(cluster)
+    heavy, _ = await load(cluster, producers, FEW_S)
+    speed = heavy.bytes_s / 1e6
+    print(f"{producers} producers: {speed:.0f} MB/s; {cost(nodes_cpu_s(cluster) - cpu_s, heavy)}", flush=True)
+    return speed
+
+
 async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> bool:
     """Run all loads. Return whether nothing was lost."""
     async with Admin(cluster.bootstrap) as admin:
         await admin.create_topic(HEAVY, PARTITIONS, config={"retention_bytes": RETENTION_BYTES})
         await admin.create_topic(SMALL, 1)
-        best = max([(await load(cluster, few, FEW_S))[0].bytes_s / 1e6 for few in FEW])
-        print(f"best, with {' or '.join(map(str, FEW))} producers: {best:.0f} MB/s", flush=True)
+        best = max([await few_producers(cluster, count) for count in FEW])
         return all([await overload(cluster, admin, count, arguments.seconds, best) for count in arguments.producers])
 
 
