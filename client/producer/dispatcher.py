@@ -37,8 +37,6 @@ from penstock.v1 import producer_service_pb2 as pb
 
 EXPIRY_INTERVAL_MS = 100
 """How often deadlines are checked."""
-STUCK_MS = 1_000
-"""When a batch has no answer for this long, the metadata is refreshed from another broker."""
 
 Done: TypeAlias = Settled[PendingBatch, pb.BatchAppended | None]
 _MOVED = frozenset({Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH})
@@ -353,12 +351,9 @@ class Dispatcher:
             if lane.stream is None or trouble is not None:
                 self._await_leader(lane)
         for stream in self._streams.values():
-            oldest_ms = stream.oldest_attempt_ms()
-            if oldest_ms is None:
-                continue
             if stream.silence_ms() > self._config.request_timeout_ms + UNANSWERED_GRACE_MS:
                 stream.break_off()
-            elif now_ms - oldest_ms > STUCK_MS:
+            elif stream.is_stuck():
                 self._session.metadata.refresh_soon()
 
     # -- leaders

@@ -43,6 +43,10 @@ LIMIT_MEMORY_MS = 10_000
 """For so long after a pause, a batch that was not sent in time has waited because of the limit."""
 UNANSWERED_GRACE_MS = 2_000
 """How long the client waits beyond the server's timeout before it gives the stream up."""
+STUCK_MS = 1_000
+"""When a batch has no answer for this long, another broker may have become its leader."""
+IN_LINE_MS = 2_000
+"""For so long after a busy server has said that a request waits for its turn, that explains why answers are late."""
 _LIMITED = "the limit %s of this user or client slows it down: `penstock quota list` shows its value"
 _SOME_QUOTA = "producer_byte_rate or request_percentage"
 """Older nodes do not say which."""
@@ -107,6 +111,8 @@ class LeaderStream:
         self._quota = _SOME_QUOTA
         self._heard_ms = -math.inf
         """When the server has sent something last. A busy one does so while requests wait for their turn."""
+        self._in_line_ms = -math.inf
+        """When it has said last that a request waits."""
         self._served = False
         """The server has sent something on the present call."""
         self._hold: asyncio.TimerHandle | None = None
@@ -137,6 +143,14 @@ class LeaderStream:
         """Return for how long an answer is due and the server has sent nothing at all."""
         oldest_ms = self.oldest_attempt_ms()
         return 0.0 if oldest_ms is None else self._clock.monotonic_ms() - max(oldest_ms, self._heard_ms)
+
+    def is_stuck(self) -> bool:
+        """Return whether an answer is late, and the server has not said why. Then others are asked who leads.
+
+        If a busy server were doubted too, each of its producers would add a call every second to its load.
+        """
+        oldest_ms, now_ms = self.oldest_attempt_ms(), self._clock.monotonic_ms()
+        return oldest_ms is not None and now_ms - oldest_ms > STUCK_MS and now_ms - self._in_line_ms > IN_LINE_MS
 
     def hindrance(self) -> PenstockError | None:
         """Return why batches wait on this stream, if that is known: the broker, or a limit of this client."""
@@ -212,6 +226,8 @@ class LeaderStream:
     async def _read(self, call: Any) -> None:
         async for response in call:
             self._served, self._heard_ms = True, self._clock.monotonic_ms()
+            if not response.results:
+                self._in_line_ms = self._heard_ms
             if response.throttle_time_ms:
                 self._quota = response.quota or _SOME_QUOTA
                 if self._reads_on_ms == -math.inf:  # once: a producer may stay at its limit for good

@@ -9,7 +9,7 @@ import pytest
 from penstock.client.clock import SystemClock
 from penstock.client.network.retry import Backoff
 from penstock.client.producer.accumulator import Accumulator, AccumulatorLimits
-from penstock.client.producer.produce_stream import HOLD_MS, LeaderStream, SendLane
+from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, STUCK_MS, LeaderStream, SendLane
 from penstock.client.producer.sequencing import Window
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, record_pb2
@@ -146,6 +146,22 @@ async def test_a_leader_that_lets_a_request_wait_and_says_so_is_not_silent(bench
     await bench.stream._read(answers())
     bench.clock.now_ms += 500
     assert (bench.stream.silence_ms(), bench.stream.hindrance()) == (500, None)
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_a_late_leader_is_doubted_unless_it_says_that_it_is_busy(bench: Bench, is_busy: bool) -> None:
+    """Else all producers of an overloaded cluster ask for its metadata every second."""
+
+    async def answers() -> AsyncIterator[pb.ProduceResponse]:
+        yield pb.ProduceResponse(results=[] if is_busy else [pb.BatchResult(batch_number=99)])
+
+    bench.clock.now_ms += STUCK_MS
+    assert not bench.stream.is_stuck()
+    await bench.stream._read(answers())
+    bench.clock.now_ms += IN_LINE_MS
+    assert bench.stream.is_stuck() is not is_busy
+    bench.clock.now_ms += 1
+    assert bench.stream.is_stuck()
 
 
 async def test_who_is_above_a_limit_is_told_so(bench: Bench) -> None:
