@@ -1,6 +1,6 @@
 """Measures a cluster under more load than it can carry: many producers at full speed, and a small one beside them.
 
-    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--kafka] [--path DIR]
+    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--buffers-mib 1024] [--kafka] [--path DIR]
 
 Three nodes, and each producer in a process of its own, with records of 1 KiB. First the best throughput is found, with
 few producers. Then, for each number: the throughput, the latency of a producer of 100 records a second, what has
@@ -28,8 +28,8 @@ HEAVY, SMALL = "heavy", "small"
 PARTITIONS = 12
 RETENTION_BYTES = 128 << 20
 FEW, FEW_S = (2, 4), 15.0
-ALL_BUFFERS_BYTES = 50 * (64 << 20)
-"""More than 50 producers share the buffers that 50 have by default. Else their records expire while they wait there."""
+BUFFER_BYTES = 64 << 20
+"""Of a producer by default."""
 
 
 class Marks(NamedTuple):
@@ -59,9 +59,11 @@ def cost(cpu_s: float, heavy: Flooded) -> str:
     return f"{cpu_s * 1e9 / max(1, heavy.acknowledged * RECORD_BYTES):.0f} ms of the nodes' processor time for a MB"
 
 
-async def load(cluster: DevCluster, producers: int, seconds: float) -> tuple[Flooded, dict[str, float]]:
+async def load(
+    cluster: DevCluster, producers: int, seconds: float, buffer_bytes: int = BUFFER_BYTES
+) -> tuple[Flooded, dict[str, float]]:
     """Return what the heavy producers have written, and the latency of the small one."""
-    phase, buffer_bytes = Phase(seconds=seconds), ALL_BUFFERS_BYTES // max(producers, 50)
+    phase = Phase(seconds=seconds)
     if cluster.plan.nodes[0].kafka_port:
         ready = await flood(cluster.bootstrap, HEAVY, producers, seconds, buffer_bytes)
         return await asyncio.gather(ready.measure(), small_producer(cluster.bootstrap, seconds))
@@ -89,11 +91,12 @@ async def small_producer(servers: str, seconds: float) -> dict[str, float]:
     return latency
 
 
-async def overload(cluster: DevCluster, admin: Admin, producers: int, seconds: float, best: float) -> bool:
+async def overload(cluster: DevCluster, admin: Admin, producers: int, asked: argparse.Namespace, best: float) -> bool:
     """Measure with so many producers. Return whether the log has all that was acknowledged."""
     before, peaks, cpu_s = await Marks.of(admin), Peaks(cluster), nodes_cpu_s(cluster)
     watching = asyncio.create_task(peaks.watch())
-    heavy, small = await load(cluster, producers, seconds)
+    buffer_bytes = min(BUFFER_BYTES, (asked.buffers_mib << 20) // producers)
+    heavy, small = await load(cluster, producers, asked.seconds, buffer_bytes)
     watching.cancel()
     after, speed = await Marks.of(admin), heavy.bytes_s / 1e6
     left = sum(one != other for one, other in zip(before.node_epochs, after.node_epochs, strict=True))
@@ -122,7 +125,7 @@ async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> bool:
         await admin.create_topic(HEAVY, PARTITIONS, config={"retention_bytes": RETENTION_BYTES})
         await admin.create_topic(SMALL, 1)
         best = max([await few_producers(cluster, count) for count in FEW])
-        return all([await overload(cluster, admin, count, arguments.seconds, best) for count in arguments.producers])
+        return all([await overload(cluster, admin, count, arguments, best) for count in arguments.producers])
 
 
 def main() -> None:
@@ -130,6 +133,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--producers", type=int, nargs="+", default=[50, 200])
     parser.add_argument("--seconds", type=float, default=300)
+    parser.add_argument(
+        "--buffers-mib", type=int, default=1024, help="of all producers together. Records expire if they wait too long"
+    )
     parser.add_argument("--kafka", action="store_true", help="the many producers use Kafka's client and protocol")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     arguments = parser.parse_args()
