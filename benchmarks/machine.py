@@ -9,21 +9,23 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.disks import check_disk, sync_latency
+from penstock import __version__
 
-PACKAGES = ("penstock", "grpcio", "protobuf", "lmdb", "uvloop", "confluent-kafka", "nats-py")
+PACKAGES = ("grpcio", "protobuf", "lmdb", "uvloop", "confluent-kafka", "nats-py")
 _ROOT = Path(__file__).resolve().parents[1]
 
 
 def describe(folder: Path) -> dict[str, Any]:
     """Return a JSON object about the machine, the software and the disk below `folder`, whose fsync is measured."""
     kind, syncs = check_disk(folder), sync_latency(folder)
+    installed = {name: found for name in PACKAGES if (found := _version(name)) is not None}
     return {
         "cpu": _cpu_model(),
         "cores": len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count(),
         "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "kernel": f"{platform.system()} {platform.release()}",
         "python": platform.python_version(),
-        "packages": {name: found for name in PACKAGES if (found := _version(name)) is not None},
+        "packages": {"penstock": __version__} | installed,  # a checkout may be newer than its installation
         "commit": commit(),
         "disk": {
             "filesystem": kind,
