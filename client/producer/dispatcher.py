@@ -37,6 +37,8 @@ from penstock.v1 import producer_service_pb2 as pb
 
 EXPIRY_INTERVAL_MS = 100
 """How often deadlines are checked."""
+STUCK_MS = 1_000
+"""When a batch has no answer for this long, the metadata is refreshed from another broker."""
 
 Done: TypeAlias = Settled[PendingBatch, pb.BatchAppended | None]
 _MOVED = frozenset({Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH})
@@ -353,7 +355,7 @@ class Dispatcher:
         for stream in self._streams.values():
             if stream.silence_ms() > self._config.request_timeout_ms + UNANSWERED_GRACE_MS:
                 stream.break_off()
-            elif stream.is_stuck():
+            elif stream.is_stuck(STUCK_MS):
                 self._session.metadata.refresh_soon()
 
     # -- leaders

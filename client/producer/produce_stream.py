@@ -43,8 +43,6 @@ LIMIT_MEMORY_MS = 10_000
 """For so long after a pause, a batch that was not sent in time has waited because of the limit."""
 UNANSWERED_GRACE_MS = 2_000
 """How long the client waits beyond the server's timeout before it gives the stream up."""
-STUCK_MS = 1_000
-"""When a batch has no answer for this long, another broker may have become its leader."""
 IN_LINE_MS = 2_000
 """For so long after a busy server has said that a request waits for its turn, that explains why answers are late."""
 _LIMITED = "the limit %s of this user or client slows it down: `penstock quota list` shows its value"
@@ -144,13 +142,13 @@ class LeaderStream:
         oldest_ms = self.oldest_attempt_ms()
         return 0.0 if oldest_ms is None else self._clock.monotonic_ms() - max(oldest_ms, self._heard_ms)
 
-    def is_stuck(self) -> bool:
-        """Return whether an answer is late, and the server has not said why. Then others are asked who leads.
+    def is_stuck(self, late_ms: int) -> bool:
+        """Return whether an answer is so late, and the server has not said why. Then others are asked who leads.
 
         If a busy server were doubted too, each of its producers would add a call every second to its load.
         """
         oldest_ms, now_ms = self.oldest_attempt_ms(), self._clock.monotonic_ms()
-        return oldest_ms is not None and now_ms - oldest_ms > STUCK_MS and now_ms - self._in_line_ms > IN_LINE_MS
+        return oldest_ms is not None and now_ms - oldest_ms > late_ms and now_ms - self._in_line_ms > IN_LINE_MS
 
     def hindrance(self) -> PenstockError | None:
         """Return why batches wait on this stream, if that is known: the broker, or a limit of this client."""

@@ -9,7 +9,8 @@ import pytest
 from penstock.client.clock import SystemClock
 from penstock.client.network.retry import Backoff
 from penstock.client.producer.accumulator import Accumulator, AccumulatorLimits
-from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, STUCK_MS, LeaderStream, SendLane
+from penstock.client.producer.dispatcher import STUCK_MS
+from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, LeaderStream, SendLane
 from penstock.client.producer.sequencing import Window
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, record_pb2
@@ -156,12 +157,12 @@ async def test_a_late_leader_is_doubted_unless_it_says_that_it_is_busy(bench: Be
         yield pb.ProduceResponse(results=[] if is_busy else [pb.BatchResult(batch_number=99)])
 
     bench.clock.now_ms += STUCK_MS
-    assert not bench.stream.is_stuck()
+    assert not bench.stream.is_stuck(STUCK_MS)
     await bench.stream._read(answers())
     bench.clock.now_ms += IN_LINE_MS
-    assert bench.stream.is_stuck() is not is_busy
+    assert bench.stream.is_stuck(STUCK_MS) is not is_busy
     bench.clock.now_ms += 1
-    assert bench.stream.is_stuck()
+    assert bench.stream.is_stuck(STUCK_MS)
 
 
 async def test_who_is_above_a_limit_is_told_so(bench: Bench) -> None:
