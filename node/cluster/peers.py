@@ -8,6 +8,7 @@ from typing import NamedTuple
 import grpc
 
 from penstock.node.settings.config import Endpoint
+from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.raft.metadata.image import MetadataImage
 
@@ -15,7 +16,11 @@ LAST_CALLS_S = 30.0
 GREETING_S = 0.1
 CONNECT_MS = 500
 """How long one attempt to connect may take: more than a busy node needs until it greets."""
+KEEPALIVE_TIME_MS = 2_000
+KEEPALIVE_TIMEOUT_MS = 5_000
 CHANNEL_OPTIONS = (
+    *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
+    ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
     ("grpc.initial_reconnect_backoff_ms", 50),
