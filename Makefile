@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check lock test-pythons test-newest test-lowest clean
+.PHONY: help demo example test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check record-release lock test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -145,6 +145,9 @@ proto: $(VENV)/.installed-dev ## generate the stubs and the messages of Kafka an
 proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto files and schemas? buf lint
 	@$(BIN)/python proto/generate.py --check
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate --check
+
+record-release: $(VENV)/.installed-test ## record in tests/released what a released commit offers, and its data: CHECKOUT=folder (this one)
+	@$(BIN)/python -m tests.released.record '$(or $(CHECKOUT),.)'
 
 test-pythons: ## run the tests on each Python from 3.11 on that is found
 	@$(PYTHON) tests/pythons.py $(PYTEST_ARGS)

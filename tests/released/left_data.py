@@ -1,34 +1,87 @@
-"""Data that the nodes of a released version left when they were killed, and nodes of today that start on it.
+"""Data that the nodes of a release left when they were killed, and nodes of today that start on it.
 
-recorded/data.tar.xz holds the folder of a cluster of three nodes that commit ae17428 wrote, with its holes; data.json
-says what a reader must find.
+In a release's record, data.tar.xz holds the folder of a cluster of three nodes, with the holes in its files, and
+backup.tar.xz a backup of that cluster. data.json says what a reader must find (contents.py).
 """
 
 import io
+import signal
+import subprocess
+import sys
 import tarfile
+import tempfile
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import cramjam
 
-from penstock.client.local.cluster import DevCluster
+from penstock.client.local.cluster import PENSTOCKD, DevCluster
+from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from tests.released.record import RECORDED
+from tests.released import contents
+from tests.released.releases import FIRST, RECORDED
 
 FOR_EVER_MS = 100 * 365 * 24 * 3600 * 1000
+CALM = {"session_timeout_ms": 60_000, "replica_lag_max_ms": 60_000}
+"""No node leaves the in-sync replicas on a busy machine: each disk has every record."""
+SMALL = {"offsets_topic_partitions": 2, "transactions_topic_partitions": 2, "store_ballast_bytes": 1 << 20}
+LEFT_OUT = ("node.log", "node.toml*", "process.json")
+"""Files with paths and process ids of the machine that recorded."""
 
 
-def unpack(home: Path) -> DevCluster:
-    """Unpack the cluster, to be started on free ports."""
-    archive = bytes(cramjam.xz.decompress((RECORDED / "data.tar.xz").read_bytes()))
-    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+def leave(checkout: Path, record: Path) -> dict[str, Any]:
+    """Fill a cluster of the checkout's nodes, back it up, kill it, and pack both. Returns what a reader found."""
+    plan = make_plan(free_ports(6), limits=CALM | SMALL | {"compaction_interval_ms": 200})
+    nodes = [replace(node, kafka_port=port) for node, port in zip(plan.nodes, free_ports(3), strict=True)]
+    released = ("env", f"PYTHONPATH={checkout}")
+    with tempfile.TemporaryDirectory() as scratch:
+        cluster = DevCluster.create(Path(scratch, "dev"), replace(plan, nodes=tuple(nodes)), (*released, *PENSTOCKD))
+        try:
+            cluster.start()
+            cluster.wait_serving()
+            contents.fill(cluster.bootstrap, cluster.bootstrap)
+            found = contents.describe(cluster.bootstrap)
+            backup = ["backup", "create", str(Path(scratch, "backup")), "-b", cluster.bootstrap]
+            subprocess.run([*released, sys.executable, "-P", "-m", "penstock", *backup], check=True)
+        finally:
+            for node_id in cluster.node_ids:  # all at once: none sees another one end
+                cluster.signal(node_id, signal.SIGKILL)
+            for node_id in cluster.node_ids:
+                cluster.kill(node_id)
+        _pack(Path(scratch, "dev"), record / "data.tar.xz")
+        _pack(Path(scratch, "backup"), record / "backup.tar.xz")
+    return found
+
+
+def _pack(folder: Path, archive: Path) -> None:
+    """Needs GNU tar: Python's writes no holes."""
+    options = ["--sparse", "--hole-detection=raw", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
+    options += [f"--exclude={pattern}" for pattern in LEFT_OUT]
+    command = ["tar", "--create", *options, "-C", str(folder.parent), folder.name]
+    archive.write_bytes(cramjam.xz.compress(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout))
+
+
+def _extract(archive: Path, home: Path) -> None:
+    with tarfile.open(fileobj=io.BytesIO(bytes(cramjam.xz.decompress(archive.read_bytes())))) as files:
         files.extractall(home, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+
+
+def unpack(home: Path, release: str = FIRST) -> DevCluster:
+    """Unpack the cluster, to be started on free ports."""
+    _extract(RECORDED / release / "data.tar.xz", home)
     cluster = DevCluster.find(home / "dev")
     assert cluster is not None
     ports = iter(free_ports(2 * len(cluster.node_ids)))
-    nodes = [replace(node, client_port=next(ports), peer_port=next(ports)) for node in cluster.plan.nodes]
-    # The nodes know each other by the addresses that they had, and the offsets of the group are older each day.
+    nodes = [replace(node, client_port=next(ports), peer_port=next(ports), kafka_port=0) for node in cluster.plan.nodes]
+    # The nodes know each other by the addresses that they had, and the offsets of the groups are older each day.
     moved = {node.node_id: node.peer for node in nodes}
     planned = tuple(replace(node, peer_override=moved) for node in nodes)
     cluster.save_plan(replace(cluster.plan, nodes=planned, limits={"offsets_retention_ms": FOR_EVER_MS}))
     return cluster
+
+
+def unpack_backup(home: Path, release: str) -> Path:
+    """Unpack the backup, and return its folder."""
+    _extract(RECORDED / release / "backup.tar.xz", home)
+    return home / "backup"

@@ -12,13 +12,15 @@ import typing
 import warnings
 from collections.abc import Iterator, Mapping
 from importlib import import_module
+from importlib.machinery import ExtensionFileLoader
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, TypeAlias
 
 Api: TypeAlias = dict[str, dict[str, str]]
 """Module, then name (of a member: Class.member), then what it is."""
 
-PUBLIC = ("penstock.client", "penstock.client.blocking")
+PUBLIC = ("penstock.client", "penstock.client.blocking", "penstock.testing")
 """Packages whose names are public; below them is what is internal."""
 PUBLIC_WITH_MODULES = ("penstock.protocol", "penstock.v1")
 IMPORTABLE = "penstock.client"
@@ -35,9 +37,12 @@ def record_api() -> Api:
 
 
 def record_imports() -> dict[str, list[str]]:
-    """Record the names that the client's modules and the package of the store define."""
+    """Record the names that the client's modules, the package of the store and the plugin for pytest define."""
     modules = [name for name in modules_below(IMPORTABLE) if "__main__" not in name]
-    return {name: sorted(_defined(import_module(name))) for name in [*modules, "penstock.storage"]}
+    return {
+        name: sorted(_defined(import_module(name)))
+        for name in [*modules, "penstock.storage", "penstock.testing.plugin"]
+    }
 
 
 def missing_api(recorded: Api) -> list[str]:
@@ -68,9 +73,13 @@ def missing_imports(recorded: Mapping[str, list[str]]) -> list[str]:
 
 
 def modules_below(package: str) -> list[str]:
-    """Name a package and all modules below it."""
-    found = import_module(package)
-    return [package, *sorted(each.name for each in pkgutil.walk_packages(found.__path__, f"{package}."))]
+    """Name a package and all modules below it, but the compiled ones: not every installation has them."""
+    found = pkgutil.walk_packages(import_module(package).__path__, f"{package}.")
+    return [package, *sorted(each.name for each in found if not _is_compiled(each.name))]
+
+
+def _is_compiled(module: str) -> bool:
+    return isinstance(getattr(find_spec(module), "loader", None), ExtensionFileLoader)
 
 
 def _defined(module: ModuleType) -> Iterator[str]:
@@ -125,6 +134,7 @@ def _set_by_constructor(owner: type) -> Iterator[str]:
             "__init__" not in vars(each)
             or not each.__module__.startswith("penstock.")
             or dataclasses.is_dataclass(each)
+            or typing.Protocol in each.__bases__
         ):
             continue
         tree = ast.parse(inspect.getsource(each))

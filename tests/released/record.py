@@ -1,111 +1,189 @@
-"""Record what a checkout offers: `python -m tests.released.record CHECKOUT`, once for each version that is released.
+"""`make record-release`: record what a released commit offers, and data and a backup that its nodes wrote.
 
-Writes the files below RECORDED, which test_offered.py compares with the code of today. They only grow: a checkout is
-refused if something in the present record is missing there. Run it with the virtual environment of this repository.
+`python -m tests.released.record CHECKOUT` runs with the virtual environment of this repository and the Penstock of the
+checkout. It adds a folder and a line (releases.py), by which the tests here take the release up. A checkout is refused
+if it has changes, or lacks something that an earlier release offered.
 """
 
 import json
 import re
+import shutil
+import subprocess
 import sys
+import tempfile
+import tomllib
+from collections.abc import Iterator, Mapping
 from dataclasses import fields
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from google.protobuf.descriptor_pb2 import FileDescriptorSet
+from tests.released.releases import LIST, RECORDED, RELEASES, read, read_messages
 
-RECORDED = Path(__file__).parent / "recorded"
 NODE_SETTINGS = """\
 node_id = 1
 data_dir = "data"
 rack = "a"
 durability = "commit"
 log_level = "info"
+log_format = "json"
 [listen]
 client = "127.0.0.1:9092"
 peer = "127.0.0.1:9093"
+kafka = "127.0.0.1:9094"
+schemas = "127.0.0.1:8081"
+metrics = "127.0.0.1:9100"
+console = "127.0.0.1:8080"
 [advertise]
 client = "127.0.0.1:9092"
 peer = "127.0.0.1:9093"
+kafka = "127.0.0.1:9094"
+console = "127.0.0.1:8080"
 [voters]
 1 = "127.0.0.1:9093"
 [peer_override]
 2 = "127.0.0.1:9095"
+[kafka]
+auto_create_topics = true
 [security]
 allow_insecure_listen = false
+access_control = "on"
+administrators = ["alice"]
+certificate_names = ["RULE:^CN=([^,]+),OU=Sales,.*$/$1/L", "DEFAULT"]
+sasl_mechanisms = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"]
+audit_log = "audit.log"
+[security.jwt]
+keys = "provider-keys.json"
+issuer = "https://login.example.com"
+audience = "penstock"
+user_claim = "sub"
+[security.tls]
+certificate = "node.pem"
+key = "node-key.pem"
+client_ca = "ca.pem"
+client_certificates = "required"
+plaintext = false
+[security.peer_tls]
+certificate = "peer.pem"
+key = "peer-key.pem"
+ca = "ca.pem"
+names = ["peer"]
+mode = "required"
 [limits]
 """
 """Every setting of a node but the limits."""
 DOCUMENTS = ("README.md", "docs/client.md", "docs/delivery.md")
+NEEDS_MORE = ("PENSTOCK_BOOTSTRAP", "tls(")
+"""Examples with these words do not run by themselves: they are modules of a web server, or need certificates."""
 
 
-def read(name: str) -> Any:
-    """Give a recorded file of JSON."""
-    return json.loads((RECORDED / name).read_text())
+class RefusedError(Exception):
+    """The checkout cannot be recorded; the message says why."""
 
 
-def read_messages() -> FileDescriptorSet:
-    """Give the recorded `.proto` files."""
-    return FileDescriptorSet.FromString((RECORDED / "messages.binpb").read_bytes())
+def missing(release: str) -> list[str]:
+    """Say what of a release's record the imported Penstock does not offer."""
+    from tests.released import command_lines, messages, python_api  # noqa: PLC0415  they import Penstock
 
-
-def programs() -> list[tuple[str, str]]:
-    """Give the recorded examples of the documents, each with its name."""
-    parts = re.split(r"^## (.*)$", (RECORDED / "programs.txt").read_text(), flags=re.MULTILINE)[1:]
     return [
-        (name, text.strip().removeprefix("```python\n").removesuffix("```"))
-        for name, text in zip(parts[::2], parts[1::2], strict=True)
+        *python_api.missing_imports(read(release, "imports.json")),
+        *python_api.missing_api(read(release, "api.json")),
+        *command_lines.missing_commands(read(release, "commands.json")),
+        *messages.missing_messages(read_messages(release)),
     ]
 
 
-def missing() -> list[str]:
-    """Say what of the record the imported Penstock does not offer."""
-    from tests.released import command_lines, messages, python_api  # noqa: PLC0415
+def record(checkout: Path, folder: Path) -> None:
+    """Write to a folder what the imported Penstock offers, the examples of its documents, and its data."""
+    from tests.released import command_lines, left_data, messages, python_api  # noqa: PLC0415  they import Penstock
 
-    return [
-        *python_api.missing_imports(read("imports.json")),
-        *python_api.missing_api(read("api.json")),
-        *command_lines.missing_commands(read("commands.json")),
-        *messages.missing_messages(read_messages()),
-    ]
-
-
-def record(checkout: Path) -> None:
-    """Write what the imported Penstock offers, and the examples of its documents."""
-    from tests.released import command_lines, messages, python_api  # noqa: PLC0415
-
+    _record_settings(checkout, folder / "node.toml")
+    (folder / "messages.binpb").write_bytes(messages.record_messages().SerializeToString())
+    (folder / "programs.txt").write_text("".join(_examples(checkout)))
     written = {
         "api.json": python_api.record_api(),
         "imports.json": python_api.record_imports(),
         "commands.json": command_lines.record_commands(),
+        "data.json": left_data.leave(checkout, folder),
     }
     for name, found in written.items():
-        (RECORDED / name).write_text(json.dumps(found, indent=1) + "\n")
-    (RECORDED / "messages.binpb").write_bytes(messages.record_messages().SerializeToString())
-    limits = fields(import_module("penstock.node.settings.config").Limits)
-    (RECORDED / "node.toml").write_text(NODE_SETTINGS + "".join(f"{each.name} = {each.default}\n" for each in limits))
-    (RECORDED / "programs.txt").write_text("".join(_examples(checkout)))
+        (folder / name).write_text(json.dumps(found, indent=1) + "\n")
 
 
-def _examples(checkout: Path) -> list[str]:
-    found = []
+def unrecorded_settings(manual: str) -> list[str]:
+    """Name the settings that the manual's first table has, and NODE_SETTINGS lacks."""
+    cells = re.findall(r"^\| (`.*?) \|", manual.partition("`[limits]`")[0], re.MULTILINE)
+    documented = {name for cell in cells for name in re.findall(r"`(\w[\w.]*)`", cell)}
+    return sorted(documented - set(_keys(tomllib.loads(NODE_SETTINGS))))
+
+
+def _keys(table: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
+    for key, value in table.items():
+        yield prefix + key
+        if isinstance(value, dict):
+            yield from _keys(value, f"{prefix}{key}.")
+
+
+def _record_settings(checkout: Path, file: Path) -> None:
+    if lacking := unrecorded_settings((checkout / "docs/operations/configuration.md").read_text()):
+        raise RefusedError(f"add these settings to NODE_SETTINGS in {__file__}: {', '.join(lacking)}")
+    config = import_module("penstock.node.settings.config")
+    file.write_text(NODE_SETTINGS + "".join(f"{each.name} = {each.default}\n" for each in fields(config.Limits)))
+    config.load(file)
+
+
+def _examples(checkout: Path) -> Iterator[str]:
     for document in DOCUMENTS:
         blocks = re.findall(r"^```python\n.*?^```$", (checkout / document).read_text(), re.MULTILINE | re.DOTALL)
-        found += [f"## {document}, {number}\n\n{block}\n\n" for number, block in enumerate(blocks, start=1)]
-    return found
+        for number, block in enumerate(blocks, start=1):
+            if not any(word in block for word in NEEDS_MORE):
+                yield f"## {document}, {number}\n\n{block}\n\n"
+
+
+def commit_of(checkout: Path) -> str:
+    """Return the commit that a checkout has, if it is one to record."""
+
+    def git(*arguments: str) -> str:
+        try:
+            done = subprocess.run(["git", "-C", str(checkout), *arguments], capture_output=True, text=True, check=False)
+        except OSError as error:
+            raise RefusedError(f"git cannot be run: {error}") from error
+        if done.returncode != 0:
+            raise RefusedError(done.stderr.strip())
+        return done.stdout.strip()
+
+    commit = git("rev-parse", "HEAD")[:7]
+    if commit in RELEASES:
+        raise RefusedError(f"{commit} is recorded already")
+    if git("--no-optional-locks", "status", "--porcelain", "--untracked-files=no", "--", ":!tests"):
+        raise RefusedError(f"{checkout} has changes that are not committed")
+    return commit
+
+
+def add_release(checkout: Path) -> Path:
+    """Record a checkout, wholly or not at all. Returns the record's folder."""
+    commit = commit_of(checkout)
+    sys.path.insert(0, str(checkout))  # before Penstock is imported
+    if Path(import_module("penstock").__file__ or "").parents[1] != checkout:
+        raise RefusedError(f"{checkout} has no package penstock")
+    if lost := [f"{release}: {line}" for release in RELEASES for line in missing(release)]:
+        raise RefusedError("\n".join(["this was offered before:", *lost]))
+    with tempfile.TemporaryDirectory() as scratch:
+        (folder := Path(scratch, commit)).mkdir()
+        record(checkout, folder)
+        shutil.copytree(folder, RECORDED / commit)
+    LIST.write_text("".join(f"{release}\n" for release in (*RELEASES, commit)))
+    return RECORDED / commit
 
 
 def main() -> None:
     """Entry point."""
-    checkout = Path(sys.argv[1]).resolve()
-    sys.path.insert(0, str(checkout))  # before Penstock is imported
-    penstock = import_module("penstock")
-    if Path(penstock.__file__ or "").parents[1] != checkout:
-        sys.exit(f"{checkout} has no package penstock")
-    RECORDED.mkdir(exist_ok=True)
-    if (RECORDED / "api.json").exists() and (lost := missing()):
-        sys.exit("\n".join(["not recorded, as this was offered before:", *lost]))
-    record(checkout)
+    if len(sys.argv) != 2:
+        sys.exit("usage: python -m tests.released.record CHECKOUT")
+    try:
+        print(f"recorded in {add_release(Path(sys.argv[1]).resolve())}")
+    except RefusedError as error:
+        sys.exit(f"not recorded: {error}")
 
 
 if __name__ == "__main__":

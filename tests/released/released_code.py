@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("ae17428", "3dee5da")
-"""The commits that were released, the oldest first."""
+from tests.released.releases import RELEASES
+
 FOLDERS = ("penstock", "proto", "storage", "raft", "client", "node")
 
 

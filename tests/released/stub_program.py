@@ -8,7 +8,7 @@ import grpc
 from google.protobuf.message_factory import GetMessageClass
 
 from tests.released.messages import pool_of
-from tests.released.record import read_messages
+from tests.released.releases import read_messages
 
 T = TypeVar("T")
 TIMEOUT_S = 30
@@ -17,8 +17,8 @@ TIMEOUT_S = 30
 class StubProgram:
     """Publishes to a topic with one partition, reads it, and appends to it. Asks again while a leader is elected."""
 
-    def __init__(self, address: str, topic: str) -> None:
-        self._pool = pool_of(read_messages())
+    def __init__(self, address: str, topic: str, release: str) -> None:
+        self._pool = pool_of(read_messages(release))
         self._topic = topic
         self._channel = grpc.insecure_channel(address)
 

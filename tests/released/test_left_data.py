@@ -1,4 +1,4 @@
-"""The store of today opens what the released version left on each disk, without nodes (test_running.py starts them)."""
+"""The store of today opens what the first release left on each disk, without nodes (test_running.py starts them)."""
 
 import contextlib
 import hashlib
@@ -12,12 +12,12 @@ from penstock.protocol.batch import parse
 from penstock.protocol.batch import read as read_records
 from penstock.storage import Append, Log, NewerFormatError, Store, env
 from tests.released.left_data import unpack
-from tests.released.record import read
+from tests.released.releases import FIRST, read
 from tests.storage.support import batch as new_batch
 from tests.storage.support import done
 from tests.storage.test_transactions import written
 
-FOUND = read("data.json")
+FOUND = read(FIRST, "data.json")
 
 
 def _rows(log: Log) -> list[list[Any]]:

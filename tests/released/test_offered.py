@@ -3,41 +3,65 @@
 import importlib
 import subprocess
 import sys
+import tomllib
 from copy import deepcopy
+from pathlib import Path
 
 import pytest
 
 from penstock.client.moved import MODULES, NAMES, PACKAGES
 from penstock.node.settings.config import Limits, load
 from tests.released import command_lines, messages, python_api, record
+from tests.released.releases import FIRST, RECORDED, RELEASES, read, read_messages
 
 
-def test_every_module_and_its_names_can_be_imported() -> None:
-    assert not python_api.missing_imports(record.read("imports.json"))
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_module_and_its_names_can_be_imported(release: str) -> None:
+    assert not python_api.missing_imports(read(release, "imports.json"))
 
 
-def test_every_class_method_and_argument_is_there() -> None:
-    assert not python_api.missing_api(record.read("api.json"))
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_class_method_and_argument_is_there(release: str) -> None:
+    assert not python_api.missing_api(read(release, "api.json"))
 
 
-def test_every_command_and_flag_is_there() -> None:
-    assert not command_lines.missing_commands(record.read("commands.json"))
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_command_and_flag_is_there(release: str) -> None:
+    assert not command_lines.missing_commands(read(release, "commands.json"))
 
 
-def test_every_message_field_and_call_is_there() -> None:
-    assert not messages.missing_messages(record.read_messages())
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_message_field_and_call_is_there(release: str) -> None:
+    assert not messages.missing_messages(read_messages(release))
 
 
-def test_every_setting_of_a_node_is_taken() -> None:
-    config = load(record.RECORDED / "node.toml")
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_setting_of_a_node_is_taken(release: str) -> None:
+    file = RECORDED / release / "node.toml"
+    config = load(file)
     assert config.rack == "a"
-    waits = {"session_timeout_ms": 1_500, "election_timeout_min_ms": 300, "election_timeout_max_ms": 600}
-    assert config.limits == Limits(**waits, produce_node_bytes=256 << 20)  # these have other defaults now
+    assert config.limits == Limits(**tomllib.loads(file.read_text())["limits"])
+
+
+def test_a_setting_that_the_next_record_would_lack_is_noticed() -> None:
+    manual = "| `listen.peer`, `listen.admin` | none | as `other` |\nThe table `[limits]`\n| `subscribers` | 100 | |"
+    assert record.unrecorded_settings(manual) == ["listen.admin"]
+
+
+def test_a_folder_without_a_commit_is_not_recorded(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "tests.released.record", str(tmp_path / "nowhere")]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert done.stderr.startswith("not recorded: ")
+
+
+def test_every_record_is_of_a_listed_release() -> None:
+    assert sorted(path.name for path in RECORDED.iterdir() if path.is_dir()) == sorted(RELEASES)
 
 
 def test_what_is_taken_away_is_noticed() -> None:
     """The record names what today's code does not have: the same as code that has lost it."""
-    api = deepcopy(record.read("api.json"))
+    api = deepcopy(read(FIRST, "api.json"))
     client = api["penstock.client"]
     client["Admin.list_topics"] = client["Admin.list_topics"].replace("*, ", "*, prefix=..., ")
     client["Consumer.position"] = "def (topic, partition)"
@@ -51,7 +75,7 @@ def test_what_is_taken_away_is_noticed() -> None:
     ]
     imports = {"penstock.client.errors": ["LateError"], "penstock.client.archive": []}
     assert len(python_api.missing_imports(imports)) == 2
-    commands = deepcopy(record.read("commands.json"))
+    commands = deepcopy(read(FIRST, "commands.json"))
     commands["penstock topic list"]["--prefix"] = "value"
     commands["penstock topic list"]["--watch"] = "value"
     del commands["penstock completion"]["argument 1"]

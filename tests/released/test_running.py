@@ -1,4 +1,4 @@
-"""Nodes of today serve what a released version left on its disks, and the programs that were written against it."""
+"""Nodes of today serve what the first release left on its disks, and the programs written against any release."""
 
 import asyncio
 import contextlib
@@ -16,10 +16,11 @@ from penstock.client import CommittedOffset, Record, TopicPartition, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.nodes import running
 from tests.released.left_data import unpack
-from tests.released.record import programs, read
+from tests.released.releases import FIRST, RELEASES, programs, read
 from tests.released.stub_program import StubProgram
 
-FOUND = read("data.json")
+FOUND = read(FIRST, "data.json")
+PROGRAMS = programs()
 pytestmark = pytest.mark.long
 
 
@@ -86,8 +87,9 @@ def test_a_group_goes_on_where_it_was(boot: str) -> None:
         assert {partition: found.offset for partition, found in admin.group_offsets("billing").items()} == ends
 
 
-def test_a_program_with_released_stubs_produces_and_consumes(boot: str) -> None:
-    program = StubProgram(boot.partition(",")[0], "stubs")
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_program_with_released_stubs_produces_and_consumes(boot: str, release: str) -> None:
+    program = StubProgram(boot.partition(",")[0], f"stubs-{release}", release)
     assert program.publish([b"one", b"two", b"three"]) == [0, 1, 2]
     assert program.copy() == (3, 3)
     program.close()
@@ -98,16 +100,17 @@ class _ShownEnough(Exception):  # noqa: N818  no error: how an endless program e
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-@pytest.mark.parametrize(("name", "program"), programs(), ids=[name for name, _ in programs()])
-def test_a_released_program_runs(boot: str, tmp_path: Path, name: str, program: str) -> None:
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_a_released_program_runs(boot: str, tmp_path: Path, name: str) -> None:
     """Each with topics and a group of its own."""
-    mark = re.sub(r"\W+", "-", name)
-    for word in ("orders", "orders-dead", "ledger", "payments", "billing"):
+    program, mark = PROGRAMS[name], re.sub(r"\W+", "-", name)
+    for word in ("orders", "orders-dead", "ledger", "parcels", "payments", "billing"):
         program = program.replace(f'"{word}"', f'"{word}-{mark}"')
     program = program.replace("127.0.0.1:9092", boot)
     with blocking.Admin(boot) as admin, blocking.Producer(boot) as producer:
         admin.create_topic(f"orders-{mark}", 2)
         admin.create_topic(f"ledger-{mark}")
+        admin.create_topic(f"parcels-{mark}")
         for number in range(100):
             producer.send(f"orders-{mark}", b"%d" % number, key=b"%d" % number)
     shown: list[str] = []

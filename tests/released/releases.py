@@ -1,0 +1,39 @@
+"""The released versions, and what is recorded of each: a folder below `recorded`, which record.py has written.
+
+A record never changes. Imports nothing of Penstock, so that record.py can choose which one is imported.
+"""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+
+RECORDED = Path(__file__).parent / "recorded"
+LIST = RECORDED / "releases.txt"
+RELEASES = tuple(LIST.read_text().split())
+"""The commits that were released, the oldest first."""
+FIRST = RELEASES[0]
+"""It had no transactions, schemas or backups: its data is not that of contents.py, and has tests of its own."""
+LATER = RELEASES[1:]
+
+
+def read(release: str, name: str) -> Any:
+    """Give a recorded file of JSON."""
+    return json.loads((RECORDED / release / name).read_text())
+
+
+def read_messages(release: str) -> FileDescriptorSet:
+    """Give the recorded `.proto` files."""
+    return FileDescriptorSet.FromString((RECORDED / release / "messages.binpb").read_bytes())
+
+
+def programs() -> dict[str, str]:
+    """Give the examples of all releases' documents by name, each text once."""
+    names: dict[str, str] = {}
+    for release in RELEASES:
+        parts = re.split(r"^## (.*)$", (RECORDED / release / "programs.txt").read_text(), flags=re.MULTILINE)[1:]
+        for name, text in zip(parts[::2], parts[1::2], strict=True):
+            names.setdefault(text.strip().removeprefix("```python\n").removesuffix("```"), f"{release} {name}")
+    return {name: text for text, name in names.items()}

@@ -1,0 +1,74 @@
+"""Nodes of today serve all that the nodes of a release left on their disks, and restore its backup."""
+
+import contextlib
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from penstock.client import blocking
+from penstock.client.cli import run
+from penstock.storage import Store
+from tests.nodes import fresh_cluster, running
+from tests.released import contents
+from tests.released.left_data import CALM, FOR_EVER_MS, unpack, unpack_backup
+from tests.released.releases import LATER, read
+
+
+@pytest.fixture(scope="module", params=LATER)
+def release(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def boot(release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running(unpack(tmp_path_factory.mktemp("released"), release)) as cluster:
+        yield cluster.bootstrap
+    if not request.session.testsfailed:
+        shutil.rmtree(cluster.home)
+
+
+def check(bootstrap: str, recorded: dict[str, Any]) -> None:
+    found = contents.describe(bootstrap)
+    assert {name: found.get(name, "missing") for name in recorded} == recorded
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_each_store_opens_with_all_logs_up_to_their_ends(release: str, tmp_path: Path, node: int) -> None:
+    ends = [found for name, found in read(release, "data.json").items() if name.endswith(" latest")]
+    with contextlib.closing(Store.open(unpack(tmp_path, release).data_dir(node) / "store", node_id=node)) as store:
+        topics: dict[object, list[int]] = {}
+        for log in sorted(store.logs(), key=lambda log: log.key.partition):
+            topics.setdefault(log.key.topic_id, []).append(log.state.log_end_offset)
+            assert not list(log.open_transactions())
+    assert len(ends) >= 5
+    assert not [found for found in ends if found not in topics.values()]
+
+
+@pytest.mark.long
+def test_everything_is_there_and_writing_goes_on(release: str, boot: str) -> None:
+    recorded = read(release, "data.json")
+    check(boot, recorded)
+    with blocking.Producer(boot, transactional_id="sums") as producer, producer.transaction() as transaction:
+        assert transaction.send("sums", b"more", partition=0).result().offset == recorded["topic sums latest"][0]
+
+
+@pytest.mark.long
+def test_every_setting_of_a_topic_is_taken(boot: str) -> None:
+    with blocking.Admin(boot) as admin:
+        admin.create_topic("again", 1, 3, contents.TOPIC_SETTINGS)
+        assert admin.describe_topic("again").config == admin.describe_topic("settings").config
+
+
+@pytest.mark.long
+def test_the_backup_is_restored_whole(
+    release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
+) -> None:
+    backup = str(unpack_backup(tmp_path, release))
+    recorded = {name: value for name, value in read(release, "data.json").items() if not name.endswith("uncommitted")}
+    assert run(("backup", "verify", backup)) == 0
+    with fresh_cluster(request, tmp_path_factory, offsets_retention_ms=FOR_EVER_MS, **CALM) as cluster:
+        assert run(("backup", "restore", backup, "-b", cluster.bootstrap)) == 0
+        check(cluster.bootstrap, recorded)
