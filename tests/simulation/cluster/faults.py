@@ -58,8 +58,16 @@ class Faults:
     def _crash(self, machine: Machine, _: float) -> None:
         self._lose(machine, silently=False)
 
-    def _power(self, machine: Machine, _: float) -> None:
+    def _power(self, machine: Machine, value: float) -> None:
         self._lose(machine, silently=True)
+        if value < 0.5:
+            self._move(machine, is_listed=value < 0.3)
+
+    def _move(self, machine: Machine, *, is_listed: bool = True) -> None:
+        """One that is down comes back under its name at another IP address, as a pod does."""
+        if not machine.is_up:
+            self._world.network.move(machine.host, is_listed=is_listed)
+            self._world.checks.count("names with a new address")
 
     def _power_in_commit(self, machine: Machine, value: float) -> None:
         if self._may_arm(machine):
@@ -99,6 +107,8 @@ class Faults:
     def _restart(self, machine: Machine, value: float) -> None:
         if not machine.is_up and value < 0.5:
             machine.disk.power_loss(self._rng(value))
+        if value < 0.25:
+            self._move(machine)
         self._world.start(machine)
 
     def _crash_all(self, _: Machine, value: float) -> None:
@@ -121,6 +131,8 @@ class Faults:
         if machine.is_up and all(other.is_up for other in others):
             self._lose(machine, silently=value < 0.5)
             machine.is_out = not machine.is_up
+            if value < 0.25:
+                self._move(machine)
             self._world.scheduler.after(1.5 + 3.0 * value, self._come_back, machine)
 
     def _come_back(self, machine: Machine) -> None:

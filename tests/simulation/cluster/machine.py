@@ -15,11 +15,13 @@ import grpc
 
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.broker import Broker
+from penstock.node.cluster import peers
 from penstock.node.cluster.controller.shell import Outcome as Decided
 from penstock.node.partitions import AppendRequest, Done, Partition
 from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
 from penstock.node.parts.platform import Platform
 from penstock.node.process.clean_stop import CleanMark
+from penstock.node.services import server as servers
 from penstock.node.services.status import StatusInterceptor
 from penstock.node.settings.config import Endpoint, Limits, NodeConfig
 from penstock.protocol.batch import NO_PRODUCER
@@ -240,11 +242,12 @@ class SimPlatform(Platform):
 
     def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = ()) -> grpc.aio.Server:
         guards = (StatusInterceptor(), *interceptors)
-        server = SimServer(self._machine.world.network, self._machine.host, interceptors=guards)
+        server = SimServer(self._machine.world.network, self._machine.host, guards, servers.SERVER_OPTIONS)
         return cast("grpc.aio.Server", server)
 
     def channel(self, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None) -> grpc.aio.Channel:
-        return cast("grpc.aio.Channel", SimChannel(self._machine.world.network, self._machine.host, str(endpoint)))
+        channel = SimChannel(self._machine.world.network, self._machine.host, str(endpoint), peers.CHANNEL_OPTIONS)
+        return cast("grpc.aio.Channel", channel)
 
     async def refuses(self, endpoint: Endpoint | None) -> bool:
         if endpoint is None:

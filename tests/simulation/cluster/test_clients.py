@@ -13,6 +13,7 @@ import pytest
 
 from penstock.client import Delivery, PenstockError, Producer
 from penstock.client.producer.options import ProducerOptions
+from penstock.node.services.server import SERVER_OPTIONS
 from penstock.protocol.reasons import Reason
 from penstock.v1 import (
     cluster_service_pb2,
@@ -55,7 +56,7 @@ class SimBroker(reference.Broker):
         return f"n{self.node_id}"
 
     async def start(self) -> None:
-        server: Any = SimServer(self.network, self.host)
+        server: Any = SimServer(self.network, self.host, options=SERVER_OPTIONS)
         cluster_service_pb2_grpc.add_ClusterServiceServicer_to_server(reference.ClusterApi(self), server)
         topic_service_pb2_grpc.add_TopicServiceServicer_to_server(reference.TopicApi(self), server)
         producer_service_pb2_grpc.add_ProducerServiceServicer_to_server(reference.ProducerApi(self), server)

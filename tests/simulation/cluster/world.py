@@ -13,9 +13,11 @@ from typing import Any
 
 from penstock.node.settings.config import Endpoint
 from penstock.raft.journal import RaftJournal
+from penstock.raft.transport import DEAD_S
 from penstock.storage import PartitionKey
 from tests.simulation.cluster import cleaning, clocks, frailty, rest
 from tests.simulation.cluster.checks import Checks, Violation
+from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.history import Violation as HistoryViolation
@@ -84,6 +86,7 @@ class World:
         self.fault_rng, self.thread_rng = rng("fault"), rng("threads")
         self._unique_rng = rng("unique")
         self.network = Network(self.scheduler, rng("network"), Weather(slow_share=self.options.slow_share))
+        self.network.heartbeat_timeouts[RAFT_PORT] = DEAD_S
         self.time = clocks.ProcessTime()
         self.checks = Checks(self)
         self.machines = {i: self._machine(i) for i in range(1, self.options.nodes + 1)}

@@ -10,6 +10,7 @@ from typing import Any
 import grpc
 
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
+from penstock.node.services.server import SERVER_OPTIONS
 from penstock.node.services.status import StatusInterceptor
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.network import Network
@@ -47,7 +48,7 @@ class RealWorld:
 
     async def start(self, *handlers: Any, with_status: bool = False) -> None:
         interceptors = (StatusInterceptor(),) if with_status else ()
-        self._server = grpc.aio.server(interceptors=interceptors, options=(("grpc.so_reuseport", 0),))
+        self._server = grpc.aio.server(interceptors=interceptors, options=SERVER_OPTIONS)
         self._server.add_generic_rpc_handlers(handlers)
         self._port = self._server.add_insecure_port(f"127.0.0.1:{self._port}")
         await self._server.start()
@@ -98,7 +99,8 @@ class SimWorld:
         task.result()
 
     async def start(self, *handlers: Any, with_status: bool = False) -> None:
-        self.server = server = SimServer(self.network, "s", (StatusInterceptor(),) if with_status else ())
+        interceptors = (StatusInterceptor(),) if with_status else ()
+        self.server = server = SimServer(self.network, "s", interceptors, SERVER_OPTIONS)
         server.add_generic_rpc_handlers(handlers)
         server.add_insecure_port("0.0.0.0:7000")
         await self.on_server(server.start())

@@ -1,8 +1,11 @@
 """The simulated network: hosts by name, links between them by direction, connections in order over two links.
 
-A link is open, or cut: then what is sent waits, as TCP has it, and goes on when the link heals, unless the connection
-was given up meanwhile. A cut may also reset the connections over it. Connections are ordered in themselves and in no
-order among each other. A host whose process ended answers with a reset; a host without power does not answer.
+A link is open, or cut: then what is sent waits, and goes on with TCP's first retransmission after the link has healed.
+A cut may also reset the connections over it. Connections are ordered in themselves and in no order among each other.
+A host whose process ended answers with a reset. A host without power does not answer, nor does an address that it left.
+
+As in Linux, a side gives up only when what it sent is not acknowledged for its `user_timeout_s`. One that sends
+nothing waits for ever.
 """
 
 import random
@@ -12,8 +15,10 @@ from typing import Any
 
 from tests.simulation.kernel.scheduler import Scheduler
 
-GIVE_UP_S = 6.0
-"""After which a side that hears nothing over a cut link gives its connection up (keepalive)."""
+FIRST_RTO_S, FIRST_SYN_RTO_S, MAX_RTO_S = 0.2, 1.0, 120.0
+"""The pauses between retransmissions double from the first to the longest."""
+TCP_GIVES_UP_S = 924.6
+"""With the default of tcp_retries2, see tcp(7)."""
 MIN_LATENCY_S = 0.0002
 
 
@@ -30,29 +35,33 @@ class End:
     """One side of a connection, for the process on `host`. Set `on_frame` and `on_close` before time goes on."""
 
     __slots__ = (
+        "address",
         "arrival",
         "arrived",
         "connection",
         "early",
         "held",
         "host",
+        "is_gone",
         "is_open",
+        "is_retransmitting",
         "on_close",
         "on_frame",
         "peer",
         "sent",
-        "watched",
+        "user_timeout_s",
     )
 
     def __init__(self, connection: "Connection", host: str) -> None:
         self.connection = connection
         self.host = host
+        self.address = connection.network.address_of(host)
         self.peer: End = self
         self.on_frame: Callable[[Any], None] = _ignore
         self.on_close: Callable[[str], None] = _ignore
         """Called once, with a reason, where the other side or the network ended the connection; not by `close`."""
         self.held: list[tuple[int, Any]] = []
-        """What this side sent over a link that is cut, numbered."""
+        """What this side sent and has to send again, numbered."""
         self.early: dict[int, Any] = {}
         """What this side sent and arrived before something that a cut held up."""
         self.arrival = 0.0
@@ -61,7 +70,11 @@ class End:
         self.arrived = 0
         """The number of the last frame that the other side took."""
         self.is_open = True
-        self.watched = False
+        self.is_gone = False
+        """Its kernel has forgotten it too. One that is only closed still delivers what it sent."""
+        self.is_retransmitting = False
+        self.user_timeout_s = TCP_GIVES_UP_S
+        """The socket's TCP_USER_TIMEOUT."""
 
     def send(self, frame: Any) -> None:
         """Send a frame; it arrives in order, or never. Nothing where the connection is over."""
@@ -75,10 +88,11 @@ class End:
 class Connection:
     """Made by `Network.connect`. A side learns of the end when its link lets it."""
 
-    __slots__ = ("dialed", "network", "served")
+    __slots__ = ("dialed", "network", "port", "served")
 
-    def __init__(self, network: "Network", dialing: str, serving: str) -> None:
+    def __init__(self, network: "Network", dialing: str, serving: str, port: int) -> None:
         self.network = network
+        self.port = port
         self.dialed = End(self, dialing)
         self.served = End(self, serving)
         self.dialed.peer, self.served.peer = self.served, self.dialed
@@ -95,18 +109,20 @@ class Connection:
 
     def ended(self, end: End, reason: str) -> None:
         """`end` learns that the connection is over."""
+        end.is_gone = True
+        end.held.clear()
         if end.is_open:
             end.is_open = False
-            end.held.clear()
             end.on_close(reason)
 
 
 class Dial:
     """An attempt to connect, and who wants to know."""
 
-    __slots__ = ("answer", "given_up")
+    __slots__ = ("address", "answer", "dialing", "given_up", "host", "port")
 
-    def __init__(self, answer: Callable[[End | str], None]) -> None:
+    def __init__(self, dialing: str, host: str, port: int, address: int, answer: Callable[[End | str], None]) -> None:
+        self.dialing, self.host, self.port, self.address = dialing, host, port, address
         self.answer = answer
         self.given_up = False
 
@@ -138,6 +154,12 @@ class Network:
         """Hosts without power: they answer nothing, not even with a refusal."""
         self.slow: set[str] = set()
         """Hosts whose every message is slow."""
+        self.heartbeat_timeouts: dict[int, float] = {}
+        """By port, for the stand-in of a protocol with heartbeats: both sides give up after so long without a way."""
+        self._addresses: dict[str, int] = {}
+        """Of the hosts that have moved. An address is the number of moves before."""
+        self._names: dict[str, int | None] = {}
+        """What a lookup gives for these hosts."""
         self._scheduler = scheduler
         self._rng = rng
         self._listeners: dict[tuple[str, int], Callable[[End], None]] = {}
@@ -172,52 +194,74 @@ class Network:
             for end in (connection.dialed, connection.served):
                 if end.host == host:
                     if silently:
-                        end.is_open = False
+                        end.is_open, end.is_gone = False, True
                         end.held.clear()
-                        self._watch(end.peer)
+                        self._miss_heartbeats(end.peer)
                     else:
                         connection.close(end, "connection reset")
 
+    def move(self, host: str, *, is_listed: bool = True) -> None:
+        """The host is switched off and leaves its address, as a pod does. Nothing answers there ever again.
+
+        Until it has power, its name gives the former address, or none unless it `is_listed`.
+        """
+        self.lose_host(host, silently=True)
+        self._names[host] = self.look_up(host) if is_listed else None
+        self._addresses[host] = self.address_of(host) + 1
+
     def power(self, host: str) -> None:
-        """The host has power again."""
+        """The host has power again, and its name gives its address."""
         self.dark.discard(host)
+        self._names.pop(host, None)
+
+    def address_of(self, host: str) -> int:
+        """Where the host is."""
+        return self._addresses.get(host, 0)
+
+    def look_up(self, host: str) -> int | None:
+        """Where the name server says that it is. None: there is no such name."""
+        return self._names.get(host, self.address_of(host))
+
+    def _is_silent(self, host: str, address: int) -> bool:
+        return host in self.dark or address != self._addresses.get(host, 0)
 
     # ---- connecting
 
-    def connect(self, dialing: str, host: str, port: int, answer: Callable[[End | str], None]) -> Dial:
-        """Dial. `answer` gets this side of a connection, or "refused"; nothing is heard over a cut link.
+    def connect(
+        self, dialing: str, host: str, port: int, answer: Callable[[End | str], None], address: int | None = None
+    ) -> Dial:
+        """Dial the host at an `address` that was looked up before, or else at the one that its name has now.
 
-        A dial waits for a cut link to heal: the caller has a timeout, and gives the dial up then.
+        `answer` gets this side of a connection, or "refused". Nothing is heard over a cut link or from a silent
+        address: the caller has a timeout, and gives the dial up then.
         """
-        dial = Dial(answer)
-        self._leg(dialing, host, self._knock, dialing, host, port, dial)
+        address = self.look_up(host) if address is None else address
+        dial = Dial(dialing, host, port, -1 if address is None else address, answer)
+        self._send_syn(dial, FIRST_SYN_RTO_S)
         return dial
 
-    def _knock(self, dialing: str, host: str, port: int, dial: Dial) -> None:
-        if dial.given_up:
+    def _send_syn(self, dial: Dial, rto_s: float) -> None:
+        if not dial.given_up and dial.dialing not in self.dark and rto_s < MAX_RTO_S:
+            self._scheduler.after(self.latency(dial.dialing, dial.host), self._knock, dial, rto_s)
+
+    def _knock(self, dial: Dial, rto_s: float) -> None:
+        dialing, host = dial.dialing, dial.host
+        if dial.given_up or dialing in self.dark:
             return
-        accept = self._listeners.get((host, port))
-        if accept is None:
-            self._leg(host, dialing, self._refuse, dial)
-            return
-        connection = Connection(self, dialing, host)
-        self._connections[connection] = None
-        self.dispatch(connection.served, dial)  # ahead of all that the server sends
-        accept(connection.served)
+        accept = self._listeners.get((host, dial.port))
+        if (dialing, host) in self.cuts or (host, dialing) in self.cuts or self._is_silent(host, dial.address):
+            self._scheduler.after(rto_s, self._send_syn, dial, 2 * rto_s)
+        elif accept is None:
+            self._scheduler.after(self.latency(host, dialing), self._refuse, dial)
+        else:
+            connection = Connection(self, dialing, host, dial.port)
+            self._connections[connection] = None
+            self.dispatch(connection.served, dial)  # ahead of all that the server sends
+            accept(connection.served)
 
     def _refuse(self, dial: Dial) -> None:
         if not dial.given_up:
             dial.answer("refused")
-
-    def _leg(self, sender: str, receiver: str, function: Callable[..., None], *arguments: Any) -> None:
-        """Pass a link, waiting while it is cut."""
-        if receiver in self.dark or sender in self.dark:
-            return
-        if (sender, receiver) in self.cuts:
-            if not (isinstance(arguments[-1], Dial) and arguments[-1].given_up):
-                self._scheduler.after(0.2, self._leg, sender, receiver, function, *arguments)
-            return
-        self._scheduler.after(self.latency(sender, receiver), function, *arguments)
 
     # ---- passing frames
 
@@ -236,8 +280,8 @@ class Network:
             self._depart(end, number, frame)
 
     def _depart(self, end: End, number: int, frame: Any) -> None:
-        if self.cuts and (end.host, end.peer.host) in self.cuts:
-            end.held.append((number, frame))
+        if end.held or (self.cuts and (end.host, end.peer.host) in self.cuts):
+            self._hold(end, number, frame)
             return
         arrival = self._scheduler.now + self.latency(end.host, end.peer.host)
         arrival = max(arrival, end.arrival + 1e-6)
@@ -246,8 +290,14 @@ class Network:
 
     def _arrive(self, end: End, number: int, frame: Any) -> None:
         peer = end.peer
-        if self.cuts and (end.host, peer.host) in self.cuts:  # it was cut while the frame was under way
-            end.held.append((number, frame))
+        if self.cuts or self.dark or self._addresses:
+            if not self._reaches(end, peer):
+                self._hold(end, number, frame)
+                return
+            if (peer.host, end.host) in self.cuts:
+                self._miss_acknowledgement(end)
+        if peer.is_gone:
+            self._deliver(end, peer, frame)
         elif number == end.arrived + 1:
             end.arrived = number
             self._deliver(end, peer, frame)
@@ -258,8 +308,6 @@ class Network:
             end.early[number] = frame
 
     def _deliver(self, end: End, peer: End, frame: Any) -> None:
-        if self.dark and peer.host in self.dark:
-            return
         kind = type(frame)
         if peer.is_open and kind is not _Fin and kind is not Dial:
             peer.on_frame(frame)
@@ -278,10 +326,8 @@ class Network:
     def _reset(self, end: End) -> None:
         """Tell `end` that nobody has the other side any more, but not ahead of what that side sent before."""
         peer = end.peer
-        if peer.host in self.dark:
-            return
-        if (peer.host, end.host) in self.cuts:
-            self._scheduler.after(0.2, self._reset, end)
+        if (peer.host, end.host) in self.cuts:  # the reset is lost, and a retransmission brings another
+            self._miss_acknowledgement(end)
             return
         arrival = max(peer.arrival + 1e-6, self._scheduler.now + self.latency(peer.host, end.host))
         self._scheduler.at(arrival, end.connection.ended, end, "connection reset")
@@ -296,17 +342,49 @@ class Network:
         if connection.is_over:
             self._connections.pop(connection, None)
 
-    def _watch(self, end: End) -> None:
-        """Give up after a while if nothing passes (keepalive)."""
-        if not end.watched:
-            end.watched = True
-            self._scheduler.after(GIVE_UP_S * (0.5 + 0.5 * self._rng.random()), self._give_up, end)
+    # ---- silence
+
+    def _reaches(self, end: End, peer: End) -> bool:
+        return (end.host, peer.host) not in self.cuts and not self._is_silent(peer.host, peer.address)
+
+    def _hold(self, end: End, number: int, frame: Any) -> None:
+        if not end.is_gone:
+            end.held.append((number, frame))
+            self._miss_acknowledgement(end)
+
+    def _miss_acknowledgement(self, end: End) -> None:
+        if not end.is_retransmitting:
+            end.is_retransmitting = True
+            self._scheduler.after(FIRST_RTO_S, self._retransmit, end, FIRST_RTO_S, self.now + end.user_timeout_s)
+
+    def _retransmit(self, end: End, rto_s: float, deadline: float) -> None:
+        peer = end.peer
+        if end.is_gone or self.now >= deadline:
+            end.connection.ended(end, "connection timed out")
+            self._forget(end.connection)
+            return
+        if self._reaches(end, peer):
+            held, end.held = sorted(end.held, key=_number), []
+            for number, frame in held:
+                self._depart(end, number, frame)
+            if (peer.host, end.host) not in self.cuts:
+                end.is_retransmitting = False
+                if peer.is_gone and not held:
+                    self._reset(end)
+                return
+        rto_s = min(2 * rto_s, MAX_RTO_S)
+        self._scheduler.at(min(self.now + rto_s, deadline), self._retransmit, end, rto_s, deadline)
+
+    def _miss_heartbeats(self, end: End) -> None:
+        timeout_s = self.heartbeat_timeouts.get(end.connection.port)
+        if timeout_s is not None:
+            self._scheduler.after(timeout_s * (0.5 + 0.5 * self._rng.random()), self._give_up, end)
 
     def _give_up(self, end: End) -> None:
-        end.watched = False
-        one, other = end.host, end.peer.host
-        if end.is_open and ((one, other) in self.cuts or (other, one) in self.cuts or not end.peer.is_open):
+        peer = end.peer
+        if end.is_open and not (peer.is_open and self._reaches(end, peer) and self._reaches(peer, end)):
             end.connection.ended(end, "connection timed out")
+            self._miss_heartbeats(peer)
         self._forget(end.connection)
 
     # ---- cuts
@@ -322,23 +400,16 @@ class Network:
                 if reset:
                     connection.ended(end, "connection reset")
                 else:
-                    self._watch(end)
+                    self._miss_heartbeats(end)
             self._forget(connection)
 
     def heal(self, sender: str, receiver: str) -> None:
-        """Let messages pass; what was held goes on its way, in order."""
+        """Let messages pass. What was held waits for its next retransmission."""
         self.cuts.discard((sender, receiver))
-        for connection in list(self._connections):
-            for end in (connection.dialed, connection.served):
-                if end.host == sender and end.peer.host == receiver:
-                    held, end.held = sorted(end.held, key=_number), []
-                    for number, frame in held:
-                        self._depart(end, number, frame)
 
     def heal_all(self) -> None:
         """Open every link."""
-        for sender, receiver in sorted(self.cuts):
-            self.heal(sender, receiver)
+        self.cuts.clear()
 
 
 def _number(held: tuple[int, Any]) -> int:

@@ -3,13 +3,15 @@
 As grpc.aio 1.85 does (tried on loopback): a failed attempt makes TRANSIENT_FAILURE, which stays until an attempt
 succeeds, while attempts go on by themselves; a lost connection makes IDLE, and the next call dials. A connection counts
 when the server's first frame is there, so a process that stands still is not READY.
+The host's name is looked up at first, and again when a connection or an attempt has ended, but no sooner than
+`dns_min_time_between_resolutions_ms` after the last time. A lookup that fails is repeated with a backoff of its own.
 Unlike it: a call that is dropped without being awaited or cancelled lives on until the channel closes.
 Before 1.83, a channel that closes cancels only the calls that a task of their own awaits: a stream may stay open, and
 its handler with it. So whoever closes a channel cancels its streams first, and the look-alike reports who does not.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import grpc
@@ -17,6 +19,7 @@ from grpc import ChannelConnectivity as State
 
 from tests.simulation.kernel.network import Dial, End, Network
 from tests.simulation.kernel.rpc_client import Method
+from tests.simulation.kernel.rpc_keepalive import KeepaliveOptions, Options
 from tests.simulation.kernel.rpc_wire import (
     CREDIT,
     GOAWAY,
@@ -30,12 +33,17 @@ from tests.simulation.kernel.rpc_wire import (
     cygrpc,
 )
 
-INITIAL_BACKOFF_MS, MIN_CONNECT_MS, MAX_BACKOFF_MS = 50, 50, 1_000
-"""As between nodes (node.peers); the options of a channel name others."""
+INITIAL_BACKOFF_MS, MIN_CONNECT_MS, MAX_BACKOFF_MS, RESOLVE_AGAIN_MS = 1_000, 20_000, 120_000, 30_000
+"""gRPC's defaults."""
+LEAST_BACKOFF_MS = 100
+"""Whatever the options say."""
+LOOKUP_BACKOFF_S = (1.0, 120.0)
+"""After a lookup that failed: first, longest. No option changes it."""
 MULTIPLIER = 1.6
 LOST = {
     "connection reset": "Stream removed (recvmsg:Connection reset by peer)",
-    "connection timed out": "keepalive watchdog timeout",
+    "connection timed out": "Stream removed (recvmsg:Connection timed out)",
+    "ping timeout": "Stream removed (ping timeout)",
 }
 
 
@@ -69,7 +77,7 @@ class Transport:
     """One connection and the calls on it; it may outlive its use by the channel, after the server's GOAWAY."""
 
     def __init__(self, channel: "SimChannel", end: End, loop: asyncio.AbstractEventLoop) -> None:
-        self.wire = Wire(channel.network, loop, end)
+        self.wire = Wire(end, loop, channel.keepalive, lambda: bool(self.calls))
         self.calls: dict[int, ChannelCall] = {}
         self._channel = channel
         self._last = 0
@@ -112,7 +120,7 @@ class Transport:
 class SimChannel:
     """See the module. `host` is the dialing process, `target` is "host:port", `options` are as gRPC takes them."""
 
-    def __init__(self, network: Network, host: str, target: str, options: Sequence[tuple[str, Any]] = ()) -> None:
+    def __init__(self, network: Network, host: str, target: str, options: Options = ()) -> None:
         self.network = network
         self.host = host
         self.transport: Transport | None = None
@@ -126,7 +134,14 @@ class SimChannel:
         self._target_host, _, port = target.rpartition(":")
         self._target_port = int(port)
         given = dict(options)
-        self._initial_s = given.get("grpc.initial_reconnect_backoff_ms", INITIAL_BACKOFF_MS) / 1000
+        self.keepalive = KeepaliveOptions.of(options, is_client=True)
+        initial_ms = given.get("grpc.initial_reconnect_backoff_ms", INITIAL_BACKOFF_MS)
+        self._initial_s = max(initial_ms, LEAST_BACKOFF_MS) / 1000
+        self._resolve_again_s = given.get("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS) / 1000
+        self._address: int | None = None
+        self._resolved_at: float | None = None
+        self._lookup_backoff_s = LOOKUP_BACKOFF_S[0]
+        self._lookup: asyncio.TimerHandle | None = None
         self._connect_s = given.get("grpc.min_reconnect_backoff_ms", MIN_CONNECT_MS) / 1000
         self._max_s = given.get("grpc.max_reconnect_backoff_ms", MAX_BACKOFF_MS) / 1000
         self._backoff_s = self._initial_s
@@ -176,7 +191,30 @@ class SimChannel:
 
     # ---- connecting
 
+    def _resolve_again(self) -> None:
+        if self._lookup is None and self._resolved_at is not None:
+            self._lookup = self.loop.call_at(self._resolved_at + self._resolve_again_s, self._resolve)
+
+    def _resolve(self) -> None:
+        """Look the name up. A channel that is trying to connect turns to a new address at once."""
+        if self._state is State.SHUTDOWN:
+            return
+        former, found = self._address, self.network.look_up(self._target_host)
+        is_first, self._resolved_at, self._lookup = self._resolved_at is None, self.loop.time(), None
+        if found is None:  # the former address stays in use
+            self._lookup = self.loop.call_later(self._lookup_backoff_s, self._resolve)
+            self._lookup_backoff_s = min(self._lookup_backoff_s * MULTIPLIER, LOOKUP_BACKOFF_S[1])
+        else:
+            self._address, self._lookup_backoff_s = found, LOOKUP_BACKOFF_S[0]
+        if not is_first and self._address != former and self._state in {State.CONNECTING, State.TRANSIENT_FAILURE}:
+            self._cancel_timer()
+            self._give_up()
+            self._backoff_s = self._initial_s
+            self._dial()
+
     def _dial(self) -> None:
+        if self._resolved_at is None:
+            self._resolve()
         if self._state is State.IDLE:
             self._change(State.CONNECTING)
         self._attempt += 1
@@ -194,8 +232,11 @@ class SimChannel:
             else:
                 self.loop.call_soon(self._failed, attempt, "Connection refused")
 
-        if not self.loop.is_closed():
-            self._dial_under_way = self.network.connect(self.host, self._target_host, self._target_port, answered)
+        if self._address is None:
+            self.loop.call_soon(self._failed, attempt, "Domain name not found")
+        elif not self.loop.is_closed():
+            host, port = self._target_host, self._target_port
+            self._dial_under_way = self.network.connect(self.host, host, port, answered, self._address)
 
     def connected(self, transport: Transport) -> None:
         """The server's first frame came."""
@@ -223,6 +264,7 @@ class SimChannel:
             f"UNKNOWN: {address}: Failed to connect to remote host: {why}"
         )
         self._change(State.TRANSIENT_FAILURE)
+        self._resolve_again()
         again = max(self._attempted_at + self._backoff_s, self.loop.time())
         self._backoff_s = min(self._backoff_s * MULTIPLIER, self._max_s)
         self._timer = self.loop.call_at(again, self._dial)
@@ -250,6 +292,7 @@ class SimChannel:
             self.transport = None
             self.retired[transport] = None
             self._change(State.IDLE)
+            self._resolve_again()
 
     # ---- calls
 

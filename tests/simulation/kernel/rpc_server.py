@@ -16,6 +16,7 @@ import grpc
 
 from tests.simulation.kernel.network import End, Network
 from tests.simulation.kernel.rpc_context import ServerCall
+from tests.simulation.kernel.rpc_keepalive import KeepaliveOptions, Options
 from tests.simulation.kernel.rpc_wire import (
     CREDIT,
     GOAWAY,
@@ -50,7 +51,7 @@ class ServerConnection:
         self.server = server
         self.end = end
         self.loop = loop
-        self.wire = Wire(server.network, loop, end)
+        self.wire = Wire(end, loop, server.keepalive, lambda: bool(self.calls))
         self.calls: dict[int, ServerCall] = {}
         self.deadlines = Deadlines(loop)
         self.wire.open(self._take, self._lost)
@@ -88,7 +89,8 @@ class ServerConnection:
 class SimServer:
     """See the module. `host` is the name of the process; addresses name the port only."""
 
-    def __init__(self, network: Network, host: str, interceptors: Sequence[Any] = ()) -> None:
+    def __init__(self, network: Network, host: str, interceptors: Sequence[Any] = (), options: Options = ()) -> None:
+        self.keepalive = KeepaliveOptions.of(options, is_client=False)
         self.network = network
         self.host = host
         self.resolved: dict[str, Any] = {}

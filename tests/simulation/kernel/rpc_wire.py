@@ -13,13 +13,14 @@ from collections.abc import Callable, Generator
 from typing import Any, Protocol
 
 from tests.simulation.kernel.network import End, Network
+from tests.simulation.kernel.rpc_keepalive import Keepalive, KeepaliveOptions
 
 WINDOW_MESSAGES = 8
 """Messages of one call and direction that may be sent and not yet read."""
 WINDOW_BYTES = 64 * 1024
 """As gRPC's initial window: a message goes out only while less than this is unread; it may be larger itself."""
 
-SETTINGS, GOAWAY, START, MESSAGE, HALF_CLOSE, CREDIT, RESET, HEADERS, STATUS = range(9)
+PING, PING_ACK, SETTINGS, GOAWAY, START, MESSAGE, HALF_CLOSE, CREDIT, RESET, HEADERS, STATUS = range(11)
 Frame = tuple[Any, ...]
 cygrpc: Any = importlib.import_module("grpc._cython.cygrpc")
 """The real exceptions and EOF; it has no types."""
@@ -36,21 +37,31 @@ def pass_turn() -> Generator[None, None, None]:
 class Wire:
     """Packs the frames that go out over one end, and hands those that come in to the loop, a packet at a time."""
 
-    __slots__ = ("_at", "_end", "_loop", "_network", "_packet", "_take")
+    __slots__ = ("_at", "_end", "_keepalive", "_loop", "_lost", "_network", "_packet", "_take")
 
-    def __init__(self, network: Network, loop: asyncio.AbstractEventLoop, end: End) -> None:
-        self._network = network
+    def __init__(
+        self, end: End, loop: asyncio.AbstractEventLoop, options: KeepaliveOptions, has_calls: Callable[[], bool]
+    ) -> None:
+        self._network: Network = end.connection.network
         self._loop = loop
         self._end = end
         self._packet: list[Frame] = []
         self._at = -1.0
         self._take: Callable[[Frame], None] = _ignore
+        self._lost: Callable[[str], None] = _ignore
+        self._keepalive = Keepalive(options, loop, has_calls, lambda: self.send((PING, 0)), self._give_up)
+        end.user_timeout_s = options.user_timeout_s
 
     def open(self, take: Callable[[Frame], None], lost: Callable[[str], None]) -> None:
         """Give each frame to `take`, and the end of the connection to `lost`, both on the loop."""
-        self._take = take
+        self._take, self._lost = take, lost
         self._end.on_frame = self._arrived
-        self._end.on_close = lambda reason: _soon(self._loop, lost, reason)
+        self._end.on_close = lambda reason: _soon(self._loop, self._give_up, reason)
+
+    def _give_up(self, reason: str) -> None:
+        lost, self._lost = self._lost, _ignore
+        self.close()
+        lost(reason)
 
     def _arrived(self, packet: list[Frame]) -> None:
         if self._loop.is_closed():
@@ -59,15 +70,26 @@ class Wire:
             self._loop.call_soon(self._unpack, packet)
 
     def _unpack(self, packet: list[Frame]) -> None:
-        take = self._take
+        take, keepalive = self._take, self._keepalive
+        if take is _ignore:
+            return
+        keepalive.read_at = self._loop.time()
         for frame in packet:
-            take(frame)
+            if frame[0] > PING_ACK:
+                take(frame)
+            elif frame[0] == PING:
+                self.send((PING_ACK, 0))
+                keepalive.on_ping()
+            elif self._take is take:
+                keepalive.on_answer()
 
     def send(self, frame: Frame) -> None:
         """Send a frame, in the packet of this moment."""
         now = self._network.now
         if self._loop.is_closed() or not self._end.is_open:
             return
+        if frame[0] >= START:
+            self._keepalive.has_sent_data = True
         if self._at == now:
             self._packet.append(frame)
         else:
@@ -78,11 +100,12 @@ class Wire:
     def close(self) -> None:
         """Close the connection; nothing is heard from it any more."""
         self._take = _ignore
+        self._keepalive.stop()
         if not self._loop.is_closed():
             self._end.close()
 
 
-def _ignore(_: Frame) -> None:
+def _ignore(_: object) -> None:
     """Nothing is heard any more."""
 
 

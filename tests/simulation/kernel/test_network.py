@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.simulation.kernel.network import GIVE_UP_S, End, Network, Weather
+from tests.simulation.kernel.network import TCP_GIVES_UP_S, End, Network, Weather
 from tests.simulation.kernel.scheduler import Scheduler
 
 
@@ -50,11 +50,8 @@ def test_frames_arrive_in_order_and_whole_over_links_that_are_cut_and_heal(seed:
         if rng.random() < 0.3:
             pair.network.heal_all()
     pair.network.heal_all()
-    pair.pass_time(2.0)
-    if not pair.closed["a"] and not pair.closed["b"]:
-        assert pair.heard == {"a": sent["b"], "b": sent["a"]}
-    for host, other in (("a", "b"), ("b", "a")):
-        assert pair.heard[host] == sent[other][: len(pair.heard[host])]
+    pair.pass_time(20.0)
+    assert pair.heard == {"a": sent["b"], "b": sent["a"]}
 
 
 def test_a_close_arrives_after_what_was_sent_before_it() -> None:
@@ -76,10 +73,47 @@ def test_what_is_sent_over_a_cut_waits_and_is_given_up_in_the_end() -> None:
     pair.network.cut("a", "b")
     pair.ends["a"].send("x")
     pair.ends["b"].send("y")
-    pair.pass_time(0.4 * GIVE_UP_S)
+    pair.ends["b"].user_timeout_s = 5.0
+    pair.pass_time(4.9)
     assert pair.heard == {"a": ["y"], "b": []}
-    pair.pass_time(GIVE_UP_S)
-    assert pair.closed == {"a": ["connection timed out"], "b": ["connection timed out"]}
+    assert pair.closed == {"a": [], "b": []}
+    pair.pass_time(TCP_GIVES_UP_S - 5.0)
+    assert pair.closed == {"a": [], "b": ["connection timed out"]}  # it was not acknowledged
+    pair.pass_time(0.2)
+    assert pair.closed["a"] == ["connection timed out"]
+
+
+def test_after_a_cut_nothing_arrives_before_the_next_retransmission() -> None:
+    pair = Pair(2)
+    pair.stand()
+    pair.network.cut("a", "b")
+    pair.ends["a"].send("x")
+    pair.pass_time(13.0)
+    pair.network.heal_all()
+    pair.ends["a"].send("y")
+    pair.pass_time(12.3)
+    assert pair.heard["b"] == []
+    pair.pass_time(0.5)
+    assert pair.heard["b"] == ["x", "y"]
+
+
+def test_an_address_that_was_left_never_answers_and_the_name_gives_the_new_one() -> None:
+    pair = Pair(2)
+    pair.stand()
+    network, old = pair.network, pair.ends["a"]
+    former = network.look_up("b")
+    network.move("b")
+    assert network.look_up("b") == former
+    network.power("b")
+    network.listen("b", 1, lambda _: None)
+    answers: list[object] = []
+    old.send("who is there")
+    network.connect("a", "b", 1, answers.append, former)
+    pair.pass_time(900.0)
+    assert (answers, pair.closed["a"]) == ([], [])
+    network.connect("a", "b", 1, answers.append)
+    pair.pass_time(1.0)
+    assert isinstance(answers[0], End)
 
 
 def test_a_reset_ends_both_sides_at_once() -> None:
@@ -98,7 +132,7 @@ def test_a_lost_process_is_told_and_a_lost_host_is_not() -> None:
     pair = Pair(4)
     pair.stand()
     pair.network.lose_host("b", silently=True)
-    pair.pass_time(0.4 * GIVE_UP_S)
+    pair.pass_time(10 * TCP_GIVES_UP_S)
     assert pair.closed["a"] == []
     pair.network.power("b")
     pair.ends["a"].send("who is there")
@@ -117,11 +151,11 @@ def test_a_dial_is_refused_waits_over_a_cut_and_can_be_given_up() -> None:
     pair.network.cut("a", "b")
     pair.network.connect("a", "b", 2, answers.append)
     gone = pair.network.connect("a", "b", 2, answers.append)
-    pair.pass_time(3.0)
+    pair.pass_time(2.5)
     assert len(answers) == 2
     gone.give_up()
     pair.network.heal_all()
-    pair.pass_time(1.0)
+    pair.pass_time(6.0)
     assert len(answers) == 3
 
 
