@@ -151,10 +151,16 @@ class LeaderStream:
         return oldest_ms is not None and now_ms - oldest_ms > late_ms and now_ms - self._in_line_ms > IN_LINE_MS
 
     def hindrance(self) -> PenstockError | None:
-        """Return why batches wait on this stream, if that is known: the broker, or a limit of this client."""
-        if self.trouble is not None or self._clock.monotonic_ms() >= self._reads_on_ms + LIMIT_MEMORY_MS:
+        """Return why batches wait on this stream, if that is known: the broker, its load, or a client's limit."""
+        now_ms = self._clock.monotonic_ms()
+        if self.trouble is not None:
             return self.trouble
-        return PenstockError(Reason.THROTTLED, _LIMITED % self._quota, {"quota": self._quota})
+        if now_ms < self._reads_on_ms + LIMIT_MEMORY_MS:
+            return PenstockError(Reason.THROTTLED, _LIMITED % self._quota, {"quota": self._quota})
+        if now_ms - self._in_line_ms <= IN_LINE_MS:
+            text = f"the broker at {self.address} has too many unanswered batches, and requests wait for their turn"
+            return PenstockError(Reason.OVERLOADED, text)
+        return None
 
     def break_off(self) -> None:
         """Give the stream up. Its unanswered attempts are lost."""

@@ -3,14 +3,16 @@
 A request that finds no room waits for its turn, and meanwhile nothing more is read from its stream, so that flow
 control slows the client down. A refusal would make it send everything again, and keep the node busy with refusing.
 
-Large requests find room only for as much as the node answers in QUEUE_S. More would add nothing but waiting: followers
-would lag until they leave the in-sync replicas. Little requests pass them, up to the limit. If next to nothing is
-answered, the node is not busy: it waits for replicas of some partitions. What waits then does not keep others out.
+Large requests find room only for as much of them as the node answers in QUEUE_S. More would add nothing but waiting:
+followers would lag until they leave the in-sync replicas. If next to nothing of them is answered, the node is not busy
+with them: it waits for replicas of some partitions. What waits then does not keep others out.
+
+Little requests pass large ones, and take none of their room. Both share only the limit, and there they take turns. So a
+request waits for those of its own kind that came before it, and never for a stream of later ones.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
@@ -43,34 +45,43 @@ class Unanswered:
         self._has_room.set()
         self._little: _Line = {}
         self._large: _Line = {}
+        self._large_bytes = 0
+        """Of `used`."""
         self._answered = 0
-        """Bytes since `_since_s`."""
+        """Bytes of large requests since `_since_s`."""
         self._since_s: float | None = None
         self._pace = 0.0
         """Bytes in QUEUE_S before that."""
         self._stalled = 0.0
 
-    def add(self, size: int) -> None:
+    def add(self, size: int, *, is_little: bool = False) -> None:
         """Count what has been read."""
         self.used += size
+        if not is_little:
+            self._large_bytes += size
         if self.used > self.limit:
             self._has_room.clear()
 
-    def remove(self, size: int) -> None:
-        """Count what has been answered."""
-        self._answered += size
-        self.release(size)
+    def remove(self, size: int, *, is_little: bool = False) -> None:
+        """Count what has been answered. `is_little`: as when it was counted."""
+        if not is_little:
+            self._answered += size
+        self.release(size, is_little=is_little)
 
-    def release(self, size: int) -> None:
+    def release(self, size: int, *, is_little: bool = False) -> None:
         """Give back room that was not used."""
         self.used -= size
+        if not is_little:
+            self._large_bytes -= size
         if self.used > self.limit:
             return
         self._has_room.set()
+        is_due = self._large and self._is_short()  # asked first: the little ones may fill the node again
         while self._little and self.used <= self.limit:
             self._admit(self._little)
-        while self._large and self._is_short():
+        while is_due:
             self._admit(self._large)
+            is_due = self._large and self._is_short()
 
     async def room(self) -> None:
         """Wait until no more than the limit is unanswered."""
@@ -80,7 +91,7 @@ class Unanswered:
         """Count a request if it need not wait. Return whether it was counted."""
         may = self.used <= self.limit and not self._little if is_little else not self._large and self._is_short()
         if may:
-            self.add(size)
+            self.add(size, is_little=is_little)
         return may
 
     async def turn(self, size: int, *, is_little: bool, every_s: float, waits_on: Callable[[], None]) -> None:
@@ -95,19 +106,14 @@ class Unanswered:
                     waits_on()
         except BaseException:
             if line.pop(call, None) is None:
-                self.release(size)
+                self.release(size, is_little=is_little)
             raise
 
-    @asynccontextmanager
-    async def holding(self, size: int) -> AsyncIterator[None]:
-        """Count a single call while it is served. Raises OVERLOADED if there is no room for too long."""
+    async def hold(self, size: int) -> None:
+        """Count a single call, which is little up to LITTLE_BYTES. Raises OVERLOADED if it finds no room in time."""
         is_little = size <= LITTLE_BYTES
         if not self.enter(size, is_little=is_little):
             await self.turn(size, is_little=is_little, every_s=PATIENCE_S, waits_on=self._refuse)
-        try:
-            yield
-        finally:
-            self.remove(size)
 
     def _refuse(self) -> None:
         text = f"this node has {self.used} bytes of unanswered batches, and no room for {PATIENCE_S:.0f} s; try again"
@@ -115,19 +121,20 @@ class Unanswered:
 
     def _admit(self, line: _Line) -> None:
         call = next(iter(line))
-        self.add(line.pop(call))
+        self.add(line.pop(call), is_little=line is self._little)
         call.set_result(None)
 
     def _is_short(self) -> bool:
         """Whether a large request may join what is unanswered."""
-        self._stalled = min(self._stalled, self.used)
-        if self.used <= LEAST_BYTES or self.used > self.limit:
+        large = self._large_bytes
+        self._stalled = min(self._stalled, large)
+        if large <= LEAST_BYTES or self.used > self.limit:
             return self.used <= self.limit
         now_s = self._now_s()
         if self._since_s is None:
             self._since_s, self._answered = now_s, 0
         elif now_s - self._since_s >= QUEUE_S:
             self._pace = self._answered * QUEUE_S / (now_s - self._since_s)
-            self._stalled = self.used if self._answered < STILL_BYTES else self._stalled * STALL_KEPT
+            self._stalled = large if self._answered < STILL_BYTES else self._stalled * STALL_KEPT
             self._since_s, self._answered = now_s, 0
-        return self.used - self._stalled <= max(LEAST_BYTES, self._pace, self._answered)
+        return large - self._stalled <= max(LEAST_BYTES, self._pace, self._answered)

@@ -185,9 +185,16 @@ def check_records(
     if topic.config.reads_records:
         check_published(topic, records, schemas())
     stamps = [record.timestamp_ms for record in records if record.HasField("timestamp_ms")]
+    if not stamps:
+        return
     given = [stamp for stamp in stamps if stamp != NO_TIMESTAMP]
     if given:
         check_times(topic, min(given), max(given), now_ms)
+    if len(stamps) < len(records):
+        stamps.append(now_ms)
+    if max(stamps) - min(stamps) >= 2**63:  # a batch stores their distances, in 64 bits with a sign
+        text = f"the timestamps {min(stamps)} and {max(stamps)} are too far apart for one call: send several"
+        raise PenstockError(Reason.INVALID_TIMESTAMP, text)
 
 
 def _check_content(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch, schemas: Schemas) -> None:

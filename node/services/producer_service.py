@@ -121,6 +121,8 @@ class ProduceStream:
         self._of_stream, self._of_node = Unanswered(limits.produce_stream_bytes), unanswered
         self._reserved = 0
         """Counted for the node: of the present request's batches, those that are not begun."""
+        self._is_little = False
+        """How the present request is counted for the node."""
         self._shows_life = False
         self._limits = limits
         self._meter = meter
@@ -141,7 +143,7 @@ class ProduceStream:
             await writer
         finally:
             self._ended = True
-            self._of_node.release(self._reserved)
+            self._of_node.release(self._reserved, is_little=self._is_little)
             writer.cancel()
 
     async def _read(self) -> None:
@@ -165,7 +167,7 @@ class ProduceStream:
         is_little = size + self._of_stream.used <= LITTLE_BYTES
         if not self._of_node.enter(size, is_little=is_little):
             await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._show_life)
-        self._reserved = size
+        self._reserved, self._is_little = size, is_little
         return size
 
     def _show_life(self) -> None:
@@ -190,12 +192,12 @@ class ProduceStream:
             timeout_ms = self._check(request)
         except PenstockError as error:
             for item in request.batches:
-                done = partial(self._done, item.batch_number, self._count(item.batch), is_answered)
+                done = partial(self._done, item.batch_number, self._count(item.batch), self._is_little, is_answered)
                 done(self._locator.explain(error, item.topic_id, item.partition))
             return
         shared = _Shared(acks, wall_ms(), monotonic_ms() + timeout_ms)
         for item in request.batches:
-            done = partial(self._done, item.batch_number, self._count(item.batch), is_answered)
+            done = partial(self._done, item.batch_number, self._count(item.batch), self._is_little, is_answered)
             try:
                 self._append(shared, item, done, is_named=is_named)
             except UnknownOwnerError as error:
@@ -258,10 +260,12 @@ class ProduceStream:
         fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
         partition.append_batch(new(AppendRequest, fields), done)
 
-    def _done(self, batch_number: int, size: int, answered: bool, outcome: "AppendResult | PenstockError") -> None:
+    def _done(
+        self, batch_number: int, size: int, is_little: bool, answered: bool, outcome: "AppendResult | PenstockError"
+    ) -> None:
         self._in_flight -= 1
         self._of_stream.release(size)
-        self._of_node.remove(size)
+        self._of_node.remove(size, is_little=is_little)
         if isinstance(outcome, PenstockError):
             self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
         if answered:

@@ -4,21 +4,22 @@ A call with a request_id can be repeated safely: partition and producer fields d
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+import math
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import grpc
 
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
 from penstock.node.cluster.peers import is_connected
-from penstock.node.network.unanswered import Unanswered
+from penstock.node.network.unanswered import LITTLE_BYTES, Unanswered
 from penstock.node.partitions import AppendRequest, AppendResult
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.services.admission import check_records, check_size
 from penstock.node.services.locate import Locator, partition_of_topic
 from penstock.node.services.partition_reads import PartitionReads
 from penstock.node.services.publish_messages import merged, new_record, part_of, take_texts, validate
-from penstock.node.services.shared_batches import SharedBatches
+from penstock.node.services.shared_batches import Batch, Published, SharedBatches
 from penstock.node.services.status import Context
 from penstock.node.settings.config import Limits
 from penstock.protocol.batch import NOT_STAMPED, build, header_of, request_stamp
@@ -70,26 +71,27 @@ class Publisher:
 
     async def publish(self, request: pb.PublishRequest, time_remaining_s: float | None) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
-        size = request.ByteSize()
-        async with self.unanswered.holding(size):
-            return await self._publish(request, size, time_remaining_s)
+        size, deadline = request.ByteSize(), _deadline(time_remaining_s)
+        await self.unanswered.hold(size)
+        try:
+            return await self._publish(request, size, deadline)
+        finally:
+            self.unanswered.remove(size, is_little=size <= LITTLE_BYTES)
 
-    async def _publish(
-        self, request: pb.PublishRequest, size: int, time_remaining_s: float | None
-    ) -> pb.PublishResponse:
+    async def _publish(self, request: pb.PublishRequest, size: int, deadline: float) -> pb.PublishResponse:
         topic = self._locator.topic_named(request.topic)
         validate(request)
         for index, record in enumerate(request.records):
             take_texts(record, index)
         await self._check(topic, request)  # before any partition appends its part
         groups = self._group(request, size, topic)
-        deadline = loop_s() + min(self.limit_s, time_remaining_s or self.limit_s)
+        deadline = min(deadline, loop_s() + self.limit_s)
         if len(groups) == 1:
             (request.partition,) = groups
-            return pb.PublishResponse(records=await self._share(request, size, topic, deadline))
+            return pb.PublishResponse(records=await self._share(Batch(request, topic, deadline), size))
         parts = [part_of(request, partition, indexes) for partition, indexes in groups.items()]
         outcomes = await asyncio.gather(
-            *(self._share(part, part.ByteSize(), topic, deadline) for part in parts), return_exceptions=True
+            *(self._share(Batch(part, topic, deadline), part.ByteSize()) for part in parts), return_exceptions=True
         )
         return merged(request, list(groups.values()), outcomes)
 
@@ -137,96 +139,100 @@ class Publisher:
         self._turn_bytes += size
         return self._turn % count
 
-    async def _share(
-        self, request: pb.PublishRequest, size: int, topic: TopicInfo, deadline: float
-    ) -> Sequence[pb.PublishedRecord]:
+    def _share(self, own: Batch, size: int) -> Awaitable[Published]:
         """Append the records, which are for one partition, in a batch with those of other calls where that may be."""
-        if topic.partitions[request.partition].leader == self._node_id:
-            return await self._to_leader(request, topic, deadline)
-        return await self._forwarded.publish(request, size, topic, deadline)
+        if own.topic.partitions[own.request.partition].leader == self._node_id:
+            return self._to_leader(own)
+        return self._forwarded.publish(own, size)
 
-    async def _to_leader(
-        self, request: pb.PublishRequest, topic: TopicInfo, deadline: float
-    ) -> Sequence[pb.PublishedRecord]:
+    async def _to_leader(self, batch: Batch) -> Published:
         """Append on the leader.
 
         Retried if nothing was appended, and after an unknown outcome if the call has a request_id. After an unknown
         outcome, a later refusal says nothing about the first attempt.
         """
-        repeatable, unknown = bool(request.request_id), False
+        repeatable, unknown = bool(batch.request.request_id), False
         while True:
             try:
-                return await self._once(request, topic, deadline)
+                return await self._once(batch)
             except PenstockError as error:
                 unknown = unknown or error.outcome is Outcome.UNKNOWN
                 again = error.reason in _ELSEWHERE or (repeatable and error.outcome is Outcome.UNKNOWN)
-                if not again or loop_s() + RETRY_INTERVAL_S >= deadline:
+                if not again or loop_s() + RETRY_INTERVAL_S >= batch.deadline:
                     if unknown and error.outcome is not Outcome.UNKNOWN:
                         text = f"an earlier attempt was not answered; last error: {error.message}"
                         raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
                     raise
+                if not unknown:
+                    batch.refused(error)
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _once(
-        self, request: pb.PublishRequest, topic: TopicInfo, deadline: float
-    ) -> Sequence[pb.PublishedRecord]:
-        _, info = self._locator.known(topic.topic_id, request.partition)
+    async def _once(self, batch: Batch) -> Published:
+        index, name = batch.request.partition, batch.topic.name
+        topic, info = self._locator.known(batch.topic.topic_id, index)
         if info.leader == self._node_id:
-            return await self.append_here(request, topic.topic_id, deadline - loop_s())
+            if batch.is_shared:  # it has waited for another leader; in a lane, its callers could not leave it
+                return await self._append(batch)
+            request = batch.take()
+            return await self._led.publish(Batch(request, topic, batch.deadline), request.ByteSize())
         channel = await self._channel_to(info.leader)
         if channel is None:
-            raise PenstockError(
-                Reason.LEADER_NOT_AVAILABLE, f"partition {request.partition} of {topic.name!r} has no leader now"
-            )
-        if not await is_connected(channel, deadline - loop_s()):
-            text = f"node {info.leader}, which leads partition {request.partition} of {topic.name!r}, cannot be reached"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"partition {index} of {name!r} has no leader now")
+        if not await is_connected(channel, batch.deadline - loop_s()):
+            text = f"node {info.leader}, which leads partition {index} of {name!r}, cannot be reached"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
-        stub = forward_pb2_grpc.ForwardServiceStub(channel)
-        forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=topic.topic_id)
         try:
-            response = await answer_of(stub.ForwardPublish(forward, timeout=max(0.001, deadline - loop_s())))
+            return await _forward(channel, batch.take(), topic.topic_id, batch.deadline)
         except PenstockError as error:
             if error.reason not in _GONE:
                 raise
             # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
-            text = f"node {info.leader} does not know partition {request.partition} of {topic.name!r} yet"
+            text = f"node {info.leader} does not know partition {index} of {name!r} yet"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
-        return response.publish.records
 
     async def append_here(
-        self, request: pb.PublishRequest, topic_id: bytes, timeout_s: float
-    ) -> Sequence[pb.PublishedRecord]:
-        """Append the records to a partition that this node must lead."""
-        topic, _ = self._locator.known(topic_id, request.partition)
-        return await self._led.publish(request, request.ByteSize(), topic, loop_s() + timeout_s)
+        self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
+    ) -> Published:
+        """Append the records that another node has passed on, to a partition that this node must lead."""
+        size, deadline = request.ByteSize(), _deadline(time_remaining_s)
+        await self.passed_on.hold(size)
+        try:
+            topic, _ = self._locator.known(topic_id, request.partition)
+            return await self._led.publish(Batch(request, topic, min(deadline, loop_s() + self.limit_s)), size)
+        finally:
+            self.passed_on.remove(size, is_little=size <= LITTLE_BYTES)
 
-    async def _append(
-        self, request: pb.PublishRequest, topic: TopicInfo, deadline: float
-    ) -> Sequence[pb.PublishedRecord]:
-        """Append the records as one batch."""
-        topic_id = topic.topic_id
-        await self._check(self._locator.topic_of(topic_id), request)  # the leader's settings and clock decide
+    async def _append(self, batch: Batch) -> Published:
+        """Check the records by the leader's settings and clock, and append them."""
+        topic_id, request = batch.topic.topic_id, batch.take()
+        if batch.is_shared:  # it waits for no late schema: after a refusal, each call does that by itself
+            check_records(self._locator.topic_of(topic_id), request.records, wall_ms(), self._locator.schemas)
+        else:
+            await self._check(self._locator.topic_of(topic_id), request)
         partition = self._locator.leader_of(topic_id, request.partition)
         topic, now_ms = self._locator.topic_of(topic_id), wall_ms()
         records = [new_record(record, now_ms) for record in request.records]
         stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
-        batch = build(records, stamp=stamp)
-        payload = batch.SerializeToString()
+        built = build(records, stamp=stamp)
+        payload = built.SerializeToString()
         check_size(topic, len(payload))
         future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
         partition.append_batch(
             AppendRequest(
-                header=header_of(batch),
+                header=header_of(built),
                 payload=payload,
                 acks=common_pb2.ACKS_ALL,
                 now_ms=now_ms,
-                deadline_ms=monotonic_ms() + int(1000 * (deadline - loop_s())),
+                deadline_ms=monotonic_ms() + int(1000 * _time_left_s(batch.deadline)),
                 expected_offset=request.expected_offset if request.HasField("expected_offset") else None,
                 timestamp_type=topic.config.timestamp_type,
             ),
             partial(_settle, future),
         )
-        result = await future
+        try:
+            result = await future
+        finally:
+            del future  # its error refers to this frame, and the cycle would keep the records until a collection
         return [
             pb.PublishedRecord(
                 partition=request.partition, offset=result.base_offset + index, duplicate=result.duplicate
@@ -246,9 +252,7 @@ class ForwardService(forward_pb2_grpc.ForwardServiceServicer):
         self, request: forward_pb2.ForwardPublishRequest, context: Context
     ) -> forward_pb2.ForwardPublishResponse:
         """Append on this node. Raises NOT_LEADER if it does not lead the partition."""
-        timeout_s = context.time_remaining() or self._publisher.limit_s  # None: the sender set no deadline
-        async with self._publisher.passed_on.holding(request.ByteSize()):
-            records = await self._publisher.append_here(request.publish, request.topic_id, timeout_s)
+        records = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
         return forward_pb2.ForwardPublishResponse(publish=pb.PublishResponse(records=records))
 
     async def ForwardRead(  # noqa: N802  the generated name
@@ -257,6 +261,28 @@ class ForwardService(forward_pb2_grpc.ForwardServiceServicer):
         """Read on this node. Raises NOT_LEADER if it does not lead the partition."""
         del context
         return forward_pb2.ForwardReadResponse(batches=await self._reads.read_here(request))
+
+
+def _deadline(time_remaining_s: float | None) -> float:
+    """Return until when a caller waits, on the clock of the loop."""
+    return math.inf if time_remaining_s is None else loop_s() + time_remaining_s
+
+
+def _time_left_s(deadline: float) -> float:
+    """Return the time for an attempt. Refuses it if there is none: the caller has left, or is about to."""
+    left_s = deadline - loop_s()
+    if left_s <= 0:
+        raise PenstockError(Reason.OVERLOADED, "the deadline passed before the records could be sent; try again")
+    return left_s
+
+
+async def _forward(
+    channel: grpc.aio.Channel, request: pb.PublishRequest, topic_id: bytes, deadline: float
+) -> Published:
+    stub = forward_pb2_grpc.ForwardServiceStub(channel)
+    forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=topic_id)
+    response = await answer_of(stub.ForwardPublish(forward, timeout=_time_left_s(deadline)))
+    return response.publish.records
 
 
 def _settle(future: "asyncio.Future[AppendResult]", outcome: AppendResult | PenstockError) -> None:

@@ -6,10 +6,11 @@ from typing import Any
 from penstock.protocol.batch import NewRecord
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_BATCH_RECORDS
-from penstock.protocol.reasons import Reason
+from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import producer_service_pb2 as pb
 
 MAX_REQUEST_ID = 256
+_WORST_FIRST = (Outcome.UNKNOWN, Outcome.DEFINITE, Outcome.RETRIABLE)
 
 
 def validate(request: pb.PublishRequest) -> None:
@@ -37,10 +38,17 @@ def take_texts(record: Any, index: int) -> None:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"record {index} has {name} and {text}: set one of them")
         given = getattr(record, text)
         if text == "time":
-            record.timestamp_ms = given.seconds * 1000 + given.nanos // 1_000_000
+            record.timestamp_ms = _ms_of(given, index)
         else:
             setattr(record, name, given.encode())
         record.ClearField(text)
+
+
+def _ms_of(time: Any, index: int) -> int:
+    time_ms: int = time.seconds * 1000 + time.nanos // 1_000_000
+    if not -(2**63) <= time_ms < 2**63:
+        raise PenstockError(Reason.INVALID_TIMESTAMP, f"the time of record {index}, in ms, does not fit into 64 bits")
+    return time_ms
 
 
 def part_of(request: pb.PublishRequest, partition: int, indexes: list[int]) -> pb.PublishRequest:
@@ -70,16 +78,24 @@ def merged(
     """Return the results in the order of the records. Raises an error if any partition failed."""
     failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if failures:
-        first = failures[0]
-        if len(failures) == len(outcomes) or not isinstance(first, PenstockError):
-            raise first
-        text = (
-            f"{len(failures)} of {len(outcomes)} partitions failed, the others were appended; the first error: {first}"
-        )
-        raise PenstockError(Reason.OUTCOME_UNKNOWN, text)
+        raise _error_of_call(failures, len(outcomes))
     placed: list[pb.PublishedRecord] = [pb.PublishedRecord()] * len(request.records)
     for indexes, records in zip(groups, outcomes, strict=True):
         if not isinstance(records, BaseException):
             for index, record in zip(indexes, records, strict=True):
                 placed[index] = record
     return pb.PublishResponse(records=placed)
+
+
+def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
+    """Return the one error of a call with several parts. It says "no effect" only if that is true of each part."""
+    errors = []
+    for failure in failures:
+        if not isinstance(failure, PenstockError):  # a bug, or the node stops
+            return failure
+        errors.append(failure)
+    worst = min(errors, key=lambda error: _WORST_FIRST.index(error.outcome))
+    if len(errors) < parts:
+        text = f"{len(errors)} of {parts} partitions failed, the others were appended; one error: {worst}"
+        return PenstockError(Reason.OUTCOME_UNKNOWN, text)
+    return PenstockError(worst.reason, worst.message, worst.metadata)

@@ -1,12 +1,12 @@
 """Lets calls of Publish share batches: those that come while a batch of their partition is under way go into the next.
 
 A call waits only for what was under way before it, never for others to come. Each keeps its own deadline, offsets and
-errors: if a shared batch is refused, the records of each call go alone. If a caller leaves while its call still waits,
-its records are not appended. See docs/adr/0037-calls-that-share-a-batch.md.
+errors: if a shared batch is refused, the records of each call go alone. Invariant: a call that has ended is in no lane
+and no batch. So its records are neither kept nor sent. See docs/adr/0037-calls-that-share-a-batch.md.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 
 from penstock.protocol.errors import PenstockError
@@ -19,23 +19,83 @@ MAX_CALL_BYTES = 64 * 1024
 MAX_SHARED_BYTES = 1024 * 1024
 """Of the calls that share a batch. What is left over makes another one."""
 
-Append = Callable[[pb.PublishRequest, TopicInfo, float], Awaitable[Sequence[pb.PublishedRecord]]]
-"""Appends the records of a request as one batch, until a deadline on the clock of the loop. Raises PenstockError."""
+Published = Sequence[pb.PublishedRecord]
 _Key = tuple[bytes, int]
 
 
-class _Call:
-    """A call that waits."""
+class Batch:
+    """The records that one call has for one partition, on their way to its log. The call's own task sends them."""
 
-    __slots__ = ("answer", "deadline", "is_sent", "request", "size", "topic")
+    __slots__ = ("deadline", "refusal", "request", "topic")
+    is_shared = False
 
-    def __init__(self, request: pb.PublishRequest, size: int, topic: TopicInfo, deadline: float) -> None:
+    def __init__(self, request: pb.PublishRequest, topic: TopicInfo, deadline: float) -> None:
         self.request = request
-        self.size = size
+        """Names the partition. Only `take` gives the records."""
         self.topic = topic
         self.deadline = deadline
-        self.is_sent = False
-        self.answer: asyncio.Future[Sequence[pb.PublishedRecord]] = asyncio.get_running_loop().create_future()
+        """On the clock of the loop."""
+        self.refusal: tuple[Reason, str] | None = None
+        """Why the last attempt had no effect."""
+
+    def take(self) -> pb.PublishRequest:
+        """Begin an attempt: return the records, which must be sent without any further wait."""
+        self.refusal = None
+        return self.request
+
+    def refused(self, error: PenstockError) -> None:
+        """The attempt had no effect, and there will be another one."""
+        self.refusal = error.reason, error.message
+
+
+Append = Callable[[Batch], Awaitable[Published]]
+"""Appends a batch until its deadline. Raises PenstockError."""
+
+
+class _Call:
+    """A call that waits for its answer, first in a lane and then in a shared batch."""
+
+    __slots__ = ("answer", "batch", "own", "size")
+
+    def __init__(self, own: Batch, size: int) -> None:
+        self.own = own
+        self.size = size
+        self.batch: _SharedBatch | None = None
+        self.answer: asyncio.Future[Published] = asyncio.get_running_loop().create_future()
+
+
+class _SharedBatch(Batch):
+    """The records of calls that have waited. A task of its own sends them, and ends when the last caller has left."""
+
+    __slots__ = ("calls", "is_shared", "sent", "task")
+
+    def __init__(self, calls: list[_Call]) -> None:
+        newest = calls[-1].own
+        place = pb.PublishRequest(topic=newest.request.topic, partition=newest.request.partition)
+        super().__init__(place, newest.topic, max([call.own.deadline for call in calls]))
+        self.is_shared = len(calls) > 1
+        self.calls = dict.fromkeys(calls)
+        self.sent: list[_Call] = []
+        """The calls of the attempt that is under way, in the order of their records."""
+        self.task: asyncio.Task[None]
+        for call in calls:
+            call.batch = self
+
+    def take(self) -> pb.PublishRequest:
+        self.refusal = None
+        self.sent = [call for call in self.calls if not call.answer.done()]
+        if len(self.sent) == 1:
+            return self.sent[0].own.request
+        if not self.sent:  # they are about to leave
+            raise asyncio.CancelledError
+        joined = pb.PublishRequest(topic=self.request.topic, partition=self.request.partition)
+        for call in self.sent:
+            joined.records.extend(call.own.request.records)
+        return joined
+
+    def refused(self, error: PenstockError) -> None:
+        super().refused(error)
+        self.sent = []
 
 
 class _Lane:
@@ -43,13 +103,16 @@ class _Lane:
 
     def __init__(self, leader_epoch: int) -> None:
         self.leader_epoch = leader_epoch
-        self.under_way = 0
-        """Number of batches. More than one only if what waited was too much for one."""
-        self.waiting: list[_Call] = []
+        self.under_way: list[Batch] = []
+        """More than one only if what waited was too much for one, or was refused together."""
+        self.waiting: dict[_Call, None] = {}
 
 
 class SharedBatches:
-    """Loop thread only. What waits is limited by what clients may have unanswered (network/unanswered.py)."""
+    """The lanes of all partitions. What waits is limited by what clients may have unanswered (network/unanswered.py).
+
+    Loop thread only.
+    """
 
     def __init__(self, append: Append) -> None:
         self._append = append
@@ -60,103 +123,116 @@ class SharedBatches:
         """Whether a call for this partition would have to wait."""
         return (topic.topic_id, partition) in self._lanes
 
-    async def publish(
-        self, request: pb.PublishRequest, size: int, topic: TopicInfo, deadline: float
-    ) -> Sequence[pb.PublishedRecord]:
-        """Append the records of a request, which names its partition. Returns where they are. Raises PenstockError."""
+    async def publish(self, own: Batch, size: int) -> Published:
+        """Append the records of a call, which has this size. Returns where they are. Raises PenstockError."""
+        request, topic = own.request, own.topic
         if not may_share(request, size):
-            return await self._append(request, topic, deadline)
+            return await self._append(own)
         key = topic.topic_id, request.partition
         epoch = topic.partitions[request.partition].leader_epoch
         lane = self._lanes.get(key)
         if lane is not None and lane.leader_epoch >= epoch:
-            return await self._wait(lane, _Call(request, size, topic, deadline))
+            return await self._wait(lane, _Call(own, size))
         former, lane = lane, _Lane(epoch)
         self._lanes[key] = lane
         if former is not None:  # its leader may never answer
-            lane.waiting, former.waiting = former.waiting, []
-            self._send_waiting(key, lane)
-        lane.under_way += 1
+            self._send_waiting(key, lane, former.waiting)
+        lane.under_way.append(own)
         try:
-            return await self._append(request, topic, deadline)
+            return await self._append(own)
         finally:
-            self._ended(key, lane)
+            self._ended(key, lane, own)
 
-    async def _wait(self, lane: _Lane, call: _Call) -> Sequence[pb.PublishedRecord]:
-        lane.waiting.append(call)
-        timer = asyncio.get_running_loop().call_at(call.deadline, _expire, call)
+    async def _wait(self, lane: _Lane, call: _Call) -> Published:
+        lane.waiting[call] = None
+        timer = asyncio.get_running_loop().call_at(call.own.deadline, _expire, lane, call)
         try:
             return await call.answer
         finally:
             timer.cancel()
+            _leave(lane, call)
+            del call  # its error refers to this frame, and the cycle would keep the records until a collection
 
-    def _ended(self, key: _Key, lane: _Lane) -> None:
+    def _ended(self, key: _Key, lane: _Lane, batch: Batch) -> None:
         """A batch is not under way any more."""
-        lane.under_way -= 1
-        self._send_waiting(key, lane)
-        if not lane.under_way and self._lanes.get(key) is lane:
+        lane.under_way.remove(batch)
+        if lane.waiting:
+            self._send_waiting(key, lane, lane.waiting)
+        elif not lane.under_way and self._lanes.get(key) is lane:
             del self._lanes[key]
 
-    def _send_waiting(self, key: _Key, lane: _Lane) -> None:
-        waiting, lane.waiting = lane.waiting, []
+    def _send_waiting(self, key: _Key, lane: _Lane, waiting: dict[_Call, None]) -> None:
         for calls in _batches(waiting):
-            lane.under_way += 1
-            task = asyncio.get_running_loop().create_task(self._send(calls))
-            self._tasks.add(task)
-            task.add_done_callback(partial(self._sent, key, lane, calls))
+            self._start(key, lane, calls)
+        waiting.clear()
 
-    def _sent(self, key: _Key, lane: _Lane, calls: list[_Call], task: "asyncio.Task[None]") -> None:
+    def _start(self, key: _Key, lane: _Lane, calls: list[_Call]) -> None:
+        batch = _SharedBatch(calls)
+        lane.under_way.append(batch)
+        batch.task = asyncio.get_running_loop().create_task(self._send(key, lane, batch))
+        self._tasks.add(batch.task)
+        batch.task.add_done_callback(partial(self._sent, key, lane, batch))
+
+    def _sent(self, key: _Key, lane: _Lane, batch: _SharedBatch, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
+        del batch.task  # if it was cancelled, it refers to the batch
         if task.cancelled():
-            for call in calls:
+            for call in batch.calls:
                 call.answer.cancel()
         elif error := task.exception():  # a bug: each caller reports it
-            for call in calls:
+            for call in batch.calls:
                 _fail(call, error)
-        self._ended(key, lane)
+        batch.calls, batch.sent = {}, []
+        self._ended(key, lane, batch)
 
-    async def _send(self, calls: list[_Call]) -> None:
-        """Append the records of the calls as one batch. If that is refused, append those of each call alone."""
-        calls = [call for call in calls if not call.answer.done()]
-        if not calls:
-            return
-        for call in calls:
-            call.is_sent = True
-        newest = calls[-1].topic
+    async def _send(self, key: _Key, lane: _Lane, batch: _SharedBatch) -> None:
+        """Append the batch. If it is refused for good, append the records of each call alone."""
         try:
-            records = await self._append(_joined(calls), newest, max(call.deadline for call in calls))
+            records = await self._append(batch)
         except PenstockError as error:
-            if error.outcome is Outcome.DEFINITE and len(calls) > 1:
-                await asyncio.gather(*(self._send([call]) for call in calls))
-                return
+            calls, batch.calls = batch.calls, {}
             for call in calls:
-                _fail(call, PenstockError(error.reason, error.message, error.metadata))
+                if error.outcome is Outcome.DEFINITE and batch.is_shared:
+                    self._start(key, lane, [call])
+                else:
+                    _fail(call, PenstockError(error.reason, error.message, error.metadata))
             return
         first = 0
-        for call in calls:
-            end = first + len(call.request.records)
+        for call in batch.sent:
+            end = first + len(call.own.request.records)
             if not call.answer.done():
                 call.answer.set_result(records[first:end])
             first = end
+        batch.calls = {}
 
     async def close(self) -> None:
-        """End what is under way."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        """End what is under way, and what has waited for it."""
+        while self._tasks:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.wait(self._tasks)
 
 
 def may_share(request: pb.PublishRequest, size: int) -> bool:
-    """Whether a call may share its batch. A request_id is the batch's, and so is an expected offset."""
-    return size <= MAX_CALL_BYTES and not request.request_id and not request.HasField("expected_offset")
+    """Whether a call may share its batch. A request_id is the batch's, and so is an expected offset.
+
+    So is a negative timestamp: -1 means that retention counts from the append, but only if no record of the batch has a
+    time. And only timestamps that are not negative are always near enough to each other for one batch.
+    """
+    if size > MAX_CALL_BYTES or request.request_id or request.HasField("expected_offset"):
+        return False
+    for record in request.records:  # noqa: SIM110  the hot path: a generator costs more
+        if record.timestamp_ms < 0:
+            return False
+    return True
 
 
-def _batches(waiting: list[_Call]) -> Iterator[list[_Call]]:
+def _batches(waiting: Iterable[_Call]) -> Iterator[list[_Call]]:
     """Divide what waits into batches of the right size."""
     calls: list[_Call] = []
     size = 0
     for call in waiting:
-        if calls and size + call.size > min(MAX_SHARED_BYTES, call.topic.config.max_batch_bytes // 2):
+        if calls and size + call.size > min(MAX_SHARED_BYTES, call.own.topic.config.max_batch_bytes // 2):
             yield calls
             calls, size = [], 0
         calls.append(call)
@@ -165,23 +241,25 @@ def _batches(waiting: list[_Call]) -> Iterator[list[_Call]]:
         yield calls
 
 
-def _joined(calls: list[_Call]) -> pb.PublishRequest:
-    """Return one request with the records of all."""
-    first = calls[0].request
-    if len(calls) == 1:
-        return first
-    joined = pb.PublishRequest(topic=first.topic, partition=first.partition)
-    for call in calls:
-        joined.records.extend(call.request.records)
-    return joined
+def _leave(lane: _Lane, call: _Call) -> None:
+    """Take a call that has ended out of its lane or its batch."""
+    batch = call.batch
+    if batch is None:
+        del lane.waiting[call]
+    elif call in batch.calls:
+        del batch.calls[call]
+        if not batch.calls:
+            batch.task.cancel()
 
 
-def _expire(call: _Call) -> None:
-    if call.is_sent:
+def _expire(lane: _Lane, call: _Call) -> None:
+    """End a call at its deadline, with what has kept it."""
+    if call.batch is not None and call.batch.sent:
         _fail(call, PenstockError(Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the records in time"))
-    else:
-        text = "the partition did not take earlier records in time, and these were not sent; try again"
-        _fail(call, PenstockError(Reason.OVERLOADED, text))
+        return
+    refusals = [batch.refusal for batch in (lane.under_way if call.batch is None else [call.batch]) if batch.refusal]
+    late = Reason.OVERLOADED, "the partition did not take earlier records in time, and these were not sent; try again"
+    _fail(call, PenstockError(*(refusals[0] if refusals else late)))
 
 
 def _fail(call: _Call, error: BaseException) -> None:

@@ -76,10 +76,12 @@ class Request(NamedTuple):
 class _Answer:
     """The place of a response in the order."""
 
-    __slots__ = ("buffers", "future", "request")
+    __slots__ = ("buffers", "future", "is_little", "request")
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: Request, *, is_little: bool) -> None:
         self.request = request
+        self.is_little = is_little
+        """How a Produce counts in the node (see turns)."""
         self.future: asyncio.Future[Any] | None = None
         self.buffers: Sequence[Buffer] | None = None
 
@@ -252,9 +254,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.info.queued = len(self._waiting)
 
     def _begin(self, request: Request) -> None:
-        answer = _Answer(request)
+        answer = _Answer(request, is_little=self._turns.begin())
         self._running.append(answer)
-        self._turns.begin()
         shared, info = self._shared, self.info
         shared.counts.begin(request.api.name)
         try:
@@ -280,7 +281,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         request = answer.request
         if request.api.key == throttling.PRODUCE:
-            self._turns.answered(request.size)
+            self._turns.answered(request.size, is_little=answer.is_little)
         if self.is_stranger and self.info.identity is not None:
             self._frames.limit = frames.MAX_FRAME_BYTES
         try:

@@ -15,36 +15,47 @@ class Turns:
         self._on_turn = on_turn
         self._running = 0
         """Bytes of requests that have begun and are not answered."""
+        self._running_little = 0
+        """Of these."""
         self._granted = 0
         """Bytes of the next request, once the node has counted it."""
+        self._is_little = False
+        """How the next request is counted."""
         self._waiting: asyncio.Task[None] | None = None
 
     def may_begin(self, size: int) -> bool:
         """Return whether it is the turn of the next request. If not, it is in line. May be asked again."""
         if not self._granted and self._waiting is None:
-            is_little = size + self._running <= LITTLE_BYTES
+            is_little = self._is_little = size + self._running <= LITTLE_BYTES
             if self._of_node.enter(size, is_little=is_little):
                 self._granted = size
             else:
                 self._waiting = asyncio.create_task(self._wait(size, is_little=is_little))
         return bool(self._granted)
 
-    def begin(self) -> None:
-        """The request whose turn it is has begun."""
+    def begin(self) -> bool:
+        """The request whose turn it is has begun. Return whether it counts as little."""
         self._running += self._granted
+        if self._is_little:
+            self._running_little += self._granted
         self._granted = 0
+        return self._is_little
 
-    def answered(self, size: int) -> None:
-        """A request that had begun is answered."""
+    def answered(self, size: int, *, is_little: bool) -> None:
+        """A request that had begun is answered. `is_little`: what `begin` has returned for it."""
         self._running -= size
-        self._of_node.remove(size)
+        if is_little:
+            self._running_little -= size
+        self._of_node.remove(size, is_little=is_little)
 
     def close(self) -> None:
         """The connection has ended: leave the line, and give back all room."""
         if self._waiting is not None:
             self._waiting.cancel()
-        size, self._running, self._granted = self._running + self._granted, 0, 0
-        self._of_node.release(size)
+        self.begin()
+        size, little, self._running, self._running_little = self._running, self._running_little, 0, 0
+        self._of_node.release(little, is_little=True)
+        self._of_node.release(size - little)
 
     async def _wait(self, size: int, *, is_little: bool) -> None:
         if not self._of_node.enter(size, is_little=is_little):  # room may have come before this task began

@@ -146,7 +146,10 @@ async def test_a_leader_that_lets_a_request_wait_and_says_so_is_not_silent(bench
     assert bench.stream.silence_ms() == 60_000
     await bench.stream._read(answers())
     bench.clock.now_ms += 500
-    assert (bench.stream.silence_ms(), bench.stream.hindrance()) == (500, None)
+    assert bench.stream.silence_ms() == 500
+    assert bench.stream.hindrance().reason is Reason.OVERLOADED, "the cause, if a batch runs out of time now"
+    bench.clock.now_ms += IN_LINE_MS
+    assert bench.stream.hindrance() is None
 
 
 @pytest.mark.parametrize("is_busy", [False, True])

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from penstock.node.guard.quotas.meter import UNLIMITED
+from penstock.node.listeners.kafka.turns import Turns
 from penstock.node.network.unanswered import LEAST_BYTES, LITTLE_BYTES, Unanswered
 from penstock.node.partitions import AppendResult, Done
 from penstock.node.services import producer_service
@@ -132,9 +133,10 @@ async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for
     ends = [asyncio.Event() for _ in range(6)]
 
     async def call(number: int) -> None:
-        async with unanswered.holding(400):
-            served.append(number)
-            await ends[number].wait()
+        await unanswered.hold(400)
+        served.append(number)
+        await ends[number].wait()
+        unanswered.remove(400, is_little=True)
 
     calls = [asyncio.create_task(call(number)) for number in range(6)]
     await settle()
@@ -163,3 +165,62 @@ async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> N
 
     await unanswered.turn(MIB, is_little=False, every_s=0, waits_on=wait_on)
     assert unanswered.used == 2 * LEAST_BYTES + MIB
+
+
+async def test_little_requests_take_no_room_from_large_ones(node) -> None:
+    large, little, *_ = node.clients
+    for _ in range(500):
+        await node.unanswered.hold(60_000)
+    await little.send(100)
+    await large.send(100_000)
+    assert appended(node) == [1, 1, 0, 0]
+    await little.answer()
+    await large.answer()
+    assert (node.unanswered.used, node.unanswered._large_bytes) == (500 * 60_000, 0)
+
+
+async def test_at_the_limit_little_and_large_requests_take_turns() -> None:
+    unanswered = Unanswered(MIB)
+    little = [asyncio.create_task(unanswered.hold(60_000)) for _ in range(30)]
+    large = [asyncio.create_task(unanswered.hold(100_000)) for _ in range(3)]
+
+    async def entered() -> tuple[int, int]:
+        await settle()
+        return sum(call.done() for call in little), sum(call.done() for call in large)
+
+    assert await entered() == (18, 0)
+    unanswered.remove(60_000, is_little=True)
+    assert await entered() == (19, 1)
+    unanswered.remove(100_000)
+    unanswered.remove(60_000, is_little=True)
+    assert await entered() == (20, 2)
+    for call in (*little, *large):
+        call.cancel()
+    await settle()
+
+
+async def test_answers_to_little_requests_do_not_hide_a_partition_that_stands_still() -> None:
+    now_s = 0.0
+    unanswered = Unanswered(64 * MIB, lambda: now_s)
+    assert unanswered.enter(2 * LEAST_BYTES, is_little=False)  # and is never answered
+    assert not unanswered.enter(MIB, is_little=False)
+    for _ in range(100):
+        await unanswered.hold(60_000)
+        unanswered.remove(60_000, is_little=True)
+    now_s += 1
+    assert unanswered.enter(MIB, is_little=False)
+
+
+async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted() -> None:
+    unanswered = Unanswered(64 * MIB)
+    turns, kinds = Turns(unanswered, lambda: None), []
+    for size in (100, 200, MIB, 300):
+        assert turns.may_begin(size)
+        kinds.append(turns.begin())
+    assert kinds == [True, True, False, False]
+    turns.answered(100, is_little=True)
+    turns.answered(MIB, is_little=False)
+    assert turns.may_begin(400)
+    assert (unanswered.used, unanswered._large_bytes) == (900, 300)
+    turns.close()
+    assert (unanswered.used, unanswered._large_bytes) == (0, 0)

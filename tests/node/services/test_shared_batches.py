@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from penstock.node.process.clock import loop_s
-from penstock.node.services.shared_batches import MAX_CALL_BYTES, SharedBatches
+from penstock.node.services.shared_batches import MAX_CALL_BYTES, Batch, SharedBatches
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import PartitionInfo, TopicConfig, TopicInfo
@@ -30,9 +30,8 @@ class Log:
         self.end = 0
         self.shared = SharedBatches(self.append)
 
-    async def append(
-        self, request: pb.PublishRequest, topic: TopicInfo, deadline: float
-    ) -> Sequence[pb.PublishedRecord]:
+    async def append(self, batch: Batch) -> Sequence[pb.PublishedRecord]:
+        request = batch.take()
         values = [record.value for record in request.records]
         self.batches.append(values)
         self.answers.append(asyncio.get_running_loop().create_future())
@@ -50,7 +49,7 @@ class Log:
         return asyncio.ensure_future(self._offsets(request, topic, loop_s() + 60))
 
     async def _offsets(self, request: pb.PublishRequest, topic: TopicInfo, deadline: float) -> list[int]:
-        records = await self.shared.publish(request, request.ByteSize(), topic, deadline)
+        records = await self.shared.publish(Batch(request, topic, deadline), request.ByteSize())
         return [record.offset for record in records]
 
     async def answer(self) -> None:
@@ -64,7 +63,7 @@ class Log:
 
 async def settled() -> None:
     """Let all tasks go on until they wait."""
-    for _ in range(10):
+    for _ in range(20):
         await asyncio.sleep(0)
 
 
