@@ -12,7 +12,7 @@ from penstock.protocol.compression import decompress
 from penstock.protocol.kafka_batch import header_of_kafka, is_kafka, seal_kafka
 from penstock.protocol.kafka_compression import compress_for_kafka
 from penstock.protocol.kafka_records import KafkaRecords, encode_records
-from penstock.protocol.payload import kafka_records
+from penstock.protocol.payload import kafka_records, record_batch_of
 from penstock.storage.types import APPEND_TIME, LogBatch
 from penstock.v1 import common_pb2, record_pb2
 
@@ -104,7 +104,7 @@ def contents_of(batch: LogBatch) -> Contents | None:
 
 def _record_set_contents(batch: LogBatch) -> Contents:
     header = batch.header
-    message = record_pb2.RecordBatch.FromString(batch.payload)
+    message = record_batch_of(batch.payload)
     data = decompress(message.records, message.compression, message.records_size)
     if _is_dense(batch):
         columns = columns_of(data, header.record_count, header.base_timestamp_ms)

@@ -8,6 +8,7 @@ from typing import Any
 
 import google_crc32c
 
+from penstock.protocol.compiled import check_wanted
 from penstock.storage import layout
 from penstock.storage.layout import LogRow
 from penstock.storage.producer_rows import ProducerRows
@@ -23,6 +24,7 @@ def decline(row: object, leader_epoch: int, batches: object, changed: object, ca
 
 
 try:
+    check_wanted()
     from penstock.storage.compiled_appends import prepare_append
 except ImportError:
     prepare_append = decline

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from penstock.client.clock import Clock
 from penstock.client.consumer.cursor import NO_EPOCH, Cursor
@@ -22,12 +23,17 @@ from penstock.client.network.failures import fault_of_stream, hides_status
 from penstock.client.network.final_status import FinalStatus
 from penstock.client.network.retry import Backoff
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.wire_format import Nesting, read_message
 from penstock.v1 import consumer_service_pb2 as pb
 
+METHOD = "/penstock.v1.ConsumerService/Consume"
 RECORDS_CREDIT = 1 << 62
 """Only bytes are limited, not records."""
 LISTEN_MS = 200
 """After gRPC has lost a status during a write, the next call waits so long for a refusal before it writes."""
+_RESPONSE: Nesting = {1: {6: {5: {}}}}
+"""Partitions, their stored batches, and the RecordBatch of each, which is encoded as its producer has done it."""
 
 
 class StreamReader(Protocol):
@@ -115,7 +121,7 @@ class ConsumeStream:
             except UnavailableError:
                 pass
             else:
-                session = _Session(connection.consumer.Consume())
+                session = _Session(_open_call(connection.channel))
                 hit = await self._serve(session)
                 fault = self._explained(session)
                 if session.received and fault is None:
@@ -195,6 +201,9 @@ class ConsumeStream:
         status = FinalStatus(session.call)
         try:
             async for response in session.call:
+                if isinstance(response, PenstockError):
+                    session.fault = response
+                    return
                 session.received = True
                 for consumed in response.partitions:
                     self._take(session, consumed)
@@ -216,3 +225,17 @@ class ConsumeStream:
         if number is not None:
             del self._cursors[number]
         return number
+
+
+def _open_call(channel: grpc.aio.Channel) -> Any:
+    return channel.stream_stream(
+        METHOD, request_serializer=pb.ConsumeRequest.SerializeToString, response_deserializer=_response_of
+    )()
+
+
+def _response_of(data: bytes) -> pb.ConsumeResponse | PenstockError:
+    """Parse a response. The error is returned: gRPC would only log one that is raised, and give None."""
+    try:
+        return read_message(pb.ConsumeResponse, data, _RESPONSE)
+    except DecodeError as error:
+        return PenstockError(Reason.CORRUPT_BATCH, f"a response of the broker cannot be parsed: {error}")

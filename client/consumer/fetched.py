@@ -18,9 +18,12 @@ from penstock.protocol.compiled import read_records
 from penstock.protocol.compression import decompress
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import unrolled
+from penstock.protocol.wire_format import Nesting, read_message
 from penstock.v1 import common_pb2
 from penstock.v1 import record_pb2 as pb
 
+_RECORD_SET: Nesting = {1: {5: {}}}
+"""Records, and their headers."""
 new_record: Callable[..., Record] = tuple.__new__
 """Makes a Record from a tuple of its fields, in half the time of Record(...). The tuple must have all fields."""
 
@@ -115,7 +118,7 @@ class FetchedBatch:
     def _parsed(self, data: bytes) -> Sequence[pb.Record]:
         """Parse the records of the RecordSet from the position on. Raises LogDamagedError."""
         try:
-            records = pb.RecordSet.FromString(data).records
+            records = read_message(pb.RecordSet, data, _RECORD_SET).records
         except DecodeError as error:
             raise self.damaged(f"its records cannot be parsed: {error}") from error
         if self._is_whole:

@@ -14,12 +14,14 @@ from penstock.client.errors import BufferFullError, InvalidRequestError, RecordT
 from penstock.client.producer.collected import RECORD_MEMORY, RECORD_OVERHEAD
 from penstock.client.records import Headers
 from penstock.protocol.batch import NOT_STAMPED, BatchHeader
+from penstock.protocol.compiled import check_wanted
 from penstock.protocol.compression import compress
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import checked_content, checked_timestamp, encode_headers, encode_record_set, unrolled
 from penstock.v1 import record_pb2 as pb
 
 try:
+    check_wanted()
     from penstock.client.producer.compiled_collected import Collected, Memory
 except ImportError:  # not built
     from penstock.client.producer.collected import Collected, Memory

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from penstock.internal.v1 import console_pb2 as pb
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import InvalidBatchError, crc_of, header_of, read
+from penstock.protocol.wire_format import read_message
 from penstock.v1 import common_pb2, record_pb2
 
 SHOWN_KEY_BYTES = 1024
@@ -58,7 +59,7 @@ def search(partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: Want
     found: list[pb.ShownRecord] = []
     records = size = 0
     for stored in batches:
-        batch = record_pb2.RecordBatch.FromString(stored.batch)
+        batch = read_message(record_pb2.RecordBatch, stored.batch, {})
         if not batch.record_count:  # nothing that a consumer gets
             continue
         _check(stored, batch)

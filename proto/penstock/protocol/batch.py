@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 from penstock.protocol.compiled import checked_header
 from penstock.protocol.compression import compress, decompress
 from penstock.protocol.record_set import varint
+from penstock.protocol.wire_format import check_encoding
 from penstock.v1 import record_pb2 as pb
 
 NO_PRODUCER = -1
@@ -127,10 +128,11 @@ def parse(payload: bytes) -> tuple[BatchHeader, pb.RecordBatch]:
     """Parse a serialized batch and check its form and CRC.
 
     Raises InvalidBatchError for a malformed batch (an enum that is unset or unknown, no records, an incomplete producer
-    stamp), and CorruptBatchError if the CRC differs. Producer ids below -1 are reserved for servers (`request_stamp`);
-    a leader refuses them from clients.
+    stamp, an encoding that not all readers take), and CorruptBatchError if the CRC differs. Producer ids below -1
+    are reserved for servers (`request_stamp`); a leader refuses them from clients.
     """
     try:
+        check_encoding(payload)
         batch = pb.RecordBatch.FromString(payload)
     except DecodeError as error:
         raise InvalidBatchError(f"not a RecordBatch: {error}") from error

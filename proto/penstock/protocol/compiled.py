@@ -1,9 +1,11 @@
-"""What is compiled, where it was built (setup.py). Elsewhere its functions always decline."""
+"""What is compiled, where it was built (setup.py). Elsewhere, and with PENSTOCK_PURE=1, its functions decline."""
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 __all__ = [
+    "check_wanted",
     "checked_header",
     "checked_kafka_header",
     "decline",
@@ -54,22 +56,32 @@ def decline_message(form: object, given: Any, /) -> Any:
     del form, given
 
 
+def check_wanted() -> None:
+    """Raise ImportError if the environment has PENSTOCK_PURE=1. Called before a compiled module is imported."""
+    if os.environ.get("PENSTOCK_PURE", "") not in ("", "0"):
+        raise ImportError("PENSTOCK_PURE is set")
+
+
 try:
+    check_wanted()
     from penstock.protocol.compiled_headers import checked_header, checked_kafka_header
 except ImportError:
     checked_header = checked_kafka_header = decline_header
 
 try:
+    check_wanted()
     from penstock.protocol.compiled_messages import read_tuple, write_tuple
 except ImportError:
     read_tuple = write_tuple = decline_message
 
 try:
+    check_wanted()
     from penstock.protocol.compiled_records import read_records
 except ImportError:
     read_records = decline
 
 try:
+    check_wanted()
     from penstock.protocol.compiled_record_set import write_records
 except ImportError:
     write_records = decline_to_write

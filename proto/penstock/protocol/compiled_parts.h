@@ -29,11 +29,12 @@ static inline int read_varint(Span *span, uint64_t *number)
     return 0;
 }
 
-/* Read the length of a field and its content. */
+/* Read the length of a field and its content. A padded length is declined: libraries disagree about those. */
 static inline int read_content(Span *span, Span *content)
 {
     uint64_t size;
-    if (!read_varint(span, &size) || size > (uint64_t)(span->end - span->at))
+    const uint8_t *start = span->at;
+    if (!read_varint(span, &size) || size > (uint64_t)(span->end - span->at) || (span->at - start > 1 && !span->at[-1]))
         return 0;
     content->at = span->at;
     content->end = span->at += size;

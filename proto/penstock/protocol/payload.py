@@ -37,6 +37,7 @@ from penstock.protocol.kafka_compression import compress_for_kafka, decompress_f
 from penstock.protocol.kafka_records import KafkaRecords, decode_records
 from penstock.protocol.limits import MAX_RECORDS_SIZE
 from penstock.protocol.transcoding import to_kafka_records, to_record_set
+from penstock.protocol.wire_format import read_message
 from penstock.v1 import record_pb2 as pb
 
 _NOT_A_RECORD_SET = b"\x0b"
@@ -80,7 +81,7 @@ def check_payload(payload: bytes) -> BatchHeader:
 
 def _parsed(payload: bytes) -> pb.RecordBatch:
     try:
-        return pb.RecordBatch.FromString(payload)
+        return read_message(pb.RecordBatch, payload, {})
     except DecodeError as error:
         raise InvalidBatchError(f"not a RecordBatch: {error}") from error
 

@@ -6,12 +6,14 @@ from collections.abc import AsyncIterator, Callable
 from types import SimpleNamespace
 from typing import Any
 
+import grpc
 import pytest
 
 from penstock.client.clock import SystemClock
 from penstock.client.consumer.consume_stream import ConsumeStream
 from penstock.client.consumer.cursor import Cursor
 from penstock.client.records import TopicPartition
+from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb
 from tests.client.conftest import until
 
@@ -66,7 +68,7 @@ class Broker:
         self._breaks = breaks
 
     async def ready(self, address: str) -> Any:
-        return SimpleNamespace(consumer=SimpleNamespace(Consume=self._consume))
+        return SimpleNamespace(channel=SimpleNamespace(stream_stream=lambda *_, **__: self._consume))
 
     def _consume(self) -> Call:
         self.calls.append(Call((lambda _: False) if self.calls else self._breaks))
@@ -92,3 +94,31 @@ async def test_a_partition_is_assigned_again_whatever_was_being_written_when_the
         running.cancel()
         await asyncio.wait([running])
     assert len(broker.calls) == 2
+
+
+async def test_a_response_that_cannot_be_parsed_is_a_fault_of_the_stream() -> None:
+    async def consume(requests: Any, context: Any) -> AsyncIterator[bytes]:
+        async for request in requests:
+            if request.HasField("assign"):
+                yield b"\x0a\x01\xff"
+
+    handler = grpc.stream_stream_rpc_method_handler(consume, pb.ConsumeRequest.FromString)
+    server = grpc.aio.server(
+        handlers=[grpc.method_handlers_generic_handler("penstock.v1.ConsumerService", {"Consume": handler})]
+    )
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    faults: asyncio.Queue[Any] = asyncio.Queue()
+    reader: Any = SimpleNamespace(broken=lambda _, cursors, fault: faults.put_nowait((cursors, fault)))
+    stream = ConsumeStream("leader", reader, pb.ConsumeStart(), 1_000, SystemClock())
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        broker: Any = SimpleNamespace(ready=lambda _: asyncio.sleep(0, SimpleNamespace(channel=channel)))
+        running = asyncio.create_task(stream.run(broker, random.Random(1)))
+        stream.assign(FIRST)
+        try:
+            cursors, fault = await asyncio.wait_for(faults.get(), 60)
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
+            await server.stop(None)
+    assert (cursors, fault.reason) == ([FIRST], Reason.CORRUPT_BATCH)

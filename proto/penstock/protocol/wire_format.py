@@ -1,0 +1,91 @@
+"""Protobuf's wire format, where its libraries disagree about it. Pure.
+
+A batch is stored as its producer has encoded it, and readers parse it with whatever library they have. One takes a
+length of ten bytes, the next version of it only five. So what a leader accepts must not depend on its own library
+(`check_encoding`), and what an earlier version has stored must not depend on the reader's (`read_message`).
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import TypeAlias, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from penstock.protocol.record_set import varint
+
+M = TypeVar("M", bound=Message)
+Nesting: TypeAlias = Mapping[int, "Nesting"]
+"""By their numbers, the fields of a message that are messages, and theirs."""
+
+MAX_FIELDS = 64
+"""Of a batch. It has 12 today."""
+_VARINT, _LENGTH, _START_GROUP, _END_GROUP = 0, 2, 3, 4
+_VARINT_BYTES = 10
+_FIXED_BYTES = {1: 8, 5: 4, _START_GROUP: 0, _END_GROUP: 0}
+
+
+def check_encoding(data: bytes) -> None:
+    """Raise DecodeError unless all libraries read this message alike. Does not look into the values of its fields."""
+    numbers = set()
+    for tag, start, end, is_padded in _fields(data):
+        number = tag >> 3
+        if is_padded:
+            raise DecodeError(f"the tag or the length of field {number} is not written in its shortest form")
+        if tag & 7 in (_START_GROUP, _END_GROUP):  # they nest, and each library has its own limit for the depth
+            raise DecodeError(f"field {number} is a group")
+        if tag & 7 == _VARINT and end - start == _VARINT_BYTES and data[end - 1] > 1:
+            raise DecodeError(f"the value of field {number} has more than 64 bits")
+        if number in numbers:
+            raise DecodeError(f"field {number} is written twice")
+        numbers.add(number)
+        if len(numbers) > MAX_FIELDS:
+            raise DecodeError(f"it has more than {MAX_FIELDS} fields")
+
+
+def read_message(kind: type[M], data: bytes, nesting: Nesting) -> M:
+    """Parse a message, also if the installed library refuses its padded tags or lengths. Raises DecodeError."""
+    try:
+        return kind.FromString(data)
+    except DecodeError:
+        return kind.FromString(_shortened(data, nesting))
+
+
+def _shortened(data: bytes, nesting: Nesting) -> bytes:
+    """Return the same message with all tags and lengths in their shortest form."""
+    short = bytearray()
+    for tag, start, end, _ in _fields(data):
+        value = data[start:end]
+        short += varint(tag)
+        if tag & 7 == _LENGTH:
+            value = _shortened(value, nesting[tag >> 3]) if tag >> 3 in nesting else value
+            short += varint(len(value))
+        short += value
+    return bytes(short)
+
+
+def _fields(data: bytes) -> Iterator[tuple[int, int, int, bool]]:
+    """Yield of each field its tag, where its value starts and ends, and whether tag or length are padded."""
+    end = 0
+    while end < len(data):
+        tag, start, is_padded = _varint_at(data, end)
+        if tag & 7 == _VARINT:
+            _, end, _ = _varint_at(data, start)
+        elif tag & 7 == _LENGTH:
+            size, start, is_length_padded = _varint_at(data, start)
+            end, is_padded = start + size, is_padded or is_length_padded
+        elif tag & 7 in _FIXED_BYTES:
+            end = start + _FIXED_BYTES[tag & 7]
+        else:
+            raise DecodeError(f"field {tag >> 3} has the unknown wire type {tag & 7}")
+        if end > len(data):
+            raise DecodeError(f"field {tag >> 3} is cut off")
+        yield tag, start, end, is_padded
+
+
+def _varint_at(data: bytes, at: int) -> tuple[int, int, bool]:
+    """Return a number, where it ends, and whether it is padded."""
+    number = 0
+    for place, byte in enumerate(data[at : at + _VARINT_BYTES]):
+        number |= (byte & 0x7F) << 7 * place
+        if byte < 0x80:
+            return number, at + place + 1, place > 0 and not byte
+    raise DecodeError(f"the number at byte {at} does not end")
