@@ -67,18 +67,37 @@ class Sent:
 
 @dataclass(slots=True)
 class Appended:
-    """A call of `Producer.append`: all of its values as one batch, or none."""
+    """A call of `Producer.append`, or the part of a Publish for one partition: all of its values in a row, or none."""
 
     client: str
     values: tuple[bytes, ...]
     topic: str
-    partition: int
+    partition: int | None
+    """None: its key decides, and no answer has named it."""
     expected_offset: int | None
     began: float
     ended: float = 0.0
     outcome: Outcome = Outcome.OPEN
     offsets: tuple[int, ...] = ()
     error: str = ""
+
+
+@dataclass(slots=True)
+class Handled:
+    """The time in which a node had a call of Publish open, of a client or of another node."""
+
+    host: str
+    values: tuple[bytes, ...]
+    began: float
+    ended: float = float("inf")
+
+
+class Attempt(NamedTuple):
+    """A node has sent records of Publish to their leader, or has given them to its own log."""
+
+    host: str
+    values: tuple[bytes, ...]
+    time: float
 
 
 @dataclass(slots=True)
@@ -163,6 +182,8 @@ class History:
     def __init__(self) -> None:
         self.sent: list[Sent] = []
         self.appended: list[Appended] = []
+        self.handled: list[Handled] = []
+        self.attempts: list[Attempt] = []
         self.readings: list[Reading] = []
         self.ends: list[EndSeen] = []
         self.changes: list[TopicChange] = []
@@ -186,7 +207,7 @@ class History:
                 yield Spot(sent.topic_id, sent.at_partition), sent.topic, sent.offset, sent.value
         for append in self.appended:
             topic_id = self.topic_of(append.topic, content)
-            if append.outcome is Outcome.ACKED and topic_id is not None:
+            if append.outcome is Outcome.ACKED and topic_id is not None and append.partition is not None:
                 for offset, value in zip(append.offsets, append.values, strict=True):
                     yield Spot(topic_id, append.partition), append.topic, offset, value
 
@@ -368,6 +389,24 @@ class DefinitelyFailedIsAbsent:
                 raise Violation(f"{row.value!r} failed ({failed[row.value]}), it is at {spot}@{row.offset} in {where}")
 
 
+class NothingSentAfterItsCall:
+    """A node sends or appends a record of Publish only while a call that has brought it there is open.
+
+    No client can tell this from a slow network. But a record that waits for a leader after its caller has left may
+    overwrite what that caller has written since.
+    """
+
+    def check(self, history: History, content: Content) -> None:
+        calls: dict[tuple[str, bytes], list[Handled]] = {}
+        for call in history.handled:
+            for value in call.values:
+                calls.setdefault((call.host, value), []).append(call)
+        for host, values, time in history.attempts:
+            for value in values:
+                if not any(call.began <= time <= call.ended for call in calls.get((host, value), ())):
+                    raise Violation(f"{host} sent {value!r} at {time:.3f}, when no call with it was open there")
+
+
 class MetadataReadYourWrites:
     """An acknowledged creation, deletion or growth is seen by later reads of the same client, and in the end."""
 
@@ -416,6 +455,7 @@ RULES: tuple[type[Rule], ...] = (
     EndNeverGoesBack,
     ConditionalAppendExact,
     DefinitelyFailedIsAbsent,
+    NothingSentAfterItsCall,
     MetadataReadYourWrites,
 )
 

@@ -1,16 +1,25 @@
 """Programs without a client library: they call Publish at any node, several of them at once."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+import contextlib
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
 
+from penstock.internal.v1.forward_pb2_grpc import ForwardServiceStub
+from penstock.node.services import publish
+from penstock.node.services.publish import Publisher
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome as Effect
 from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1 import producer_service_pb2_grpc
-from tests.simulation.cluster.history import Appended, Outcome
+from tests.simulation.cluster.history import Appended, Attempt, Handled, History, Outcome
 from tests.simulation.cluster.process import ClientProcess, Site, Topics
+from tests.simulation.kernel.scheduler import Scheduler
 
 EXPLAINED = frozenset(
     {
@@ -28,15 +37,17 @@ EXPLAINED = frozenset(
 )
 """Errors that faults explain, or other writers."""
 AT_ONCE = 5
+KEYS = [b"published-%d" % number for number in range(8)]
 PATIENCE_S = 4.0
 """How long a call with a request_id is repeated."""
 
 
 class PublishingClient(ClientProcess):
-    """Makes some calls at once, mostly for one partition, so that they share batches. Some of them have a request_id
-    and are repeated, also at other nodes, until there is an answer. Some cannot succeed, and some callers give up."""
+    """Makes some calls at once, so that they share batches: for one partition, or with keys for several. Some of them
+    have a request_id and are repeated, also at other nodes, until there is an answer. Some cannot succeed, some have
+    odd timestamps, and some callers give up: by a deadline, or by cancelling."""
 
-    def __init__(self, site: Site, topics: Topics, *, per_s: float = 4.0, limit: int = 150) -> None:
+    def __init__(self, site: Site, topics: Topics, *, per_s: float = 4.0, limit: int = 200) -> None:
         super().__init__(site)
         self.topics = topics
         self._per_s = per_s
@@ -48,9 +59,11 @@ class PublishingClient(ClientProcess):
         dial = self.dependencies().dial
         channels = [dial(address, None, ()) for address in self.site.bootstrap.split(",")]
         self._stubs = [producer_service_pb2_grpc.ProducerServiceStub(channel) for channel in channels]
+        calls = []  # none waits for another: most calls during a fault would never be made
         while await self.pause(1 / self._per_s) and self._count < self._limit:
             node = self.rng.randrange(len(channels))
-            await asyncio.gather(*(self._publish(request, node) for request in self._requests()))
+            calls += [asyncio.create_task(self._publish(request, node)) for request in self._requests()]
+        await asyncio.gather(*calls)
         await self.stopping.wait()
         for channel in channels:
             await channel.close()
@@ -61,48 +74,110 @@ class PublishingClient(ClientProcess):
         topic = rng.choice(list(self.topics.counts))
         partition = rng.randrange(self.topics.counts[topic])
         for _ in range(rng.randint(1, AT_ONCE)):
-            request = pb.PublishRequest(topic=topic, partition=partition)
-            for _ in range(rng.choice((1, 1, 1, 3))):
+            request = pb.PublishRequest(topic=topic)
+            if self.topics.counts[topic] > 1 and rng.random() < 0.5:
+                keys = sorted(rng.choices(KEYS, k=rng.choice((2, 3, 4))))
+            else:
+                keys, request.partition = KEYS[:1] * rng.choice((1, 1, 1, 3)), partition
+                if rng.random() < 0.1:
+                    request.expected_offset = 1
+            for key in keys:
                 self._count += 1
-                request.records.add(key=b"published", value=b"%s-%d" % (self.name.encode(), self._count))
-            if rng.random() < 0.4:
+                request.records.add(key=key, value=b"%s-%d" % (self.name.encode(), self._count))
+            if rng.random() < 0.3:
                 request.request_id = self._unique()
-            if rng.random() < 0.1:
-                request.expected_offset = 1
+            elif len(keys) == 1 and rng.random() < 0.1:
+                request.records[0].timestamp_ms = rng.choice((-1, -(2**63)))
             yield request
 
     async def _publish(self, request: pb.PublishRequest, node: int) -> None:
-        values = tuple(record.value for record in request.records)
+        partition = request.partition if request.HasField("partition") else None
         expected = request.expected_offset if request.HasField("expected_offset") else None
-        append = Appended(self.name, values, request.topic, request.partition, expected, self.now)
-        self.history.appended.append(append)
+        parts = [
+            Appended(self.name, tuple(record.value for record in records), request.topic, partition, expected, self.now)
+            for _, records in groupby(request.records, key=lambda record: record.key)
+        ]
+        self.history.appended += parts
         give_up = self.now + PATIENCE_S
+        is_repeated = request.request_id and partition is not None  # a key has another one after a topic has grown
         is_wrong = not request.request_id and expected is None and self.rng.random() < 0.1
         if is_wrong:
             request.records[-1].timestamp_ms = 1 << 60  # unless the topic has append times
         while True:
-            outcome = await self._ask(request, node, append, is_wrong=is_wrong)
-            if append.outcome is not Outcome.UNKNOWN or outcome is Outcome.ACKED:
-                append.outcome = outcome  # what is refused later says nothing of an attempt that was not answered
-            if outcome is Outcome.ACKED or not request.request_id or self.now > give_up or self.stopping.is_set():
+            outcome = await self._ask(request, node, parts, is_wrong=is_wrong)
+            for part in parts:
+                if part.outcome is not Outcome.UNKNOWN or outcome is Outcome.ACKED:
+                    part.outcome = outcome  # what is refused later says nothing of an attempt that was not answered
+            if outcome is Outcome.ACKED or not is_repeated or self.now > give_up or self.stopping.is_set():
                 break
             node = self.rng.randrange(len(self._stubs))
             await asyncio.sleep(0.2 * self.rng.random())
-        append.ended = self.now
-        self.trace(values, append.outcome.value, append.offsets)
+        for part in parts:
+            part.ended = self.now
+            self.trace(part.values, part.outcome.value, part.offsets)
 
-    async def _ask(self, request: pb.PublishRequest, node: int, append: Appended, *, is_wrong: bool) -> Outcome:
+    async def _ask(self, request: pb.PublishRequest, node: int, parts: list[Appended], *, is_wrong: bool) -> Outcome:
         """Make one call."""
         sent = pb.PublishRequest.FromString(request.SerializeToString())
-        call = self._stubs[node].Publish(sent, timeout=self.rng.choice((0.05, 0.5, 2.0, 10.0)))
+        patience_s, cancels = self.rng.choice((0.05, 0.5, 2.0, 10.0)), self.rng.random() < 0.4
         try:
-            response = await answer_of(call)
+            async with asyncio.timeout(patience_s if cancels else None):
+                response = await answer_of(self._stubs[node].Publish(sent, timeout=None if cancels else patience_s))
+        except TimeoutError:
+            return Outcome.UNKNOWN
         except PenstockError as error:
-            append.error = str(error)
+            for part in parts:
+                part.error = str(error)
             if error.reason not in EXPLAINED and not (is_wrong and error.reason is Reason.INVALID_TIMESTAMP):
-                self.fault(f"publishing {append.values!r}: {error}", error)
+                self.fault(f"publishing {_values(request.records)!r}: {error}", error)
             return Outcome.UNKNOWN if error.outcome is Effect.UNKNOWN else Outcome.FAILED
-        if [record.partition for record in response.records] != [append.partition] * len(append.values):
-            self.fault(f"{append.values!r} was published to another partition")
-        append.offsets = tuple(record.offset for record in response.records)
+        placed = iter(response.records)
+        for part in parts:
+            records = [next(placed) for _ in part.values]
+            part.partition = records[0].partition if part.partition is None else part.partition
+            if {record.partition for record in records} != {part.partition}:
+                self.fault(f"{part.values!r} was published to another partition")
+            part.offsets = tuple(record.offset for record in records)
         return Outcome.ACKED
+
+
+def _values(records: Iterable[Any]) -> tuple[bytes, ...]:
+    return tuple(record.value for record in records)
+
+
+@contextlib.contextmanager
+def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
+    """While this lasts, the history is told when nodes have calls of Publish open, and when they send their records."""
+    build = publish.build
+
+    def host() -> str:
+        return str(getattr(asyncio.get_running_loop(), "name", ""))
+
+    def handled(handle: Any) -> Any:
+        async def call(publisher: Publisher, request: pb.PublishRequest, *more: Any) -> Any:
+            history.handled.append(noted := Handled(host(), _values(request.records), scheduler.now))
+            try:
+                return await handle(publisher, request, *more)
+            finally:
+                noted.ended = scheduler.now
+
+        return call
+
+    def note_and_build(records: Any, **more: Any) -> Any:
+        history.attempts.append(Attempt(host(), _values(records), scheduler.now))
+        return build(records, **more)
+
+    def stub(channel: Any) -> Any:
+        def forward(request: Any, **more: Any) -> Any:
+            history.attempts.append(Attempt(host(), _values(request.publish.records), scheduler.now))
+            return ForwardServiceStub(channel).ForwardPublish(request, **more)
+
+        return SimpleNamespace(ForwardPublish=forward)
+
+    with (
+        mock.patch.object(Publisher, "publish", handled(Publisher.publish)),
+        mock.patch.object(Publisher, "append_here", handled(Publisher.append_here)),
+        mock.patch.object(publish, "build", note_and_build),
+        mock.patch.object(publish, "forward_pb2_grpc", SimpleNamespace(ForwardServiceStub=stub)),
+    ):
+        yield

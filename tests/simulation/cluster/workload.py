@@ -1,6 +1,7 @@
 """The clients of a world: who runs, and the order in which they end."""
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -8,7 +9,7 @@ from typing import TYPE_CHECKING
 from penstock.client import NewRecord, PenstockError, Producer
 from penstock.internal.v1 import controller_pb2
 from penstock.protocol.errors import PenstockError as ProtocolError
-from tests.simulation.cluster import cleaning, copying, kept
+from tests.simulation.cluster import cleaning, copying, kept, python_twins
 from tests.simulation.cluster import history as rules
 from tests.simulation.cluster.clients import (
     AdminClient,
@@ -26,7 +27,7 @@ from tests.simulation.cluster.grouping import TWIN, MemberClient
 from tests.simulation.cluster.history import Appended, Content, History, Outcome
 from tests.simulation.cluster.maintenance import Maintenance
 from tests.simulation.cluster.outage import Outage
-from tests.simulation.cluster.publishing import PublishingClient
+from tests.simulation.cluster.publishing import PublishingClient, watched
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
@@ -99,6 +100,8 @@ class Workload:
         self.outage, self.maintenance = Outage(world), Maintenance(world)
         self.reader = FinalReader(self._site("reader"), finds_times=options.cleanup)
         self._step = 0
+        self._in_place = contextlib.ExitStack()
+        """What is replaced in the product from `start` to `close`."""
         self._draw_cleanup = cleaning.draw_restless_config if options.restless else cleaning.draw_config
         self._min_isr = (1, 2, 2, 3) if options.single_copies else (2, 2, 2, 3)
 
@@ -126,6 +129,9 @@ class Workload:
 
     def start(self) -> None:
         """Make the topics; the others follow when they are there."""
+        self._in_place.enter_context(python_twins.in_place(self._world.seed))
+        if self._world.options.publishers:
+            self._in_place.enter_context(watched(self.history, self._world.scheduler))
         self.admin.start()
         rng = self._world.scheduler.rng("topics")
         for name, partitions in zip(TOPICS, (self._world.options.partitions, 1), strict=True):
@@ -236,6 +242,7 @@ class Workload:
         return self.admin, *self.clients, *self.members, *self.copiers, *last
 
     def close(self) -> None:
+        self._in_place.close()
         for client in self._every():
             if client.incarnation:
                 client.loop.close()

@@ -1,0 +1,69 @@
+"""Deliberate bugs in Publish, by which one caller or partition decides for others. Whole-system worlds find each."""
+
+from penstock.node.services import admission, publish, publish_messages, shared_batches
+from penstock.node.services.shared_batches import _SharedBatch
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import producer_service_pb2 as pb
+from tests.simulation.cluster import mutants
+from tests.simulation.cluster.mutants import Mutant
+from tests.simulation.cluster.plan import options_of
+
+WORLDS = "cluster"
+_error_of_call = publish_messages._error_of_call
+
+
+def caught(mutant, seeds):
+    """Return the first of these seeds whose world shows the bug. Worlds without callers of Publish are left out."""
+    return mutants.caught(mutant, (seed for seed in seeds if options_of(seed).publishers))
+
+
+def _first_error(failures, parts):
+    return failures[0] if len(failures) == parts else _error_of_call(failures, parts)
+
+
+def _takes_all(self):
+    self.refusal, self.sent = None, list(self.calls)
+    records = [record for call in self.sent for record in call.own.request.records]
+    return pb.PublishRequest(topic=self.request.topic, partition=self.request.partition, records=records)
+
+
+def _leaves_only_a_lane(lane, call):
+    lane.waiting.pop(call, None)
+
+
+def _any_timestamp_shares(request, size):
+    return size <= shared_batches.MAX_CALL_BYTES and not request.request_id and not request.HasField("expected_offset")
+
+
+def _any_distance(*arguments):
+    try:
+        admission.check_records(*arguments)
+    except PenstockError as error:
+        if error.reason is not Reason.INVALID_TIMESTAMP or error.metadata:  # the topic's limits name themselves
+            raise
+
+
+MUTANTS = (
+    Mutant(
+        "first error counts",
+        "Publish",
+        "if all partitions of a call fail, it has the error of the first, though another one may have appended",
+        300,
+        ((publish_messages, "_error_of_call", _first_error),),
+    ),
+    Mutant(
+        "callers stay in their batch",
+        "Publish",
+        "a batch that waits for its leader is sent with the records of callers who have left",
+        100,
+        ((_SharedBatch, "take", _takes_all), (shared_batches, "_leave", _leaves_only_a_lane)),
+    ),
+    Mutant(
+        "any timestamp shares",
+        "Publish",
+        "a timestamp that is too far from the others fails all calls of its batch",
+        100,
+        ((shared_batches, "may_share", _any_timestamp_shares), (publish, "check_records", _any_distance)),
+    ),
+)
