@@ -179,4 +179,7 @@ class _Trimming:
         if not (
             is_retriable(error) or is_unknown(error) or gone
         ):  # gone: this node may have old metadata; see end_deleted
+            if partition in self._unknown:  # a refusal says nothing about the attempts before it
+                text = f"an earlier attempt was not answered; last error: {error}"
+                error = OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, text)
             self.done[partition] = TrimmedPartition(*partition, None, error)

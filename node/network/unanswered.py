@@ -76,6 +76,8 @@ class Unanswered:
         if self.used > self.limit:
             return
         self._has_room.set()
+        if not self._little and not self._large:
+            return
         is_due = self._large and self._is_short()  # asked first: the little ones may fill the node again
         while self._little and self.used <= self.limit:
             self._admit(self._little)

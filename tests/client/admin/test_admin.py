@@ -185,6 +185,16 @@ async def test_trimming_follows_leaders_and_repeats_what_is_unknown(cluster: Clu
     assert not cluster.trim_faults
 
 
+async def test_a_refusal_does_not_deny_what_an_unanswered_trim_has_deleted(cluster: Cluster) -> None:
+    cluster.create("orders")
+    fill(cluster, "orders")
+    cluster.trim_faults.extend([Reason.OUTCOME_UNKNOWN, Reason.ACCESS_DENIED])
+    async with Admin(cluster.bootstrap()) as admin:
+        (done,) = await admin.trim_topic("orders", 1)
+    assert isinstance(done.error, OutcomeUnknownError)
+    assert "ACCESS_DENIED" in str(done.error)
+
+
 async def test_everything_is_what_was_there_when_the_call_began(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
