@@ -1,7 +1,7 @@
-"""Three Kafka brokers on loopback, as a System of benchmarks.system.
+"""Kafka brokers on loopback, and three of them as a System of benchmarks.system.
 
-Owns their processes and the files below the given folder. If the thread that called `start` or `restart` ends without
-`stop`, the brokers are killed.
+Owns their processes and the files below the given folder. If the thread that started the brokers ends without stopping
+them, they are killed.
 """
 
 import os
@@ -12,6 +12,7 @@ import sys
 import time
 import uuid
 from base64 import urlsafe_b64encode
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from benchmarks.peers.kafka import config, jars
@@ -20,6 +21,7 @@ from benchmarks.workloads import Workload
 from penstock.client.local.ports import free_ports
 
 BROKERS = 3
+LOG4J = jars.HERE / "log4j2.properties"
 START_TIMEOUT_S = 90.0
 FORMAT_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
@@ -30,6 +32,83 @@ _SHOWN_CHARACTERS = 2_000
 _Process = subprocess.Popen[bytes]
 
 
+class Brokers:
+    """The processes of a Kafka cluster. Call `format`, then `launch`, and in any case `kill`."""
+
+    def __init__(self, nodes: Sequence[config.Node], jvm: Sequence[str] = config.JVM) -> None:
+        self.bootstrap = ",".join(f"127.0.0.1:{node.port}" for node in nodes)
+        self._nodes = nodes
+        self._jvm = jvm
+        self._processes: dict[str, _Process] = {}
+
+    def format(self, properties: Callable[[config.Node], dict[str, str]]) -> None:
+        """Make each node's folder, with these server.properties. Raises RuntimeError, UnavailableError."""
+        cluster_id = urlsafe_b64encode(uuid.uuid4().bytes).rstrip(b"=").decode()
+        for node in self._nodes:
+            node.folder.mkdir(parents=True)
+            _properties_path(node).write_text(config.properties_text(properties(node)))
+            options = ["format", f"--cluster-id={cluster_id}", f"--config={_properties_path(node)}"]
+            self._processes[node.name] = self._spawn(node, config.FORMATTER, options)
+        for node in self._nodes:
+            if self._processes[node.name].wait(FORMAT_TIMEOUT_S) != 0:
+                raise RuntimeError(f"{node.name} was not formatted:\n{_log_tail(node)}")
+        self._processes = {}
+
+    def launch(self) -> None:
+        """Start the brokers and wait until they are ready. Raises RuntimeError, TimeoutError."""
+        from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
+
+        for node in self._nodes:
+            self._processes[node.name] = self._spawn(node, config.MAIN, [str(_properties_path(node))])
+        deadline = time.monotonic() + START_TIMEOUT_S
+        for node in self._nodes:
+            while not _listens(node):
+                if self._processes[node.name].poll() is not None:
+                    raise RuntimeError(f"{node.name} ended:\n{_log_tail(node)}")
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"{node.name} is not ready:\n{_log_tail(node)}")
+                time.sleep(_POLL_S)
+        Administrator(self.bootstrap).wait_brokers(len(self._nodes))
+
+    def pids(self) -> dict[str, int]:
+        """Return the brokers' process ids."""
+        return {name: process.pid for name, process in self._processes.items()}
+
+    def kill(self) -> None:
+        """Kill the brokers."""
+        for process in self._processes.values():
+            process.kill()
+        for process in self._processes.values():
+            process.wait()
+        self._processes = {}
+
+    def end_in_order(self) -> None:
+        """Stop the brokers so that they can be launched again."""
+        for process in self._processes.values():
+            process.send_signal(signal.SIGTERM)
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        for process in self._processes.values():
+            try:
+                process.wait(max(0.0, deadline - time.monotonic()))
+            except subprocess.TimeoutExpired:
+                process.kill()
+                process.wait()
+        self._processes = {}
+
+    def _spawn(self, node: config.Node, main: str, arguments: list[str]) -> _Process:
+        """Start Java so that it ends with this thread (see `tethered`). Its output goes to the node's log."""
+        command = config.java_command(jars.java(), jars.fetch(), LOG4J, main, arguments, self._jvm)
+        with _log_path(node).open("ab") as log:
+            return subprocess.Popen(  # noqa: S603  Java of this machine, no shell
+                tethered(command),
+                cwd=node.folder,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,  # Ctrl-C reaches only this program, which stops the brokers
+            )
+
+
 class KafkaSystem:
     """See the module; the contract is benchmarks.system.System's."""
 
@@ -37,26 +116,25 @@ class KafkaSystem:
         self.name = name
         self.bootstrap = ""
         self._synced = synced
-        self._nodes: list[config.Node] = []
-        self._processes: dict[str, _Process] = {}
+        self._brokers = Brokers([])
         self._workloads: list[Workload] = []
-        self._java = ""
-        self._jars = Path()
 
     def prepare(self) -> None:
         """Find Java and the Python client, and download the jars."""
         jars.require_client()
-        self._java, self._jars = jars.java(), jars.fetch()
+        jars.java()
+        jars.fetch()
 
     def start(self, folder: Path) -> None:
         """Format and start three brokers. Raises RuntimeError, TimeoutError, and then leaves no process."""
         self.prepare()
-        self._nodes = config.make_nodes(folder, free_ports(2 * BROKERS))
-        self.bootstrap = ",".join(f"127.0.0.1:{node.port}" for node in self._nodes)
+        nodes = config.make_nodes(folder, free_ports(2 * BROKERS))
+        self._brokers = Brokers(nodes)
+        self.bootstrap = self._brokers.bootstrap
         self._workloads = []
         try:
-            self._format()
-            self._launch()
+            self._brokers.format(lambda node: config.broker_properties(node, nodes, synced=self._synced))
+            self._brokers.launch()
             self._run_in()
         except BaseException:
             self.stop()
@@ -82,8 +160,8 @@ class KafkaSystem:
         from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
 
         try:
-            self._end_in_order()
-            self._launch()
+            self._brokers.end_in_order()
+            self._brokers.launch()
             administrator = Administrator(self.bootstrap)
             for workload in self._workloads:
                 administrator.lead_as_assigned(workload, BROKERS)
@@ -94,43 +172,11 @@ class KafkaSystem:
 
     def pids(self) -> dict[str, int]:
         """Return the brokers' process ids."""
-        return {name: process.pid for name, process in self._processes.items()}
+        return self._brokers.pids()
 
     def stop(self) -> None:
         """Kill the brokers. Their data is not needed any more."""
-        for process in self._processes.values():
-            process.kill()
-        for process in self._processes.values():
-            process.wait()
-        self._processes = {}
-
-    def _format(self) -> None:
-        cluster_id = urlsafe_b64encode(uuid.uuid4().bytes).rstrip(b"=").decode()
-        for node in self._nodes:
-            node.folder.mkdir(parents=True)
-            properties = config.broker_properties(node, self._nodes, synced=self._synced)
-            _properties_path(node).write_text(config.properties_text(properties))
-            options = ["format", f"--cluster-id={cluster_id}", f"--config={_properties_path(node)}"]
-            self._processes[node.name] = self._spawn(node, config.FORMATTER, options)
-        for node in self._nodes:
-            if self._processes[node.name].wait(FORMAT_TIMEOUT_S) != 0:
-                raise RuntimeError(f"{node.name} was not formatted:\n{_log_tail(node)}")
-        self._processes = {}
-
-    def _launch(self) -> None:
-        from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
-
-        for node in self._nodes:
-            self._processes[node.name] = self._spawn(node, config.MAIN, [str(_properties_path(node))])
-        deadline = time.monotonic() + START_TIMEOUT_S
-        for node in self._nodes:
-            while not _listens(node):
-                if self._processes[node.name].poll() is not None:
-                    raise RuntimeError(f"{node.name} ended:\n{_log_tail(node)}")
-                if time.monotonic() > deadline:
-                    raise TimeoutError(f"{node.name} is not ready:\n{_log_tail(node)}")
-                time.sleep(_POLL_S)
-        Administrator(self.bootstrap).wait_brokers(BROKERS)
+        self._brokers.kill()
 
     def _run_in(self) -> None:
         from benchmarks.peers.kafka import warming  # noqa: PLC0415  the client may not be installed
@@ -140,31 +186,10 @@ class KafkaSystem:
                 self.create(topic)
         warming.run_in(self.bootstrap)
 
-    def _end_in_order(self) -> None:
-        for process in self._processes.values():
-            process.send_signal(signal.SIGTERM)
-        deadline = time.monotonic() + STOP_TIMEOUT_S
-        for process in self._processes.values():
-            try:
-                process.wait(max(0.0, deadline - time.monotonic()))
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
-        self._processes = {}
 
-    def _spawn(self, node: config.Node, main: str, arguments: list[str]) -> _Process:
-        """Start Java so that it ends with this thread (see `tethered`). Its output goes to the node's log."""
-        command = config.java_command(self._java, self._jars, jars.HERE / "log4j2.properties", main, arguments)
-        tether = [sys.executable, "-I", str(jars.HERE / "tethered.py"), str(os.getpid())]
-        with _log_path(node).open("ab") as log:
-            return subprocess.Popen(  # noqa: S603  Java of this machine, no shell
-                [*tether, *command],
-                cwd=node.folder,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,  # Ctrl-C reaches only this program, which stops the brokers
-            )
+def tethered(command: Sequence[str]) -> list[str]:
+    """Return a command that runs `command`, and is killed when the thread that started it ends."""
+    return [sys.executable, "-I", str(jars.HERE / "tethered.py"), str(os.getpid()), *command]
 
 
 def _properties_path(node: config.Node) -> Path:

@@ -1,5 +1,6 @@
 """The settings of brokers, topics and the JVM that differ from Kafka's defaults, and why. Pure."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +18,7 @@ PERFORMANCE = (
     "-Djava.awt.headless=true",
 )
 """KAFKA_JVM_PERFORMANCE_OPTS of kafka-run-class.sh, without its GC log and JMX."""
+JVM = (*HEAP, *PERFORMANCE)
 MAIN = "kafka.Kafka"
 FORMATTER = "kafka.tools.StorageTool"
 
@@ -96,7 +98,9 @@ def replica_assignment(workload: Workload, brokers: int) -> list[list[int]]:
     ]
 
 
-def java_command(java: str, jars: Path, log4j: Path, main: str, arguments: list[str]) -> list[str]:
+def java_command(
+    java: str, jars: Path, log4j: Path, main: str, arguments: list[str], jvm: Sequence[str] = JVM
+) -> list[str]:
     """Return the command line of a broker or a tool."""
     logging = f"-Dlog4j2.configurationFile={log4j}"
-    return [java, *HEAP, *PERFORMANCE, logging, "-cp", f"{jars}/*", main, *arguments]
+    return [java, *jvm, logging, "-cp", f"{jars}/*", main, *arguments]
