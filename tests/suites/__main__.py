@@ -25,6 +25,7 @@ from tests.suites import (
     running,
     sarama,
 )
+from tests.suites.churn import suite as churn
 from tests.suites.known import Comparison, Known, compare, parse
 from tests.suites.results import Outcome, Result
 
@@ -37,6 +38,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "confluent-kafka": confluent_kafka_suite.run,
     "kafka-go": kafka_go.run,
     "sarama": sarama.run,
+    "churn": churn.run,
 }
 SHOWN_LINES = 15
 """How much is shown of what a failed test said. The logs have everything."""

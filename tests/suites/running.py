@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from penstock.client.local.cluster import DevCluster
+from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import NodePlan, make_plan
 from penstock.client.local.ports import free_ports
 from tests.suites.results import Result, of_pytest
@@ -40,12 +40,18 @@ class _Cluster(DevCluster):
 
 @contextmanager
 def cluster(
-    nodes: int, *, schemas: bool = False, port: int = 0, advertised: Callable[[int], str] = lambda _: ""
+    nodes: int,
+    *,
+    schemas: bool = False,
+    port: int = 0,
+    advertised: Callable[[int], str] = lambda _: "",
+    program: Sequence[str] = PENSTOCKD,
 ) -> Iterator[DevCluster]:
     """Run a new cluster for Kafka's clients, with a schema registry if asked.
 
     `port`: that of the first node, which must be free; 0: any. `advertised` returns the address that clients are told
-    for a node; empty: the node's own. Its files stay until the next one starts, for whoever reads its logs.
+    for a node; empty: the node's own. `program`: the server. Its files stay until the next one starts, for whoever
+    reads its logs.
     """
     home = FOLDER / "cluster"
     shutil.rmtree(home, ignore_errors=True)
@@ -57,7 +63,7 @@ def cluster(
         for node, port in zip(plan.nodes, [port or of_kafka[0], *of_kafka[1:]], strict=True)
     ]
     plan = replace(plan, nodes=tuple(with_kafka))
-    running = _Cluster.create(home, plan.with_schemas(of_schemas) if schemas else plan)
+    running = _Cluster.create(home, plan.with_schemas(of_schemas) if schemas else plan, program)
     try:
         running.start()
         running.wait_serving()
