@@ -38,6 +38,8 @@ EXPLAINED = frozenset(
 """Errors that faults explain, or other writers."""
 AT_ONCE = 5
 KEYS = [b"published-%d" % number for number in range(8)]
+LIMITS_S = (0.3, 30.0)
+"""How long the nodes of a world wait with a call."""
 PATIENCE_S = 4.0
 """How long a call with a request_id is repeated."""
 
@@ -147,14 +149,19 @@ def _values(records: Iterable[Any]) -> tuple[bytes, ...]:
 
 @contextlib.contextmanager
 def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
-    """While this lasts, the history is told when nodes have calls of Publish open, and when they send their records."""
-    build = publish.build
+    """While this lasts, the history is told when nodes have calls of Publish open, and when they send their records.
+
+    In some worlds nodes wait less than callers do, as with a low `produce_timeout_max_ms`. Otherwise a caller has
+    nearly always left before it could hear what has become of its partitions.
+    """
+    build, limit_s = publish.build, scheduler.rng("publish limit").choice(LIMITS_S)
 
     def host() -> str:
         return str(getattr(asyncio.get_running_loop(), "name", ""))
 
     def handled(handle: Any) -> Any:
         async def call(publisher: Publisher, request: pb.PublishRequest, *more: Any) -> Any:
+            publisher.limit_s = min(publisher.limit_s, limit_s)
             history.handled.append(noted := Handled(host(), _values(request.records), scheduler.now))
             try:
                 return await handle(publisher, request, *more)
