@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check record-release lock test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check record-release lock test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -75,14 +75,19 @@ example: $(VENV)/.installed-node ## kill a stream processor at random while it c
 # says PYTHONDONTWRITEBYTECODE: compiling everything in each process takes longer than most tests.
 # A file's tests stay in one process, so that an expensive fixture (a cluster) exists once.
 # One process more than two cores: much of a test is waiting for disks, connections and timeouts.
-TEST_JOBS ?= 3
+# The long tests have a fourth, which takes the time that these leave (tests/scheduling.py).
+TEST_JOBS_DEFAULT := 3
+test-long: TEST_JOBS_DEFAULT := 4
 PYTEST = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode \
-	$(BIN)/python -m pytest --numprocesses $(TEST_JOBS) --dist loadfile --no-loadscope-reorder
+	$(BIN)/python -m pytest --numprocesses $(or $(TEST_JOBS),$(TEST_JOBS_DEFAULT)) --dist loadfile --no-loadscope-reorder
 
-test: $(VENV)/.installed-test $(TOXIPROXY) ## run the tests, without the long ones: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
+test-quick: $(VENV)/.installed-test ## less than a minute: the core of each layer, and real nodes that are killed
+	@$(PYTEST) --quick $(PYTEST_ARGS)
+
+test: $(VENV)/.installed-test $(TOXIPROXY) ## about three minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
 	@$(PYTEST) $(PYTEST_ARGS)
 
-test-long: $(VENV)/.installed-test $(TOXIPROXY) ## run the long tests: whole simulated worlds, faults against real nodes
+test-long: $(VENV)/.installed-test $(TOXIPROXY) ## all other tests, about half an hour: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
 	@$(PYTEST) --long $(PYTEST_ARGS)
 
 suites: $(VENV)/.installed-test ## run the test suites of other projects' Kafka clients and tools: SUITES='franz-go kafka-tools' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
@@ -149,16 +154,16 @@ proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto 
 record-release: $(VENV)/.installed-test ## record in tests/released what a released commit offers, and its data: CHECKOUT=folder (this one)
 	@$(BIN)/python -m tests.released.record '$(or $(CHECKOUT),.)'
 
-test-pythons: ## run the tests on each Python from 3.11 on that is found
+test-pythons: ## `make test` on each Python from 3.11 on that is found
 	@$(PYTHON) tests/pythons.py $(PYTEST_ARGS)
 
 # The same tests with other versions than the locked ones, each in an environment of its own.
 OTHER_VERSIONS = @rm -f $(1)/.installed-test; $(MAKE) --no-print-directory test VENV=$(1) VERSIONS='--upgrade $(2)'
 
-test-newest: ## run the tests with the newest versions of all dependencies that pyproject.toml allows
+test-newest: ## `make test` with the newest versions of all dependencies that pyproject.toml allows
 	$(call OTHER_VERSIONS,.venv-newest)
 
-test-lowest: ## run the tests with the lowest versions that pyproject.toml allows, and the newest of what these need
+test-lowest: ## `make test` with the lowest versions that pyproject.toml allows, and the newest of what these need
 	$(call OTHER_VERSIONS,.venv-lowest,--resolution lowest-direct)
 
 clean: ## remove the virtual environments and what was built

@@ -1,12 +1,16 @@
-"""Settings for all tests, and the choice between the ordinary and the long tests.
+"""Settings for all tests, and the choice among them.
 
-Tests marked `long` (whole simulated worlds, faults against real nodes) run with `--long`, which runs nothing else. If
-only long tests are selected, by file, name or -k, they run without the option too: no command silently runs nothing.
+A run of all tests takes one of the tiers (tiers.py): that of `make test`, or `--long`, or `--quick`. Where tests are
+selected, by path, -k, -m or --last-failed, all of them run but those marked `long`. If only such are selected, they run
+too: no command silently runs nothing.
 """
 
+import fcntl
+import gc
 import os
 import signal
 from collections.abc import Generator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +19,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
+from tests import scheduling, tiers
 from tests.refusing import REFUSING
 
 pytest_plugins = ["tests.nodes"]
@@ -45,30 +50,42 @@ providers._get_local_constants = lambda: Constants() if settings.default.derando
 
 
 TESTS = Path(__file__).parent
-FIRST = (
-    "chaos/test_scenarios.py",
-    "chaos/test_link_faults.py",
-    "chaos/test_disk_faults.py",
-    "cluster/test_compaction.py",
-    "raft/metadata/test_state_properties.py",
-    "simulation/test_runner.py",
-    "storage/test_copying.py",
-    "storage/test_damage.py",
-    "storage/test_model.py",
-)
-"""Files that take longest. They begin first, so that no process of a run is left alone with one at the end."""
-SECOND = ("chaos/", "client/cli/", "cluster/", "deploy/", "kafka/", "released/", "simulation/")
-"""Folders whose files take longer than others: they start nodes and programs, or run simulated worlds."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add --long."""
+    """Add --long and --quick."""
     parser.addoption("--long", action="store_true", help="run the long tests, and only those (make test-long)")
+    parser.addoption("--quick", action="store_true", help="run only a few tests of each layer (make test-quick)")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Refuse two tiers at once, and lower the priority of the process that only computes."""
+    if config.option.long and config.option.quick:
+        raise pytest.UsageError("use either --long or --quick")
+    if config.option.long and getattr(config, "workerinput", {}).get("workerid") == scheduling.BACKGROUND:
+        os.nice(scheduling.NICENESS)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.LongScheduling | None:
+    """See tests.scheduling."""
+    return scheduling.LongScheduling(config, log) if config.option.long and config.option.dist == "loadfile" else None
 
 
 def pytest_report_header(config: pytest.Config) -> str:
-    """Say what happens to the long tests."""
-    return "long tests: only these" if config.option.long else "long tests: left out where others are selected (--long)"
+    """Say which tests run."""
+    if config.option.long or config.option.quick:
+        return f"tests: only the {'long' if config.option.long else 'quick'} ones"
+    if _is_selection(config):
+        return "tests: those marked `long` are left out where others are selected (--long)"
+    return "tests: a first proof of each part; `make test-long` runs all others"
+
+
+def _is_selection(config: pytest.Config) -> bool:
+    """Say whether the command asks for certain tests."""
+    paths = {(config.invocation_params.dir / argument).resolve() for argument in config.args}
+    filters = (config.getoption(name, None) for name in ("keyword", "markexpr", "lf"))
+    return any(filters) or not paths <= {TESTS.resolve(), TESTS.resolve().parent}
 
 
 FRESH_SUMMARY = "FRESH_SUMMARY"
@@ -114,21 +131,61 @@ def pytest_timeout_set_timer(settings: Any) -> Generator[None, object, object]:
     return result
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep what is imported and collected from the garbage collector, which would walk through it again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one process at a time import a file of tests: the others then find its bytecode, and need not compile."""
+    if not (isinstance(collector, pytest.Module) and hasattr(collector.config, "workerinput")):
+        return (yield)
+    with collector.path.open("rb") as file:
+        with suppress(OSError):  # a file system without locks
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import files of which no test will run."""
+    if config.option.long or not collection_path.match("test_*.py") or _is_selection(config):
+        return None
+    return None if tiers.is_needed(_file(collection_path), quick=config.option.quick) else True
+
+
 @pytest.hookimpl(trylast=True)  # after -k and -m have made their choice
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep the long tests or the others, and put the files that take longest first."""
-    long = [item for item in items if item.get_closest_marker("long")]
-    others = [item for item in items if not item.get_closest_marker("long")]
-    for item in long:
-        if item.get_closest_marker("timeout") is None:
+    """Keep the tests of one tier, and put the files that take longest first."""
+    files = {path: _file(path) for path in {item.path for item in items}}
+    is_selection = _is_selection(config)
+    chosen, left_out = [], []
+    for item in items:
+        name, is_marked = f"{files[item.path]}::{item.nodeid.partition('::')[2]}", bool(item.get_closest_marker("long"))
+        is_long = tiers.is_long(name, is_marked=is_marked)
+        if (is_long or is_marked) and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
-    chosen, left_out = (long, others) if config.option.long or not others else (others, long)
-    turns = {path: _turn(path) for path in {item.path for item in chosen}}
+        if config.option.long:
+            is_wanted = is_long or (is_selection and is_marked)
+        elif config.option.quick:
+            is_wanted = not is_long and tiers.is_in(name, tiers.QUICK)
+        else:
+            is_wanted = not (is_marked if is_selection else is_long)
+        (chosen if is_wanted else left_out).append(item)
+    if not chosen and not (config.option.long or config.option.quick):
+        chosen, left_out = left_out, chosen
+    turns = {path: tiers.turn(file) for path, file in files.items()}
     items[:] = sorted(chosen, key=lambda item: turns[item.path])
     config.hook.pytest_deselected(items=left_out)
 
 
-def _turn(file: Path) -> int:
-    """Return when a file of tests begins. Files with the same turn keep their order."""
-    path = file.relative_to(TESTS).as_posix() if file.is_relative_to(TESTS) else ""
-    return 0 if path in FIRST else 1 if path.startswith(SECOND) else 2
+def _file(path: Path) -> str:
+    """Name a file as the entries of tests.tiers do."""
+    return path.relative_to(TESTS).as_posix() if path.is_relative_to(TESTS) else ""
