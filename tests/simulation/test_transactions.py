@@ -76,4 +76,4 @@ def test_rule_31_a_replaced_coordinator_tells_no_old_position() -> None:
     [pytest.param(one, id=one.name, marks=[] if one.name in QUICK_MUTANTS else pytest.mark.long) for one in MUTANTS],
 )
 def test_every_mutant_is_caught(mutant: Mutant) -> None:
-    assert caught(mutant, range(mutant.budget)) is not None
+    assert caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget)) is not None

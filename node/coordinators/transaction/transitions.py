@@ -206,6 +206,8 @@ class Transitions:
 
     def is_of_present_instance(self, state: TransactionState, named: Transaction) -> bool:
         """Whether the present instance of a program may name this: it was told that, and no other has begun since."""
+        if state.taken:  # the transaction that is ending is its predecessor's, and so is the one before
+            return named == state.following
         former = None if state.last is End.FENCED else self._former(state)
         return named in {state.kept, state.unnoticed, former, state.transaction, state.following}
 

@@ -1,9 +1,10 @@
-"""Which requests about transactions may be late, by the connections on which they have come.
+"""Which requests to a coordinator may be late, by the connections on which they have come (rules 45, 46).
 
-Producers that keep their epoch do not say which transaction they end: it is the present one. If they get no answer,
-they close the connection and ask again on another one. What was stuck in the former one may still arrive, and would end
-the next transaction halfway. So a request is refused once if its producer has been heard on a later connection, or
-perhaps at another coordinator, and taken when it comes again on the same one. Nobody repeats what is late (rule 45).
+Many of Kafka's requests do not say what they follow: EndTxn ends whatever transaction is open, and JoinGroup gives up
+whatever it does not name. A client that gets no answer closes the connection and asks again on another one. What was
+stuck in the former one may still arrive. So a request is refused once if its client has been heard on a later
+connection, or perhaps where this coordinator does not know of it. It is taken when it comes again on the same
+connection. Nobody repeats what is late.
 
 Loop thread only.
 """
@@ -16,46 +17,60 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 REMEMBERED = 100_000
-"""Producers: those that were heard last."""
+"""Callers: those that were heard last. One that was forgotten is refused once more."""
+REFUSED_CONNECTIONS = 8
+"""Of one caller. Several processes may ask for one name at a time."""
 
 Value = TypeVar("Value")
 
 
 class Call(NamedTuple):
-    """A request at a coordinator, in one of its terms. Later connections have higher numbers."""
+    """A request at a coordinator. Later connections have higher numbers."""
 
     caller: Hashable
-    term: int
+    term: Hashable
+    """Changes whenever the caller may have gone on unheard, as with each leader epoch of the coordinator."""
     connection: int
 
 
+def may_be_late() -> PenstockError:
+    """Return the error after which a client sends its request again, on the same connection."""
+    return PenstockError(Reason.COORDINATOR_LOADING, "the request may have been stuck in a connection; send it again")
+
+
 class Callers:
-    """On which connection each producer was heard last."""
+    """The connection on which each producer and member was heard last."""
 
     def __init__(self) -> None:
         self._heard: OrderedDict[Hashable, Call] = OrderedDict()
-        self._refused: OrderedDict[Hashable, tuple[Call, Hashable]] = OrderedDict()
-        """Requests that must come again."""
+        self._refused: OrderedDict[Hashable, dict[Call, Hashable]] = OrderedDict()
+        """By caller: the requests that must come again, until one of its requests is taken."""
+
+    def knows(self, call: Call) -> bool:
+        """Return whether the caller has been heard in this term."""
+        heard = self._heard.get(call.caller)
+        return heard is not None and heard.term == call.term
+
+    def is_overtaken(self, call: Call) -> bool:
+        """Return whether the caller has been heard on a later connection in this term."""
+        return self.knows(call) and call.connection < self._heard[call.caller].connection
 
     def hear(self, call: Call) -> None:
-        """Take a request that does no harm if it is late."""
-        heard = self._heard.get(call.caller)
-        if heard is None or heard < call:
+        """Take a request without a check. From now on the caller is known in this term."""
+        if not self.is_overtaken(call):
             _note(self._heard, call.caller, call)
 
-    def check(self, call: Call, request: Hashable, *, may_begin: bool = False) -> None:
-        """Raise COORDINATOR_LOADING if the request may be late. Clients send it again then.
+    def check(self, call: Call, request: Hashable = None, *, may_begin: bool = False) -> None:
+        """Take a request, or raise `may_be_late()`. `request` tells a repetition from another request.
 
-        `may_begin`: it may be the first one that this coordinator hears of the caller.
+        `may_begin`: there is nothing yet that it could be late for, so the caller need not be known.
         """
-        heard = self._heard.get(call.caller)
-        is_known = heard is not None and heard.term == call.term
-        is_in_turn = heard is not None and heard.connection <= call.connection if is_known else may_begin
-        if not is_in_turn and self._refused.get(call.caller) != (call, request):
-            _note(self._refused, call.caller, (call, request))
-            text = "the request may have been under way since before the present transaction; send it again"
-            raise PenstockError(Reason.COORDINATOR_LOADING, text)
-        self._refused.pop(call.caller, None)
+        is_in_turn = not self.is_overtaken(call) if self.knows(call) else may_begin
+        refused = self._refused.pop(call.caller, {})
+        if not is_in_turn and (call, request) not in refused.items():
+            others = list(refused.items())[1 - REFUSED_CONNECTIONS :]
+            _note(self._refused, call.caller, dict([*others, (call, request)]))
+            raise may_be_late()
         _note(self._heard, call.caller, call)
 
 

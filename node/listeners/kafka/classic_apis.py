@@ -11,6 +11,7 @@ from penstock.node.guard.access.call_rules import GROUP
 from penstock.node.listeners.kafka import opaque
 from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
+from penstock.node.listeners.kafka.callers import Call
 from penstock.node.listeners.kafka.consumer_protocol import read_subscription, write_assignment
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import join_code, member_code
@@ -25,7 +26,7 @@ from penstock.node.listeners.kafka.join_requests import (
     new_member_id,
 )
 from penstock.node.listeners.kafka.joining import Joining
-from penstock.node.listeners.kafka.local_groups import FIND_TIMEOUT_S, check_instance, members_at
+from penstock.node.listeners.kafka.local_groups import FIND_TIMEOUT_S, check_instance, coordinator_at, members_at
 from penstock.node.listeners.kafka.members import KafkaMembers
 from penstock.node.listeners.kafka.messages.heartbeat import (
     HEARTBEAT_REQUEST,
@@ -56,6 +57,7 @@ from penstock.node.listeners.kafka.messages.sync_group import (
 )
 from penstock.node.listeners.kafka.partition_names import indexes_by_name, partitions_of
 from penstock.node.listeners.kafka.subscriptions import kafka_subscription
+from penstock.node.listeners.kafka.transactional import callers
 from penstock.node.listeners.kafka.wire import MalformedError
 from penstock.protocol.errors import PenstockError
 
@@ -116,10 +118,27 @@ async def _dispatch(request: JoinGroupRequest, context: Context, *, is_member: b
     """Let the server assign, unless the member's protocols are not known. `is_member`: it has joined before."""
     check_texts(request.member_id, request.group_instance_id, context.client_id)
     await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
+    _check_in_turn(request, context)
     protocol = known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
     if protocol is None:
         return await opaque.join(request, context, is_member=is_member)
     return await _join(request, protocol, context)
+
+
+def _check_in_turn(request: JoinGroupRequest, context: Context) -> None:
+    """Raise COORDINATOR_LOADING if the request may be late (rule 46).
+
+    It would give up what the member has got since. With another member id, it would take a static member's place.
+    """
+    group_id, member_id, instance_id = request.group_id, request.member_id, request.group_instance_id
+    coordinator, members = coordinator_at(context, group_id), members_at(context, group_id)
+    holders = opaque.instance_ids(group_id, context) or {
+        one.member_id: one.instance_id for one in members.core.group.members.values()
+    }
+    known, place = callers(context.services), (coordinator.leader_epoch, context.connection.id)
+    if instance_id and member_id not in holders:
+        known.check(Call(("instance", group_id, instance_id), *place), may_begin=instance_id not in holders.values())
+    known.check(Call(("JoinGroup", group_id, member_id), *place), may_begin=member_id not in holders)
 
 
 async def _join(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: Context) -> JoinGroupResponse:
@@ -216,7 +235,11 @@ def _heartbeat_code(request: HeartbeatRequest, context: Context) -> Code:
 
 
 async def leave_group(request: LeaveGroupRequest, context: Context) -> LeaveGroupResponse:
-    """Remove members: the one that asks, or those that an administrator names."""
+    """Remove members: the one that asks, or those that an administrator names.
+
+    It counts by any connection: franz-go leaves by an older one than it joins by. No client goes on with an id with
+    which it has asked to leave, so a late request finds nobody who still reads.
+    """
     asked = request.members if context.version >= MEMBERS_SINCE else [MemberIdentity(request.member_id)]
     try:
         members = None if opaque.is_opaque(request.group_id, context) else members_at(context, request.group_id)

@@ -7,6 +7,7 @@ from penstock.node.guard.access.call_rules import GROUP, TOPIC
 from penstock.node.listeners.kafka import opaque
 from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
+from penstock.node.listeners.kafka.callers import Call, may_be_late
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import GROUP_SUBSCRIBED_TO_TOPIC, group_code, member_code
 from penstock.node.listeners.kafka.join_requests import is_given
@@ -36,8 +37,9 @@ from penstock.node.listeners.kafka.messages.offset_delete import (
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
+from penstock.node.listeners.kafka.transactional import callers
 from penstock.protocol.errors import PenstockError, from_status
-from penstock.protocol.limits import MAX_OFFSET_METADATA
+from penstock.protocol.limits import MAX_MEMBER_ID, MAX_OFFSET_METADATA
 from penstock.raft.metadata.image import GroupInfo, GroupPartition, TopicInfo
 from penstock.v1 import group_service_pb2 as pb
 
@@ -118,6 +120,7 @@ async def _commit(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommi
             is_classic = _is_classic(request, context)
             generation = request.generation_id_or_member_epoch
             check_instance(context, request.group_id, request.member_id, request.group_instance_id, generation)
+            _check_in_turn(request, commits, context)
         commit = pb.CommitOffsetsRequest(
             group_id=request.group_id,
             member_id=request.member_id,
@@ -134,6 +137,28 @@ async def _commit(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommi
         _code(from_status(result.error), is_classic=is_classic) if result.HasField("error") else Code.NONE
         for result in results
     ]
+
+
+def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: Context) -> None:
+    """Raise COORDINATOR_LOADING if a member's commit may be late, and would take back one of its later ones (rule 46).
+
+    All others are taken by any connection: some clients have several, and many do not repeat a commit.
+    """
+    coordinator, known = coordinator_at(context, request.group_id), callers(context.services)
+    caller = "OffsetCommit", request.group_id, request.member_id[:MAX_MEMBER_ID]
+    call = Call(caller, coordinator.leader_epoch, context.connection.id)
+    is_overtaken = known.is_overtaken(call)
+    if is_overtaken or not known.knows(call):
+        offsets = {GroupPartition(one.topic_id, one.partition): one.offset for one in commits}
+        goes_back = any(
+            offsets[partition] < stored.offset and stored.member_id in {request.member_id, ""}  # "": an opaque member's
+            for partition, stored in coordinator.offsets(request.group_id, offsets.keys()).items()
+        )
+        if is_overtaken and (goes_back or members_at(context, request.group_id).core.is_in_flight(offsets)):
+            raise may_be_late()  # also the second time: a client has several commits in flight, even equal ones
+        if goes_back:
+            known.check(call)
+    known.hear(call)
 
 
 def _is_classic(request: OffsetCommitRequest, context: Context) -> bool:

@@ -153,6 +153,12 @@ def read_topics(group_id: str, context: Context) -> set[str] | None:
         return None
 
 
+def instance_ids(group_id: str, context: Context) -> dict[str, str]:
+    """Return the instance_id of each member of an opaque group, by member id; "" for one that is not static."""
+    core = coordinator_at(context, group_id).opaque.find(group_id)
+    return {} if core is None else {member.member_id: member.instance_id for member in core.members}
+
+
 def is_opaque(group_id: str, context: Context) -> bool:
     """Return whether members that assign by themselves have the group."""
     return coordinator_at(context, group_id).opaque.has_members(group_id)

@@ -25,7 +25,7 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitResponseTopic,
 )
 from penstock.node.listeners.kafka.transactional import callers, transaction_code
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.partitions.transaction_ports import Present, Transaction
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
@@ -89,21 +89,16 @@ async def _staging(
     request: TxnOffsetCommitRequest, known: set[tuple[str, int]], context: Context
 ) -> pb.StageOffsetsRequest:
     """Return the request for the group's coordinator, in the producer's present transaction."""
-    services, transaction = context.services, Transaction(request.producer_id, request.producer_epoch)
+    services, present = context.services, Present(Transaction(request.producer_id, request.producer_epoch))
     if context.version < EPOCHS_RISE_SINCE:
-        offsets = tuple(
-            (topic.name, one.partition_index, one.committed_offset)
-            for topic in request.topics
-            for one in topic.partitions
-        )
-        call = Call((transaction, request.group_id), 0, context.connection.id)
-        callers(services).check(call, offsets, may_begin=True)
-        transaction = (await services.transactions.find_present(request.transactional_id, transaction)).transaction
+        present = await services.transactions.find_present(request.transactional_id, present.transaction)
+    transaction = present.transaction
     await services.locator.owners.check_transaction(context.rights.caller, transaction.producer_id)
     check_instance(context, request.group_id, request.member_id, request.group_instance_id, request.generation_id)
+    partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in known}
+    _check_in_turn(request, present, partitions, context)
     member_id, generation = request.member_id, generation_at(context, request.group_id, request.generation_id)
     if not member_id:
-        partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in known}
         member_id, generation = _owner(partitions, members_at(context, request.group_id).core)
     staging = pb.StageOffsetsRequest(
         group_id=request.group_id,
@@ -123,6 +118,28 @@ async def _staging(
                     metadata=one.committed_metadata or "",
                 )
     return staging
+
+
+def _check_in_turn(
+    request: TxnOffsetCommitRequest, present: Present, partitions: Set[GroupPartition], context: Context
+) -> None:
+    """Raise COORDINATOR_LOADING if the offsets may be older than others, or those of an aborted transaction (rule 45).
+
+    A producer commits only when its offsets are answered, so it has been heard here on a later connection than those
+    that are stuck. That is not so after an abort, or if another node has coordinated the group meanwhile.
+    """
+    named, coordinator = (
+        Transaction(request.producer_id, request.producer_epoch),
+        coordinator_at(context, request.group_id),
+    )
+    term = coordinator.leader_epoch, named, present.transaction.producer_id, present.committed_since
+    call = Call(("TxnOffsetCommit", request.group_id, named.producer_id), term, context.connection.id)
+    offsets = frozenset(
+        (topic.name, one.partition_index, one.committed_offset) for topic in request.topics for one in topic.partitions
+    )
+    has_staged = coordinator.membership.serving_core(request.group_id).is_in_flight(partitions)
+    is_first = present.transaction == named and not has_staged
+    callers(context.services).check(call, (present.transaction, hash(offsets)), may_begin=is_first)
 
 
 def _owner(partitions: Set[GroupPartition], core: GroupCore) -> tuple[str, int]:

@@ -20,7 +20,7 @@ def arrivals(services: Services) -> Arrivals:
 
 
 def callers(services: Services) -> Callers:
-    """Return what this node knows of the connections on which producers end their transactions."""
+    """Return what this node knows of the connections on which producers and members ask their coordinators."""
     known: Callers = services.state.setdefault(f"{__name__}.callers", Callers())
     return known
 

@@ -11,7 +11,7 @@ from penstock.node.coordinators.transaction.coordinator import TransactionCoordi
 from penstock.node.coordinators.transaction.states import Init
 from penstock.node.guard.access.call_rules import GROUP, TOPIC, TRANSACTIONAL_ID
 from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.callers import Call
+from penstock.node.listeners.kafka.callers import Call, Callers
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.messages.add_offsets_to_txn import (
     ADD_OFFSETS_TO_TXN_REQUEST,
@@ -132,8 +132,14 @@ async def _check(api: str, transactional_id: str, producer: Transaction, context
         await coordinator.find_present(transactional_id, producer)
     except PenstockError as error:
         return transaction_code(api, error, epochs_rise=False)
-    callers(context.services).hear(_call(producer, coordinator, context))
+    _hear_addition(_call(producer, coordinator, context), callers(context.services))
     return Code.NONE
+
+
+def _hear_addition(call: Call, known: Callers) -> None:
+    """An addition may be late itself. So it shows that older connections are given up, not that its own is in use."""
+    if known.knows(call):
+        known.hear(call)
 
 
 def _call(caller: str | Transaction, coordinator: TransactionCoordinator, context: Context) -> Call:

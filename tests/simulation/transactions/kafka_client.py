@@ -10,6 +10,8 @@ What it does after each answer is taken from its source:
 - After some errors it renews its epoch when it has aborted. Then its sequences begin with 0.
 - If it hears that its transaction was aborted, it goes on: it aborts too, or renews its epoch at once, as Java's client
   does. Only one that was replaced ends.
+- If batches or offsets get no answer, it sends them again, or the program aborts.
+- Like franz-go, it may renew its epoch instead of an abort, also when a batch is told that its epoch is over.
 """
 
 from collections import deque
@@ -27,10 +29,16 @@ from penstock.node.listeners.kafka.messages.add_partitions_to_txn import (
 from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
 from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
 from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.listeners.kafka.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+)
 from penstock.node.partitions.transaction_ports import Transaction
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.payload import to_kafka
+from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.kafka_nodes import LOST
 from tests.simulation.transactions.plan import Dice
 from tests.simulation.transactions.programs import Violation
@@ -39,18 +47,21 @@ IN_FLIGHT = 5
 RECORDS = 3
 """At most, in one transaction and partition."""
 TIMEOUT_MS = 20_000
+MEMBER, GENERATION = "m0.1", 3
+"""Who has the input in these worlds, as Kafka's clients name it."""
 DELIVERED = frozenset({Code.NONE, Code.DUPLICATE_SEQUENCE_NUMBER})
 ENDED = frozenset({Code.INVALID_PRODUCER_EPOCH, Code.PRODUCER_FENCED, Code.INVALID_TXN_STATE})
 """After these, the program must end."""
 ABORTED = {
     "Produce": Code.INVALID_TXN_STATE,
     "AddPartitionsToTxn": Code.UNKNOWN_PRODUCER_ID,
+    "TxnOffsetCommit": Code.ILLEGAL_GENERATION,
     "EndTxn": Code.UNKNOWN_PRODUCER_ID,
 }
 """After these, it aborts and goes on."""
 Send = Callable[[str, int, Any, Callable[[Any], None]], None]
-"""Sends a request: its API, the partition (or COORDINATOR), the message, and what to do with the answer."""
-COORDINATOR = -1
+"""Sends a request: its API, the partition (or one of the coordinators), the message, and what to do with the answer."""
+COORDINATOR, GROUP_COORDINATOR = -1, -2
 
 
 @dataclass(eq=False)
@@ -60,6 +71,9 @@ class Attempt:
     number: int
     records: list[list[bytes]]
     """By partition, in order."""
+    offset: int | None = None
+    """What it commits in the group."""
+    is_staged: bool = False
     asked: bool | None = None
     """What the program has asked for: True is a commit."""
     told: bool | None = None
@@ -81,11 +95,14 @@ class Queue:
 
 
 class KafkaProducer:
-    """One process, the latest with its name. `may_abort` tells whether others may have aborted its transaction."""
+    """One process. `may_abort` tells whether others may have aborted its transaction."""
 
     def __init__(self, name: str, partitions: int, send: Send, may_abort: Callable[[], bool]) -> None:
         self.kept: Transaction | None = None
         self.attempt: Attempt | None = None
+        self.is_replaced = False
+        """Another process has started with its name. So it may be told anything."""
+        self.has_ended = False
         self._name = name
         self._send = send
         self._may_abort = may_abort
@@ -93,11 +110,13 @@ class KafkaProducer:
         self._is_asking = False
         self._is_added = False
         self._renews = False
+        self._may_give_up = False
 
     def go_on(self, dice: Dice, begin: Callable[[], Attempt]) -> None:
         """Do the next thing. `begin` notes a new transaction."""
-        if self._is_asking:
+        if self._is_asking or self.has_ended:
             return
+        gives_up, self._may_give_up = dice.one_in(2 if self._may_give_up else 25), False
         if self.kept is None or self._renews:
             present = self.kept or Transaction(-1, -1)
             self._ask("InitProducerId", InitProducerIdRequest(self._name, TIMEOUT_MS, *present), self._initialized)
@@ -105,29 +124,40 @@ class KafkaProducer:
             self._begin(begin())
         elif not self._is_added:
             self._add()
-        elif self.attempt.asked is None and dice.one_in(25):
+        elif self.attempt.asked is None and gives_up:
             self.attempt.asked = False
-        elif self.attempt.asked is None and not any(queue.unsent or queue.in_flight for queue in self._queues):
-            self.attempt.asked = True
         elif self.attempt.asked is None:
-            self._produce()
+            self._work(self.attempt)
         elif not any(queue.in_flight for queue in self._queues):
             self._end(self.attempt, dice)
 
-    def _ask(self, name: str, message: Any, answered: Callable[[Any], None]) -> None:
-        """Ask the coordinator. After an error that passes, `go_on` asks again."""
+    def _work(self, attempt: Attempt) -> None:
+        """Send what is missing. Commit when all is acknowledged."""
+        self._produce()
+        if attempt.offset is not None and not attempt.is_staged:
+            self._stage(attempt, attempt.offset)
+        elif not any(queue.unsent or queue.in_flight for queue in self._queues):
+            attempt.asked = True
+
+    def _ask(self, name: str, message: Any, answered: Callable[[Any], None], whom: int = COORDINATOR) -> None:
+        """Ask a coordinator. After an error that passes, `go_on` asks again."""
         self._is_asking = True
 
         def done(answer: Any) -> None:
             self._is_asking = False
             if answer is not LOST:
                 answered(answer)
+            elif whom == GROUP_COORDINATOR:
+                self._may_give_up = True
 
-        self._send(name, COORDINATOR, message, done)
+        self._send(name, whom, message, done)
 
     def _check(self, api: str, code: int) -> bool:
         """Whether a request has succeeded."""
-        if code == ABORTED.get(api) and self._may_abort():
+        if code == ABORTED.get(api) and (self.is_replaced or self._may_abort()):
+            return False
+        if code in ENDED and self.is_replaced:
+            self.has_ended = api != "Produce"
             return False
         if code in ENDED:
             raise Violation(f"ended: a healthy producer is told {Code(code).name} by {api}")
@@ -169,13 +199,25 @@ class KafkaProducer:
         if ABORTED["AddPartitionsToTxn"] in codes and self.attempt is not None:
             self._over(self.attempt, renews=True)
 
+    def _stage(self, attempt: Attempt, offset: int) -> None:
+        assert self.kept is not None
+        topics = [TxnOffsetCommitRequestTopic("i", [TxnOffsetCommitRequestPartition(0, offset)])]
+        request = TxnOffsetCommitRequest(self._name, GROUP, *self.kept, GENERATION, MEMBER, None, topics)
+        self._ask("TxnOffsetCommit", request, partial(self._staged, attempt), GROUP_COORDINATOR)
+
+    def _staged(self, attempt: Attempt, answer: Any) -> None:
+        code = answer.topics[0].partitions[0].error_code
+        attempt.is_staged = self._check("TxnOffsetCommit", code)
+        if code == ABORTED["TxnOffsetCommit"]:
+            attempt.asked, attempt.is_lost = False, True
+
     def _end(self, attempt: Attempt, dice: Dice) -> None:
         assert self.kept is not None
         for queue in self._queues:
             if queue.unsent:  # an abort
                 queue.next_sequence = queue.unsent[0][0]
                 queue.unsent.clear()
-        if attempt.is_lost and dice.one_in(2):
+        if not attempt.asked and dice.one_in(2 if attempt.is_lost else 5):
             self._over(attempt, renews=True)
             return
         renews = not attempt.asked and dice.one_in(2)
@@ -223,6 +265,7 @@ class KafkaProducer:
         if queue not in self._queues or batch not in queue.in_flight:
             return
         queue.in_flight.remove(batch)
+        self._may_give_up |= answer is LOST
         code = Code.REQUEST_TIMED_OUT if answer is LOST else answer.responses[0].partition_responses[0].error_code
         if code in DELIVERED:
             while queue.unsent and queue.unsent[0][0] < batch[0]:
@@ -231,7 +274,7 @@ class KafkaProducer:
         if code == Code.OUT_OF_ORDER_SEQUENCE_NUMBER:
             raise Violation(f"failed: a healthy producer is told that sequence {batch[0]} is out of order")
         self._check("Produce", code)
-        if code == ABORTED["Produce"] and self.attempt is not None:
+        if code in ENDED and self.attempt is not None:
             self.attempt.asked, self.attempt.is_lost = False, True
         queue.is_draining = True
         queue.unsent = deque(sorted([*queue.unsent, batch]))

@@ -22,7 +22,7 @@ from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from tests.simulation.transactions.logs import Leader, ReplicatedLog
 
 NODES = 2
-VERSIONS = {"Produce": 9, "InitProducerId": 4, "AddPartitionsToTxn": 3, "EndTxn": 3}
+VERSIONS = {"Produce": 9, "InitProducerId": 4, "AddPartitionsToTxn": 3, "TxnOffsetCommit": 3, "EndTxn": 3}
 """Those of clients that keep their epoch."""
 _APIS = {api.name: api for api in APIS.values()}
 LOST = None
@@ -99,17 +99,19 @@ class KafkaNode:
     def __init__(
         self,
         number: int,
-        transactions: ReplicatedLog,
-        outputs: list[ReplicatedLog],
+        logs: list[ReplicatedLog],
         image: Callable[[], MetadataImage],
         chance: random.Random,
     ) -> None:
+        """`logs`: of the transactions, of the offsets, and the outputs."""
         self.number = number
         self.connections = 0
-        self._transactions = transactions
-        self._outputs = outputs
+        self._transactions, offsets, *self._outputs = logs
         self._chance: random.Random | None = chance
-        coordinators = SimpleNamespace(find=lambda _: self._coordinator(), ensure_topic=self._ensure_topic)
+        coordinators = SimpleNamespace(
+            find=partial(self._coordinator, self._transactions), ensure_topic=self._ensure_topic
+        )
+        groups = SimpleNamespace(coordinators=SimpleNamespace(find=partial(self._group_coordinator, offsets)))
         locator = SimpleNamespace(
             topic_named=partial(_topic_named, image),
             leader_of=self._leader_of,
@@ -118,7 +120,7 @@ class KafkaNode:
             late_schemas=SimpleNamespace(answer=lambda error: error),
         )
         transactional = SimpleNamespace(coordinators=coordinators, find_present=self._find_present)
-        self.services: Any = _Services(image, locator=locator, transactions=transactional)
+        self.services: Any = _Services(image, locator=locator, transactions=transactional, groups=groups)
 
     def calm(self) -> None:
         """Nothing is refused by chance any more."""
@@ -146,9 +148,15 @@ class KafkaNode:
     def _leader_of(self, topic_id: bytes, index: int) -> Any:
         return self._here(next(log for log in self._outputs if log.key == (topic_id, index))).partition
 
-    def _coordinator(self) -> Any:
+    def _group_coordinator(self, log: ReplicatedLog, group_id: str) -> Any:
+        coordinator = self._coordinator(log, group_id)
+        if coordinator.state.value != "active":
+            raise PenstockError(Reason.COORDINATOR_LOADING, "the coordinator does not serve; try again")
+        return coordinator
+
+    def _coordinator(self, log: ReplicatedLog, _: str) -> Any:
         try:
-            return self._here(self._transactions).service
+            return self._here(log).service
         except PenstockError as error:
             raise PenstockError(Reason.NOT_COORDINATOR, error.message) from error
 

@@ -26,12 +26,13 @@ from penstock.node.coordinators.transaction.records import in_order
 from penstock.node.coordinators.transaction.states import Ask, Finish, Init, State, TransactionState
 from penstock.node.coordinators.transaction.telling import Tell
 from penstock.node.coordinators.transaction.transitions import Change, Step, Transitions, Unsure, Wait
+from penstock.node.listeners.kafka import staged_commits
 from penstock.node.listeners.kafka.arrivals import Arrival, Arrivals
 from penstock.node.listeners.kafka.callers import Callers
 from penstock.node.listeners.kafka.kept_epochs import KeptEpochs
 from penstock.node.partitions import producing
 from penstock.node.partitions.participant import Participant
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.partitions.transaction_ports import Present, Standing, Transaction
 from penstock.node.partitions.transactions import Transactions
 from tests.node.partitions import mutants as of_partition
 from tests.simulation.transactions import run
@@ -72,6 +73,7 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
 
 # ---- coordinators of transactions
 
+_is_of_present_instance, _check_offsets = Transitions.is_of_present_instance, staged_commits._check_in_turn
 _advance, _init, _ask, _finish = TransactionCore._advance, Transitions._init, Transitions._ask, Transitions._finish
 _finished, _decided = Transitions._finished, Transitions._decided
 
@@ -208,6 +210,14 @@ def _is_another(self: TransactionCoordinator, transactional_id: str, named: Tran
 
 def _knows_no_aborts(self: Transitions, state: TransactionState, named: Transaction) -> bool:
     return named in {state.kept, state.transaction, state.following}
+
+
+def _knows_no_takeover(self: Transitions, state: TransactionState, named: Transaction) -> bool:
+    return _is_of_present_instance(self, state._replace(taken=False), named)
+
+
+def _hears_of_no_abort(request: Any, present: Present, *arguments: Any) -> None:
+    _check_offsets(request, Present(Transaction(request.producer_id, request.producer_epoch)), *arguments)
 
 
 def _goes_unnoticed(
@@ -390,6 +400,7 @@ MUTANTS = [
         "40",
         "a producer that renews its epoch and gets no answer is fenced by itself",
         ((TransactionCoordinator, "_check_present", _is_another),),
+        first_seed=87,
     ),
     Mutant(
         "40 an abort counts as a takeover",
@@ -402,6 +413,20 @@ MUTANTS = [
         "40",
         "when others have aborted a transaction of a producer that keeps its epoch, its rest gets into the next one",
         ((Transitions, "_decided", _goes_unnoticed),),
+    ),
+    Mutant(
+        "40 the replaced renew their epoch",
+        "40",
+        "a producer that renews its epoch while its successor's takeover aborts its transaction fences that successor",
+        ((Transitions, "is_of_present_instance", _knows_no_takeover),),
+        first_seed=151,
+    ),
+    Mutant(
+        "45 late offsets of aborted transactions",
+        "45",
+        "offsets that were stuck since before an abort are committed with the next transaction",
+        ((staged_commits, "_check_in_turn", _hears_of_no_abort),),
+        first_seed=407,
     ),
     Mutant(
         "45 any batch is the first",
@@ -420,6 +445,7 @@ MUTANTS = [
         "45",
         "a batch that was stuck since before an abort gets into the next transaction",
         ((KeptEpochs, "_check_line", _trusts_connections),),
+        first_seed=327,
     ),
     Mutant(
         "45 late ends count",

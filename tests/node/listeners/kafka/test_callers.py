@@ -62,6 +62,16 @@ def test_late_copies_on_two_connections_are_no_repetition() -> None:
     assert [stand.ends(connection) for connection in (1, 2)] == [False, False]
 
 
+def test_two_processes_that_ask_in_turns_do_not_keep_each_other_out() -> None:
+    stand = Stand()
+    assert [stand.ends(connection) for connection in (1, 2, 1, 2)] == [False, False, True, True]
+
+
+def test_a_repetition_that_was_stuck_is_late_too() -> None:
+    stand = Stand()
+    assert [stand.ends(connection) for connection in (1, 2, 2, 1)] == [False, False, True, False]
+
+
 def test_a_late_addition_changes_nothing() -> None:
     stand = Stand()
     stand.begins(2)

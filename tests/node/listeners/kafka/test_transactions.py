@@ -1,5 +1,6 @@
 """Requests of producers that keep their epoch, through the handlers, at a real coordinator."""
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,9 +17,13 @@ from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
 from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
 from penstock.node.listeners.kafka.rights import open_rights
 from penstock.node.partitions.transaction_ports import Transaction
-from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node
+from penstock.node.process.clock import monotonic_ms
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node, until
 
 ID = "billing-1"
+AGAIN = Code.COORDINATOR_LOAD_IN_PROGRESS
 
 
 class Clients:
@@ -99,8 +104,59 @@ async def test_rule_45_a_late_start_takes_over_from_nobody_after_the_coordinator
     await clients.node.active()
     assert (await clients.init(1))[0] == Code.COORDINATOR_LOAD_IN_PROGRESS
     await clients.write(kept, 2, P0)
-    assert await clients.end(kept, 2, committed=True) == Code.NONE
+    assert [await clients.end(kept, 2, committed=True) for _ in range(2)] == [AGAIN, Code.NONE]
     assert (await clients.init(1))[0] == Code.NONE, "who repeats it is another program"
+
+
+async def test_rule_45_a_late_addition_does_not_vouch_for_a_late_end() -> None:
+    clients = Clients(await Node().active())
+    _, kept = await clients.init(3)
+    await clients.write(kept, 3, P0)
+    clients.node.partition.leader_epoch += 2
+    clients.node.lead()
+    await clients.node.active()
+    assert await clients.add(kept, 1) == Code.NONE
+    assert await clients.end(kept, 2, committed=True) == AGAIN
+    assert clients.node.told == []
+
+
+@pytest.mark.parametrize("committed_before", [0, 1])
+async def test_rule_40_a_replaced_producer_cannot_renew_its_epoch_during_the_takeover(committed_before: int) -> None:
+    node = await Node().active()
+    clients = Clients(node)
+    _, old = await clients.init(1)
+    for _ in range(committed_before):
+        assert await clients.end(old, 1, committed=True) == Code.NONE
+    await clients.write(old, 1, P0)
+    node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "it is getting a new leader")
+    starting = asyncio.create_task(clients.init(2))
+    await until(lambda: bool(node.told))
+    renewing = asyncio.create_task(clients.renew(old, 1))
+    for _ in range(50):
+        await asyncio.sleep(0)
+    node.refuses.clear()
+    node.coordinator.tick(monotonic_ms() + 3_000)
+    (code, successor), (refusal, _) = await asyncio.gather(starting, renewing)
+    assert (code, refusal, await clients.add(successor, 2)) == (Code.NONE, Code.PRODUCER_FENCED, Code.NONE)
+
+
+async def test_rule_40_the_successor_may_renew_its_epoch_where_the_takeover_seems_unfinished() -> None:
+    """The end of the former transaction is written later, so the next coordinator may not know of it."""
+    node = await Node().active()
+    clients = Clients(node)
+    _, old = await clients.init(1)
+    await clients.write(old, 1, P0)
+    _, successor = await clients.init(2)
+    node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "it is getting a new leader")
+    node.partition.leader_epoch += 1
+    node.lead()
+    await node.active()
+    renewing = asyncio.create_task(clients.renew(successor, 2))
+    for _ in range(50):
+        await asyncio.sleep(0)
+    node.refuses.clear()
+    node.coordinator.tick(monotonic_ms() + 3_000)
+    assert await renewing == (Code.NONE, Transaction(successor.producer_id, successor.producer_epoch + 1))
 
 
 @pytest.mark.parametrize("renews", [False, True])

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from penstock.node.coordinators.group.opaque.shell import OpaqueGroups
+from penstock.node.coordinators.group.opaque.state import SavedGroup, SavedMember
 from penstock.node.listeners.kafka.api import Connection, Context, DisconnectError
 from penstock.node.listeners.kafka.classic_apis import heartbeat, join_group, leave_group, sync_group
 from penstock.node.listeners.kafka.commits import offset_commit, offset_delete
@@ -52,12 +53,13 @@ from penstock.node.settings.config import Limits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
-from tests.node.coordinators.group.membership.metadata import GROUP, metadata, parts
-from tests.node.coordinators.group.membership.stand import Stand
+from tests.node.coordinators.group.membership.metadata import GROUP, leadership, metadata, move_leadership, parts
+from tests.node.coordinators.group.membership.stand import Stand, turns
 
 RANGE = JoinGroupRequestProtocol("range", write_subscription(["t"], {}))
 JOIN = JoinGroupRequest(GROUP, 10_000, 60_000, "", None, "consumer", [RANGE])
 BEAT = ConsumerGroupHeartbeatRequest(GROUP, "m", 0, subscribed_topic_names=["t"], topic_partitions=[])
+AGAIN = Code.COORDINATOR_LOAD_IN_PROGRESS
 
 
 class Client:
@@ -66,12 +68,14 @@ class Client:
     def __init__(self, stand: Stand, number: int = 1) -> None:
         self.opaque = OpaqueGroups({}, lambda _, __, ___: None, lambda: stand.now_ms)
         stand.members.opaque_members = self.opaque.count
-        coordinator = SimpleNamespace(membership=stand.members, opaque=self.opaque)
+        coordinator = SimpleNamespace(membership=stand.members, opaque=self.opaque, offsets=lambda *_: {})
+        coordinator.leader_epoch = leadership(stand.world)[1]
         coordinator.check_unused = stand.members.check_unused
         coordinators = SimpleNamespace(find=lambda _: coordinator, ensure_topic=self._ensure_topic)
         groups, config = SimpleNamespace(coordinators=coordinators), SimpleNamespace(limits=Limits())
         locator = SimpleNamespace(owners=SimpleNamespace(check_transaction=self._check_transaction))
         self._services: Any = SimpleNamespace(groups=groups, config=config, image=stand.world.image, locator=locator)
+        self._services.state = vars(stand).setdefault("state", {})  # of the node, for all its clients
         self.connection = Connection(number, "127.0.0.1")
 
     async def _ensure_topic(self, group_id: str, timeout_s: float) -> None:
@@ -263,11 +267,68 @@ async def test_rule_46_a_late_join_by_an_older_connection_gives_nothing_up(stand
     for _ in range(20):
         await asyncio.sleep(0)
     assert stand.world.image.groups[GROUP].members["m"].target != parts("t", 0, 1, 2, 3)  # two are to move
+    assert (await former.ask(join_group, JOIN._replace(member_id="m"))).error_code == AGAIN
     for late in ((join_group, JOIN._replace(member_id="m")), (sync_group, sync)):
         with pytest.raises(DisconnectError):
             await former.ask(*late, 5)
     assert stand.world.image.groups[GROUP].members["m"].owned.keys() == parts("t", 0, 1, 2, 3)
     waiting.cancel()
+
+
+async def _away_and_back(stand: Stand) -> Stand:
+    """Return the coordinator of the same node, two terms later."""
+    await stand.close()
+    for node in (2, 1):
+        move_leadership(stand.world, node)
+    back = Stand(stand.world)
+    vars(back)["state"] = vars(stand)["state"]
+    return back
+
+
+async def test_rule_46_a_late_join_gives_nothing_up_after_the_coordinator_has_been_away(stand: Stand) -> None:
+    join = JOIN._replace(member_id="m")
+    await Client(stand, 1).ask(join_group, join)  # its next ones are stuck in this connection and the next
+    back = await _away_and_back(stand)
+    waiting = asyncio.create_task(Client(back, 4).ask(join_group, JOIN._replace(member_id="o")))
+    await turns()
+    assert [(await Client(back, stuck).ask(join_group, join)).error_code for stuck in (1, 2)] == [AGAIN, AGAIN]
+    await turns()
+    assert back.world.image.groups[GROUP].members["m"].owned.keys() == parts("t", 0, 1, 2, 3)
+    assert [(await Client(back, 3).ask(join_group, join)).error_code for _ in range(2)] == [AGAIN, Code.NONE]
+    assert (await waiting).error_code == Code.NONE
+    assert len(back.world.image.groups[GROUP].members["o"].owned) == 2
+    await back.close()
+
+
+async def test_rule_46_a_late_join_does_not_count_for_a_member_that_assigns_the_work_itself(stand: Stand) -> None:
+    """The next generation would begin while it works."""
+    client = Client(stand)
+    member = SavedMember("m", "", "app", "127.0.0.1", 10_000, 60_000, b"", b"all")
+    groups = OpaqueGroups({GROUP: SavedGroup(4, "connect", "mine", "m", (member,))}, lambda *_: None, lambda: 0)
+    client._services.groups.coordinators.find(GROUP).opaque = groups
+    join = JOIN._replace(member_id="m", protocol_type="connect", protocols=[RANGE._replace(name="mine")])
+    assert (await client.ask(join_group, join)).error_code == AGAIN
+    assert (await client.ask(heartbeat, HeartbeatRequest(GROUP, 4, "m"), 4)).error_code == Code.NONE
+    assert (await client.ask(join_group, join)).generation_id == 5
+
+
+async def test_rule_46_a_late_first_join_does_not_fence_the_static_member_that_has_sent_it(stand: Stand) -> None:
+    present, join = Client(stand, 2), JOIN._replace(group_instance_id="i")
+    joined = await present.ask(join_group, join)
+    present.close()
+    assert (await Client(stand, 1).ask(join_group, join)).error_code == AGAIN
+    beat = HeartbeatRequest(GROUP, joined.generation_id, joined.member_id, "i")
+    assert (await Client(stand, 3).ask(heartbeat, beat, 4)).error_code == Code.NONE
+
+
+async def test_rule_46_a_leave_counts_by_an_older_connection_and_only_for_the_id_that_it_names(stand: Stand) -> None:
+    """franz-go leaves by the connection that it has opened first."""
+    first = await Client(stand, 2).ask(join_group, JOIN._replace(group_instance_id="i"))
+    leave = LeaveGroupRequest(GROUP, members=[MemberIdentity(first.member_id, "i")])
+    assert (await Client(stand, 1).ask(leave_group, leave, 5)).members[0].error_code == Code.NONE
+    second = await Client(stand, 3).ask(join_group, JOIN._replace(group_instance_id="i"))
+    assert (await Client(stand, 1).ask(leave_group, leave, 5)).members[0].error_code == Code.UNKNOWN_MEMBER_ID
+    assert stand.world.image.groups[GROUP].members.keys() == {second.member_id}
 
 
 async def test_heartbeats_of_the_classic_protocol_may_come_by_another_connection(stand: Stand) -> None:
