@@ -9,6 +9,7 @@ from penstock.client.backup.log_reader import LogReader
 from penstock.client.backup.log_writer import LogWriter
 from penstock.client.network.list_offsets import list_offsets
 from penstock.client.records import Isolation, TopicPartition
+from penstock.protocol.printable import command_line
 from penstock.v1 import access_service_pb2
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
@@ -27,7 +28,8 @@ class Cluster(Admin):
         identity = await self._read(lambda c: c.access.GetIdentity, request, access_service_pb2.GetIdentityResponse)
         if identity.access_control and not identity.administrator:
             text = f"user {identity.user!r} is no administrator, and might not see everything"
-            raise BackupError(f"{text}: an administrator can run `penstock user alter {identity.user} --administrator`")
+            command = command_line("penstock user alter", identity.user, options="--administrator")
+            raise BackupError(f"{text}: an administrator can run `{command}`")
 
     def now_ms(self) -> int:
         """Return the time, in ms since the Unix epoch."""

@@ -9,9 +9,9 @@ from penstock.client.backup.manifest import Manifest, SavedOffset, SavedPartitio
 from penstock.client.backup.planning import chosen
 from penstock.client.backup.segments import Segment
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.health_advice import SKIPPING as SKIPPING
 from penstock.protocol.payload import plain
 
-SKIPPING = " --skip-damaged"
 MAX_REQUEST_BYTES = 4 * 1024 * 1024
 """Of batches in one request. A single batch may exceed it."""
 

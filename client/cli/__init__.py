@@ -18,6 +18,7 @@ from penstock.client.cli import nouns
 from penstock.client.cli.completion import VARIABLE, enable
 from penstock.client.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, accept_all_characters, report, say, show_json
 from penstock.client.cli.settings import root
+from penstock.client.cli.terminal import guard_terminal
 from penstock.client.local.cluster import DevClusterError
 from penstock.protocol.errors import PenstockError
 
@@ -108,6 +109,7 @@ def main() -> None:
     """Entry point."""
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # gRPC's own log is not for users; read with the first channel
     accept_all_characters()
+    guard_terminal()
     if VARIABLE in os.environ:
         enable()
     sys.exit(run(sys.argv[1:]))

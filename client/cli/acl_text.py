@@ -1,6 +1,5 @@
 """ACLs as people type and read them: `topic:orders`, `topic:orders-*`, `alice`. Pure."""
 
-import shlex
 from typing import NamedTuple, cast
 
 import typer
@@ -8,6 +7,7 @@ import typer
 from penstock.client import AccessDeniedError, Acl, PenstockError
 from penstock.client.admin.access_descriptions import CLUSTER_NAME, Operation, ResourceType
 from penstock.client.admin.access_messages import OPERATIONS, RESOURCE_TYPES
+from penstock.protocol.printable import command_line, shell_word
 
 KINDS = ("User:", "Role:")
 ANYTHING = "*"
@@ -67,7 +67,7 @@ def acl_text(acl: Acl) -> str:
 
 def grant_command(user: str, operation: str, resource: str) -> str:
     """Return the command that allows this."""
-    return f"penstock acl add {shlex.quote(user)} --{operation.replace('_', '-')} {shlex.quote(resource)}"
+    return command_line("penstock acl add", user, options=f"--{operation.replace('_', '-')} {shell_word(resource)}")
 
 
 def hint(error: PenstockError) -> str | None:

@@ -1,7 +1,6 @@
 """`penstock consume --group`: reads as a member of a group, and commits the records that were printed."""
 
 import asyncio
-import shlex
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from penstock.client import (
     TopicPartition,
 )
 from penstock.client.consumer.options import ConsumerOptions
+from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 
 POLL_RECORDS = 5_000
@@ -100,7 +100,7 @@ async def _commit(job: GroupJob, consumer: Consumer) -> None:
 def _with_a_way_out(job: GroupJob, error: OffsetOutOfRangeError) -> OffsetOutOfRangeError:
     """Add a remedy to the message: every member that gets the partition would fail with the same error."""
     to = "earliest" if error.reason is Reason.OFFSET_BELOW_START else "latest"
-    seek = f"penstock group seek {shlex.quote(job.group)} --topic TOPIC:PARTITION --to {to}"
+    seek = command_line("penstock group seek", job.group, options=f"--topic TOPIC:PARTITION --to {to}")
     way = f"stop the group's members, then move its offsets: {seek}"
     return OffsetOutOfRangeError(error.reason, f"{error.message}; {way}", error.metadata)
 

@@ -1,6 +1,5 @@
 """Says which keys would get another partition if a topic had more, before `penstock topic add-partitions` does that."""
 
-import shlex
 from typing import Any, NamedTuple
 
 from penstock.client import Admin, PenstockError, TopicDescription
@@ -8,6 +7,7 @@ from penstock.client.cli.key_counting import count
 from penstock.client.cli.key_output import key_text
 from penstock.client.cli.settings import Settings
 from penstock.client.keys.advice import percent
+from penstock.protocol.printable import command_line
 
 SAMPLE = 10_000
 """Records to read. A topic in which fewer than about one in so many has a key counts as one without keys."""
@@ -44,6 +44,7 @@ async def moved_keys(settings: Settings, admin: Admin, topic: TopicDescription, 
     if "compact" in topic.config.cleanup_policy:
         text += "Compaction would never remove the old ones. "
     new = f"{topic.name}-{partitions}"
-    text += f"Instead, copy the topic: `penstock topic copy {shlex.quote(topic.name)} {new} --partitions {partitions}`."
+    copy = command_line("penstock topic copy", topic.name, new, options=f"--partitions {partitions}")
+    text += f"Instead, copy the topic: `{copy}`."
     return MovedKeys(text, {"moved_keys_share": round(share, 6), "records_read": sum(
         one.read for one in counted.tally.partitions.values())})  # fmt: skip

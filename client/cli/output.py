@@ -13,7 +13,9 @@ from rich.cells import cell_len
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.acl_text import hint
 from penstock.client.cli.settings import Format, Settings
+from penstock.client.cli.terminal import unguarded
 from penstock.protocol.printable import printable as printable
+from penstock.protocol.printable import without_controls
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -36,7 +38,7 @@ class Table:
 
 def say(text: str) -> None:
     """Write a line to standard error."""
-    print(text, file=sys.stderr, flush=True)
+    print(without_controls(text), file=sys.stderr, flush=True)
 
 
 def show_json(document: Document, indent: int | None = None) -> None:
@@ -71,10 +73,10 @@ def show(settings: Settings, document: Document, *parts: Table | str) -> None:
 def _show_text(parts: Sequence[Table | str]) -> None:
     for part in parts:
         if isinstance(part, str):
-            print(part)
+            print(without_controls(part))  # also in a pipe: it is for people
             continue
         head, *rows = table_lines(part)
-        print(f"{_BOLD}{head}{_PLAIN}" if sys.stdout.isatty() else head)
+        print(f"{_BOLD}{head}{_PLAIN}" if sys.stdout.isatty() else head, file=unguarded(sys.stdout))
         for row in rows:
             print(row)
 
@@ -140,7 +142,7 @@ def ask(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
 async def _watch(settings: Settings, admin: Admin, once: Callable[[Admin], Awaitable[int]]) -> int:
     while True:
         if sys.stdout.isatty():
-            print("\033[H\033[2J", end="")
+            print("\033[H\033[2J", end="", file=unguarded(sys.stdout))
         try:
             await once(admin)
         except PenstockError as error:

@@ -10,7 +10,7 @@ import typer
 
 from penstock.client import Admin, InvalidSchemaError, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
 from penstock.client.cli.output import EXIT_FAILED, EXIT_OK, Table, ask, show
-from penstock.client.cli.settings import Settings, command
+from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.topic import confirm
 from penstock.client.schemas.codec import Format as SchemaFormat
 from penstock.client.schemas.files import ENDINGS, format_of, read_text
@@ -91,7 +91,10 @@ def show_(
 
     async def once(admin: Admin) -> int:
         found = await admin.get_schema(wanted, version, include_deleted=schema_id is not None or version is not None)
-        show(settings, _document(found), _readable(found.text).rstrip("\n"))
+        if settings.format is Format.TABLE:
+            print(_readable(found.text).rstrip("\n"))
+        else:
+            show(settings, _document(found))
         return EXIT_OK
 
     return ask(settings, once)

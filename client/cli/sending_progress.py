@@ -5,6 +5,8 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from penstock.client.cli.terminal import unguarded
+
 if TYPE_CHECKING:
     from rich.progress import TaskID
 
@@ -23,7 +25,7 @@ class SendingProgress:
         self._size = size
         shown = sys.stderr.isatty() and (size is not None or not sys.stdin.isatty())
         columns = (BarColumn(), TextColumn("{task.description}"), TimeElapsedColumn(), TimeRemainingColumn())
-        self._bar = Progress(*columns, console=Console(stderr=True), transient=True, disable=not shown)
+        self._bar = Progress(*columns, console=Console(file=unguarded(sys.stderr)), transient=True, disable=not shown)
         self._task: TaskID | None = None
         self._timer: asyncio.TimerHandle | None = None
 

@@ -22,6 +22,7 @@ from penstock.client.cli.moving import Wait, carry_out
 from penstock.client.cli.output import EXIT_OK, Table, ask, say, show
 from penstock.client.cli.partition_logs import Sizes
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.protocol.printable import printable
 
 SETTINGS_WIDTH = 120
 """Width of the lines with a topic's settings."""
@@ -369,7 +370,7 @@ def _topic_parts(
     topic: TopicDescription, bounds: Mapping[int, tuple[int, int]] | None, sizes: Sizes
 ) -> list[Table | str]:
     settings = "  ".join(
-        f"{name}={'unlimited' if value is None else str(value).lower()}"
+        f"{name}={'unlimited' if value is None else printable(str(value).lower())}"
         for name, value in config_document(topic.config).items()
         if value != ""
     )

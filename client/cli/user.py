@@ -13,6 +13,7 @@ from penstock.client.cli.output import EXIT_OK, Table, ask, say, show
 from penstock.client.cli.passwords import new_password
 from penstock.client.cli.settings import Settings, command
 from penstock.client.cli.topic import confirm
+from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 
 COLUMNS = ("user", "administrator", "roles", "password", "tokens")
@@ -154,7 +155,7 @@ def delete(
         document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
         show(settings, with_errors(document, errors), *(f"user {name} {verb}" for name in deleted))
         for name in [name for name in deleted if await admin.list_acls(AclFilter(principal=f"User:{name}"))]:
-            say(f"the ACLs of {name} stay; `penstock acl remove {name}` removes them")
+            say(f"the ACLs of {name} stay; `{command_line('penstock acl remove', name)}` removes them")
         return finish(settings, errors)
 
     return ask(settings, once)

@@ -5,6 +5,7 @@ from typing import NamedTuple
 from penstock.client.admin import Admin
 from penstock.client.admin.descriptions import TopicConfig, TopicDescription
 from penstock.client.errors import InvalidRequestError, UnknownTopicError
+from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 
 LATER = ("timestamp_type", "timestamp_before_max_ms", "key_schema_validation", "value_schema_validation")
@@ -48,5 +49,5 @@ async def _create(
     changed = [f"--config {setting}={value}" for setting, value in later.items()
                if value != getattr(created.config, setting)]  # fmt: skip
     text = f"some settings of {source.name} would change or refuse old records. Set them when the copy is complete: "
-    text += f"penstock topic alter {name} {' '.join(changed)}"
+    text += command_line("penstock topic alter", name, options=" ".join(changed))
     return Target(created, is_new=True, notes=(text,) if changed else ())

@@ -5,6 +5,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from penstock.client.keys.spread import KeySpread, Spread
+from penstock.protocol.printable import command_line
 
 BUSY = 1.5
 """A partition with so many times the average is a limit."""
@@ -126,7 +127,7 @@ def _elsewhere(topic: str, spread: Spread) -> Iterator[Advice]:
             Finding.KEYS_ELSEWHERE,
             f"{percent(spread.elsewhere_share)} of the keys have records outside of their partition: partitions were "
             "added later, or a producer chooses them in another way. The order of these keys is not kept. "
-            f"`penstock topic copy {topic} NEW` puts each key into one partition",
+            f"`{command_line('penstock topic copy', topic, 'NEW')}` puts each key into one partition",
         )
 
 

@@ -6,6 +6,7 @@ import sys
 import time
 
 from penstock.node.process.log_folding import Folding
+from penstock.protocol.printable import without_controls
 
 _TIME = "%Y-%m-%dT%H:%M:%S"
 
@@ -30,6 +31,9 @@ class _Logfmt(logging.Formatter):
         record.message = record.message.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
         return super().formatMessage(record)
 
+    def format(self, record: logging.LogRecord) -> str:
+        return without_controls(super().format(record))
+
 
 class _Json(logging.Formatter):
     """An object in each line, with the traceback, if there is one, as `exception`."""
@@ -48,7 +52,7 @@ class _Json(logging.Formatter):
         }
         if record.exc_info:
             event["exception"] = self.formatException(record.exc_info)
-        return json.dumps(event, ensure_ascii=False)
+        return without_controls(json.dumps(event, ensure_ascii=False))
 
 
 def configure_logging(level: str, node_id: int, log_format: str = "logfmt") -> None:

@@ -1,10 +1,15 @@
 """What a problem of a cluster's health means for clients, and which command mends it. Pure."""
 
-import shlex
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from penstock.protocol.printable import printable
+from penstock.protocol.printable import command_line, shell_word
+
+SKIPPING = " --skip-damaged"
+"""Follows the backup's name in a topic's setting `restoring`, if the restore was begun with this option."""
+_PLACES = re.compile(r"(?P<command>penstock \w+ [\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}")
+"""Where a remedy has a name: as the argument of a command, or elsewhere."""
 
 
 class Problem(Protocol):
@@ -163,7 +168,7 @@ ADVICE: Mapping[str, Advice] = {
 
 
 class _Names(dict[str, str]):
-    """Names for a shell. Those of transactional ids are free text."""
+    """The names that a problem has, and placeholders for those that it lacks."""
 
     def __missing__(self, name: str) -> str:
         return name.upper()
@@ -174,10 +179,16 @@ def advice_for(problem: Problem) -> Advice | None:
     found = ADVICE.get(problem.reason)
     if found is None:
         return None
-    names = _Names({name: shlex.quote(printable(text)) for name, text in problem.metadata.items()})
-    if "backup" in names:  # an option may follow the name
-        names["backup"] = shlex.join(printable(problem.metadata["backup"]).split())
-    return Advice(found.effect, found.remedy.format_map(names))
+    return Advice(found.effect, _PLACES.sub(lambda place: _filled(place, _Names(problem.metadata)), found.remedy))
+
+
+def _filled(place: re.Match[str], names: Mapping[str, str]) -> str:
+    """Users choose these names, and an administrator runs the commands."""
+    if place["command"]:
+        return command_line(place["command"], names[place["argument"]], options=place["options"])
+    text = names[place["word"]]
+    option = SKIPPING if place["word"] == "backup" and text.endswith(SKIPPING) else ""
+    return shell_word(text.removesuffix(option)) + option
 
 
 def advice_for_all(problems: Sequence[Problem]) -> Advice | None:

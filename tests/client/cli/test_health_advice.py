@@ -1,7 +1,9 @@
 """What `penstock cluster health` says about each problem."""
 
 import re
+import subprocess
 
+import pytest
 import typer
 
 from penstock.client import HealthProblem
@@ -49,3 +51,40 @@ def test_an_interrupted_restore_goes_on_with_the_same_backup_and_option() -> Non
     advice = advice_for(HealthProblem("RESTORE_UNFINISHED", "", {"backup": "2026-01-01 --skip-damaged"}))
     assert advice is not None
     assert advice.remedy.endswith("`penstock backup restore PLACE --backup 2026-01-01 --skip-damaged`")
+
+
+NAMES = ["x --yes", "--help", "-", "a'; echo b #", "a` then `echo b", "$(echo b)\n\x1b'\\ü", "{topic}"]
+
+
+def _arguments(reason: str, **names: str) -> list[str]:
+    """Return what bash makes of the last command of an advice."""
+    advice = advice_for(HealthProblem(reason, "", names))
+    assert advice is not None
+    assert advice.remedy.isprintable()
+    assert advice.remedy.count("`") == ADVICE[reason].remedy.count("`")
+    script = "penstock() { printf '%s\\0' \"$@\"; }; " + advice.remedy.split("`")[-2]
+    return subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout.decode().split("\0")[:-1]
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_the_name_of_a_backup_adds_nothing_to_the_command(name: str) -> None:
+    assert _arguments("RESTORE_UNFINISHED", backup=name) == ["backup", "restore", "PLACE", "--backup", name]
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_name_is_the_argument_of_the_command_and_no_option(name: str) -> None:
+    noun, verb, *rest = _arguments("TRANSACTION_STUCK", transactional_id=name)
+    command = typer.main.get_command(app).commands[noun].commands[verb]
+    assert command.make_context(verb, rest).params["names"] == [name]
+
+
+def test_options_come_before_a_topic_that_looks_like_one() -> None:
+    (reason,) = [reason for reason, advice in ADVICE.items() if "topic alter {topic}" in advice.remedy]
+    assert _arguments(reason, topic="--yes") == [
+        "topic",
+        "alter",
+        "--config",
+        "unclean_leader_election=true",
+        "--",
+        "--yes",
+    ]

@@ -67,3 +67,12 @@ def test_warnings_of_many_partitions_are_folded(capsys: pytest.CaptureFixture, m
     first, second = capsys.readouterr().err.splitlines()
     assert first.endswith('msg="partition 0: append failed"')
     assert second.endswith('about 2 partitions; the last: partition 2: append failed"')
+
+
+@pytest.mark.parametrize("log_format", ["logfmt", "json"])
+def test_the_log_has_no_control_characters(capsys: pytest.CaptureFixture, log_format: str) -> None:
+    configure_logging("info", 3, log_format)
+    logging.getLogger("penstock.test").error("client %s", "a\x1b\x9bz", exc_info=ValueError("b\x1b\x9bz"))
+    written = capsys.readouterr().err
+    assert r"client a\u001b\u009bz" in written
+    assert r"ValueError: b\u001b\u009bz" in written
