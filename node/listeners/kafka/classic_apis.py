@@ -122,7 +122,7 @@ async def _dispatch(request: JoinGroupRequest, context: Context, *, is_member: b
     protocol = known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
     if protocol is None:
         return await opaque.join(request, context, is_member=is_member)
-    return await _join(request, protocol, context)
+    return await _join(request, protocol, context, is_member=is_member)
 
 
 def _check_in_turn(request: JoinGroupRequest, context: Context) -> None:
@@ -141,9 +141,15 @@ def _check_in_turn(request: JoinGroupRequest, context: Context) -> None:
     known.check(Call(("JoinGroup", group_id, member_id), *place), may_begin=member_id not in holders)
 
 
-async def _join(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: Context) -> JoinGroupResponse:
+async def _join(
+    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: Context, *, is_member: bool
+) -> JoinGroupResponse:
     members = members_at(context, request.group_id)
     joining = _joining(request, protocol, context, members)
+    if joining.reads and not is_member and context.version >= MEMBER_ID_REQUIRED_SINCE:
+        # A static member that has dropped its id must drop its partitions too. librdkafka does for this error only:
+        # after UNKNOWN_MEMBER_ID it goes on reading, and asks the same again.
+        return opaque.refused(Code.MEMBER_ID_REQUIRED, request)
     try:
         generation = await _generation(members, joining, context)
     except PenstockError as error:

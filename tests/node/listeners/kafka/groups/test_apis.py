@@ -223,6 +223,19 @@ async def test_a_static_member_that_has_given_up_its_id_was_not_replaced(stand: 
     assert (await client.ask(heartbeat, beat, 4)).error_code == Code.UNKNOWN_MEMBER_ID
 
 
+async def test_a_static_member_that_has_given_up_its_id_but_not_its_partitions_is_given_an_id(stand: Stand) -> None:
+    """A cooperative librdkafka joins so after a late poll. UNKNOWN_MEMBER_ID would make it ask the same for ever."""
+    client, static = Client(stand), JOIN._replace(group_instance_id="i")
+    former = await client.ask(join_group, static)
+    reading = RANGE._replace(metadata=write_subscription(["t"], {"t": [0, 1]}))
+    told = await client.ask(join_group, static._replace(protocols=[reading]))
+    assert told.error_code == Code.MEMBER_ID_REQUIRED
+    assert list(stand.world.image.groups[GROUP].members) == [former.member_id]
+    joined = await client.ask(join_group, static._replace(member_id=told.member_id))
+    sync = SyncGroupRequest(GROUP, joined.generation_id, told.member_id, "i")
+    assert read_assignment((await client.ask(sync_group, sync, 5)).assignment) == {"t": [0, 1, 2, 3]}
+
+
 async def test_a_static_member_that_was_replaced_learns_it_from_the_next_coordinator(stand: Stand) -> None:
     former, successor = Client(stand, 1), Client(stand, 2)
     first = await former.ask(join_group, JOIN._replace(group_instance_id="i"))
