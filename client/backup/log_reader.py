@@ -3,6 +3,7 @@
 They are what readers of committed records get: markers and aborted batches have become empty ones.
 """
 
+import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any
@@ -111,6 +112,8 @@ class LogReader:
             fault = fault_of_stream(failure)
             if fault is not None:
                 raise fault from None
+        except asyncio.InvalidStateError:  # a write to a call that has ended meanwhile
+            return
         finally:
             call.cancel()
 

@@ -9,17 +9,20 @@ import logging
 import math
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from ipaddress import ip_address
 
 import grpc
 
 from penstock.client.errors import InvalidRequestError, RefusedError, TlsError, UnavailableError
 from penstock.client.network.advertised import PATIENCE, SAY_AFTER_S, Advertiser, outage, unreachable
 from penstock.client.network.dependencies import ChannelOptions, Dial
-from penstock.client.network.proxy import DIRECT, is_local, proxy_for
+from penstock.client.network.proxy import DIRECT, host_of, is_local, proxy_for
 from penstock.client.network.refusals import Way, refused, refused_by_tls, unconnected
 from penstock.client.security.credentials import renewed
 from penstock.client.security.probe import uses_tls
+from penstock.client.tasks import end_tasks
 from penstock.protocol.connecting import plain_reason
+from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.v1 import (
@@ -36,21 +39,27 @@ from penstock.v1 import (
 
 _LOG = logging.getLogger("penstock.client")
 
-KEEPALIVE_TIME_MS = 10_000
-"""A connection without traffic for this long is probed. Penstock's servers do not limit probes."""
-KEEPALIVE_TIMEOUT_MS = 5_000
-"""A connection ends when a probe is not answered within this time."""
+KEEPALIVE_TIME_MS = 2_000
+"""A connection on which nothing has arrived for this long is pinged. Penstock's servers do not limit pings."""
+KEEPALIVE_TIMEOUT_MS = 3_000
+"""A connection ends when the broker's machine has acknowledged no packet for this long."""
 CONNECT_TIMEOUT_MS = 2_000
 """How long one attempt to connect may take. Then another broker is tried."""
 MIN_RECONNECT_MS = 50
 MAX_RECONNECT_MS = 500
+REPLACE_AFTER_S = 2.0
+"""A channel to a host name that cannot connect is replaced at this age. After a lookup that has failed, gRPC waits for
+up to two minutes before the next one, and no option shortens that."""
+REPLACEMENT_CONNECT_S = 0.25
+"""How long a call waits for such a replacement. It goes on connecting, and the call need not stand still again."""
+LAST_CALLS_S = 60.0
+"""How long a channel stays open after it was replaced: a broker that stops finishes its calls."""
 
 _OPTIONS = (
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
-    ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
-    ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
-    ("grpc.http2.max_pings_without_data", 0),
+    *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
+    ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
     ("grpc.initial_reconnect_backoff_ms", MIN_RECONNECT_MS),
     ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),
     ("grpc.max_reconnect_backoff_ms", MAX_RECONNECT_MS),
@@ -68,6 +77,9 @@ class Connection:
     def __init__(self, address: str, channel: grpc.aio.Channel, way: Way) -> None:
         self.address = address
         self.was_reached = False
+        self.made_at_s = asyncio.get_running_loop().time()
+        self.is_in_doubt = False
+        """It replaces a channel that could not connect, and has not been used yet."""
         self.way = way
         """How the channel was made."""
         self.channel = channel
@@ -85,13 +97,22 @@ class Connection:
         """Whether a call can be sent now."""
         return self.channel.get_state() is grpc.ChannelConnectivity.READY
 
+    @property
+    def may_miss_a_new_address(self) -> bool:
+        """Whether it cannot connect to a host name, and may not look that up for long."""
+        return (
+            self.channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+            and asyncio.get_running_loop().time() >= self.made_at_s + REPLACE_AFTER_S
+            and _has_name(self.way.address)
+        )
+
     async def ready(self) -> None:
         """Return when the channel is connected. Raises UnavailableError as soon as an attempt has failed."""
         state = self.channel.get_state(try_to_connect=True)
         if state is grpc.ChannelConnectivity.READY:
             return
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_MS / 1000):
+            async with asyncio.timeout(REPLACEMENT_CONNECT_S if self.is_in_doubt else CONNECT_TIMEOUT_MS / 1000):
                 while state in _CONNECTING:
                     await self.channel.wait_for_state_change(state)
                     state = self.channel.get_state(try_to_connect=True)
@@ -154,8 +175,8 @@ class Connections:
         self._dial = dial
         self._address_map = dict(address_map or {})
         self._open: dict[str, Connection] = {}
-        self._former: dict[str, Connection] = {}
-        """The one that was replaced last at each address. A call may still use it."""
+        self._former: dict[Connection, asyncio.Task[None]] = {}
+        """Those that were replaced, and the tasks that will close them. A call may still use them."""
         self.is_closed = False
         self.client_id = ""
         """How the application calls itself, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
@@ -185,20 +206,25 @@ class Connections:
             connection = self._open[address] = Connection(address, channel, way)
         return connection
 
-    async def _with_new_certificates(self, connection: Connection) -> Connection:
-        """Replace a connection that has broken, if the certificates were renewed: gRPC would use the former ones."""
-        if self._credentials is None or connection.is_connected:
+    def _replaced_if_outdated(self, connection: Connection) -> Connection:
+        """Replace a connection that has broken, if gRPC would go on with former certificates or a former address."""
+        if connection.is_connected:
             return connection
         self._credentials = renewed(self._credentials)
-        if connection.way.credentials is self._credentials:
+        has_new_certificates = connection.way.credentials is not self._credentials
+        if not has_new_certificates and not connection.may_miss_a_new_address:
             return connection
-        address = connection.address
-        oldest, self._former[address] = self._former.get(address), self._open.pop(address)
-        fresh = self.get(address)
-        fresh.was_reached = connection.was_reached
-        if oldest is not None:
-            await oldest.channel.close()
+        del self._open[connection.address]
+        self._former[connection] = asyncio.create_task(self._close_later(connection))
+        fresh = self.get(connection.address)
+        fresh.was_reached, fresh.is_in_doubt = connection.was_reached, not has_new_certificates
         return fresh
+
+    async def _close_later(self, connection: Connection) -> None:
+        """One in doubt has only the calls that ask why it cannot connect."""
+        await asyncio.sleep(2 * CONNECT_TIMEOUT_MS / 1000 if connection.is_in_doubt else LAST_CALLS_S)
+        await connection.channel.close()
+        self._former.pop(connection, None)
 
     def _mapped(self, address: str) -> str:
         return self._address_map.get(address, address)
@@ -215,7 +241,7 @@ class Connections:
         """Return the connection to `address` once it is connected. Raises UnavailableError."""
         if self.is_closed:
             raise UnavailableError(Reason.NOT_SERVING, "the client is closed")
-        connection = await self._with_new_certificates(self.get(address))
+        connection = self._replaced_if_outdated(self.get(address))
         try:
             await connection.ready()
         except UnavailableError as error:
@@ -223,6 +249,7 @@ class Connections:
                 raise await self._explained(connection, error) from None
             await connection.check()
         self._was_reached = connection.was_reached = True
+        connection.is_in_doubt = False
         self._failing_since_s.pop(address, None)
         return connection
 
@@ -254,9 +281,19 @@ class Connections:
     async def close(self) -> None:
         """Close all channels. This cancels the calls in progress."""
         self.is_closed = True
-        connections, self._open, self._former = [*self._open.values(), *self._former.values()], {}, {}
+        connections, closing = [*self._open.values(), *self._former], list(self._former.values())
+        self._open, self._former = {}, {}
+        await end_tasks(closing)
         for connection in connections:
             await connection.channel.close()
+
+
+def _has_name(address: str) -> bool:
+    try:
+        ip_address(host_of(address))
+    except ValueError:
+        return not is_local(address)
+    return False
 
 
 def _options(address: str, client_id: str) -> ChannelOptions:

@@ -7,6 +7,7 @@ their first contact comes this way.
 import asyncio
 import logging
 import socket
+from typing import cast
 
 from penstock.node.network.addresses import begin_passing, end_passing
 from penstock.node.settings.config import Endpoint
@@ -15,6 +16,9 @@ _log = logging.getLogger(__name__)
 
 MAX_UNSENT_BYTES = 256 << 10
 """In each direction."""
+STALLED_S = 30.0
+"""A connection ends when one side has not taken what waits for it for so long. The server's pings cannot end it: the
+end of the server's connection is not read before the client has made room."""
 _ANY = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  where a listener on all addresses can be reached
 
 
@@ -25,6 +29,12 @@ class _Pipe(asyncio.Protocol):
         self._other = other
         self._early: list[bytes] = []  # before there is another end
         self._is_lost = False
+        self._own: asyncio.Transport
+        self._stalled: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep this end."""
+        self._own = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
 
     def join(self, other: asyncio.Transport) -> None:
         """Go on with this other end."""
@@ -32,7 +42,7 @@ class _Pipe(asyncio.Protocol):
         other.writelines(self._early)
         self._early.clear()
         if self._is_lost:
-            other.close()
+            _close(other)
 
     def data_received(self, data: bytes) -> None:
         """Pass it on."""
@@ -43,11 +53,14 @@ class _Pipe(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """This end takes no more at present."""
+        self._stalled = asyncio.get_running_loop().call_later(STALLED_S, self._own.abort)
         if self._other is not None and not self._other.is_closing():
             self._other.pause_reading()
 
     def resume_writing(self) -> None:
         """It does again."""
+        if self._stalled is not None:
+            self._stalled.cancel()
         if self._other is not None and not self._other.is_closing():
             self._other.resume_reading()
 
@@ -55,8 +68,19 @@ class _Pipe(asyncio.Protocol):
         """Close the other end too, after what was written to it."""
         del exc
         self._is_lost = True
+        if self._stalled is not None:
+            self._stalled.cancel()
         if self._other is not None:
-            self._other.close()
+            _close(self._other)
+
+
+def _close(end: asyncio.Transport) -> None:
+    """Close after what was written, or without it if the other side does not take it."""
+    if end.is_closing():
+        return
+    if end.get_write_buffer_size():
+        asyncio.get_running_loop().call_later(STALLED_S, end.abort)
+    end.close()
 
 
 class _ServerPipe(_Pipe):
@@ -66,6 +90,7 @@ class _ServerPipe(_Pipe):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the port, which is free again after `connection_lost`."""
+        super().connection_made(transport)
         self.port = transport.get_extra_info("sockname")[1]
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -96,7 +121,9 @@ class Detour:
             client.abort()
             return
         self._keep(client, server)
-        client.set_protocol(_Pipe(server))
+        protocol = _Pipe(server)
+        protocol.connection_made(client)
+        client.set_protocol(protocol)
         server.write(begun)
         pipe.join(client)
         if client.is_closing():

@@ -13,6 +13,7 @@ from grpc_reflection.v1alpha import reflection
 from penstock.node.services.interceptors import AskedOnce
 from penstock.node.services.status import StatusInterceptor
 from penstock.node.settings.config import Endpoint
+from penstock.protocol.keepalive import FIXED_WINDOW, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.v1 import (
     access_service_pb2,
@@ -27,10 +28,11 @@ from penstock.v1 import (
     transaction_service_pb2,
 )
 
-KEEPALIVE_TIME_MS = 10_000
+KEEPALIVE_TIME_MS = 3_000
+"""With the time that a ping may take, a frozen client is noticed after 15 s."""
 KEEPALIVE_TIMEOUT_MS = 5_000
+"""A client whose machine acknowledges or takes nothing of what is sent to it is dropped after this time."""
 MAX_STREAMS_PER_CONNECTION = 1_000
-"""A client that takes nothing of what is sent to it is dropped after this time too."""
 MAX_CONNECTIONS = 10_000
 """Of one port. Further ones are closed at once."""
 HANDSHAKE_TIMEOUT_MS = 20_000
@@ -43,9 +45,8 @@ SERVER_OPTIONS = (
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_concurrent_streams", MAX_STREAMS_PER_CONNECTION),
-    ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
-    ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
-    ("grpc.keepalive_permit_without_calls", 1),
+    *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
+    *FIXED_WINDOW,
     # No limit on pings. gRPC's default (one in 5 minutes without data) would close the connections of idle clients.
     # And after a pause of a process or a link, all pings of that time arrive at once.
     ("grpc.http2.max_ping_strikes", 0),

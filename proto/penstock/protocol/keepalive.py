@@ -1,21 +1,37 @@
-"""How either end of a gRPC connection notices that the other one has gone silent.
+"""How either end of a gRPC connection notices that the other one has gone silent (ADR 41).
 
 A machine without power closes no connection, and a frozen process has a kernel that acknowledges every packet. Only
-pings of HTTP/2 tell both from a peer that has nothing to say. gRPC sends none unless it is told to.
+pings of HTTP/2 tell both from a peer that has nothing to say. gRPC sends none unless it is told to. It sends and
+answers them in threads of its own, so a busy event loop or a held GIL is no silence.
 """
 
 ChannelOptions = tuple[tuple[str, int], ...]
 
 RESOLVE_AGAIN_MS = 1_000
 """Shortest time between two lookups of a host name. gRPC's own is 30 s, for which it dials a former address."""
+PING_TIMEOUT_MS = 12_000
+"""A connection ends when a ping has no answer for so long, whatever else arrives. On a slow link the ping or its
+answer waits behind all data that was written before, so this is also the longest queue that a healthy link may have."""
+WINDOW_BYTES = 4 * 1024 * 1024
+"""The flow-control window that gRPC chooses by itself, unless more than half of it is under way at a time."""
+FIXED_WINDOW: ChannelOptions = (
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
+    ("grpc.http2.max_frame_size", WINDOW_BYTES),
+)
+"""For a side that must not cut off a slow sender. Otherwise it pings while data arrives, to measure the link."""
 
 
 def keepalive_options(time_ms: int, timeout_ms: int) -> ChannelOptions:
-    """Return the options that ping after `time_ms` of silence, and end the connection `timeout_ms` later."""
+    """Return the options that ping after `time_ms` in which nothing has arrived.
+
+    The connection ends when the other machine has acknowledged no packet for `timeout_ms` (on Linux), or the other
+    process has not answered the ping for PING_TIMEOUT_MS.
+    """
     return (
         ("grpc.keepalive_time_ms", time_ms),
-        ("grpc.keepalive_timeout_ms", timeout_ms),  # acts on packets that TCP does not acknowledge
-        ("grpc.http2.ping_timeout_ms", timeout_ms),  # acts on pings that are not answered
+        ("grpc.keepalive_timeout_ms", timeout_ms),  # despite its name it is only the socket's TCP_USER_TIMEOUT
+        ("grpc.http2.ping_timeout_ms", PING_TIMEOUT_MS),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     )

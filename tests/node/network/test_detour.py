@@ -1,7 +1,10 @@
 """Connections that the node passes on to its own gRPC server."""
 
 import asyncio
+import contextlib
 import socket
+
+import pytest
 
 from penstock.client.local.ports import free_ports
 from penstock.node.network.addresses import host_of
@@ -34,4 +37,32 @@ async def test_the_server_can_tell_where_a_client_really_is() -> None:
     writer.close()
     detour.close()
     listener.close()
+    server.close()
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+async def test_a_client_that_takes_nothing_is_dropped(has_begun: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its kernel would keep the connection for ever, and the end of the server's waits behind the data."""
+    monkeypatch.setattr("penstock.node.network.detour.STALLED_S", 0.1)
+    loop, dropped = asyncio.get_running_loop(), asyncio.Event()
+
+    async def flood(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                writer.write(bytes(1 << 20))
+                await writer.drain()
+        writer.close()
+        dropped.set()
+
+    server = await asyncio.start_server(flood, "127.0.0.1", 0)
+    target, detour = Endpoint(*server.sockets[0].getsockname()), Detour()
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()):
+        accepted, _ = listener.accept()
+        if has_begun:
+            transport, _ = await loop.connect_accepted_socket(asyncio.Protocol, accepted)
+            detour.take(transport, b"PRI", target)
+        else:
+            await detour.begin(accepted, target)
+        await asyncio.wait_for(dropped.wait(), 20)
+    detour.close()
     server.close()

@@ -222,6 +222,11 @@ class Network:
         """Where the name server says that it is. None: there is no such name."""
         return self._names.get(host, self.address_of(host))
 
+    def still_connected_to(self, host: str) -> list[str]:
+        """The hosts that believe that they have a connection with this one."""
+        ends = (end for connection in self._connections for end in (connection.dialed, connection.served))
+        return sorted({end.host for end in ends if end.is_open and end.peer.host == host})
+
     def _is_silent(self, host: str, address: int) -> bool:
         return host in self.dark or address != self._addresses.get(host, 0)
 

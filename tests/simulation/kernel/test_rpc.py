@@ -98,7 +98,7 @@ def test_a_host_without_power_is_noticed_by_silence_only() -> None:
         _, channel, call = await standing(world)
         began = world.scheduler.now
         kill_server(world, silently=True)
-        assert await failure(call.read()) == (Code.UNAVAILABLE, "Stream removed (ping timeout)")
+        assert await failure(call.read()) == (Code.UNAVAILABLE, "Stream removed (recvmsg:Connection timed out)")
         assert world.scheduler.now - began > 1.0
         assert not await refuses(world.network, "c", "s", 7000, 0.5)
         _, details = await failure(methods(channel).unary(b"x"))

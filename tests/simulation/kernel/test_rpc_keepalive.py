@@ -12,7 +12,7 @@ from tests.simulation.kernel.rpc import SimChannel, SimServer
 
 READY = grpc.ChannelConnectivity.READY
 NEVER = math.inf
-ALL = dict(keepalive_options(10_000, 5_000))
+ALL = dict(keepalive_options(10_000, 5_000)) | {"grpc.http2.ping_timeout_ms": 5_000}
 LENIENT = {"grpc.http2.max_ping_strikes": 0}
 
 

@@ -1,0 +1,49 @@
+"""Options of channels and servers that are left out. Worlds with a silence must show each."""
+
+from collections.abc import Iterable
+from types import ModuleType
+
+from penstock.client.network import connection
+from penstock.node.cluster import peers
+from penstock.node.services import server
+from tests.simulation.silence import run
+from tests.simulation.transactions.mutants import Mutant, Patch
+
+WORLDS = "tests.simulation.silence"
+PINGS = ("keepalive", "ping_timeout", "max_pings")
+
+
+def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
+    """Return the first of these seeds whose world shows the bug."""
+    with mutant.apply():
+        return next((seed for seed in seeds if run(seed).failure is not None), None)
+
+
+def _without(module: ModuleType, name: str, *words: str) -> Patch:
+    return module, name, tuple(option for option in getattr(module, name) if not any(w in option[0] for w in words))
+
+
+def _mutant(name: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
+    return Mutant(name, "silence", what, patches, budget=80, first_seed=first_seed)
+
+
+_NOT_REPLACED = (connection, "REPLACE_AFTER_S", float("inf"))
+MUTANTS = [
+    _mutant("nodes do not ping", "channels between nodes wait for TCP", 12, _without(peers, "CHANNEL_OPTIONS", *PINGS)),
+    _mutant("clients do not ping", "their channels wait for TCP", 8, _without(connection, "_OPTIONS", *PINGS)),
+    _mutant(
+        "clients keep an address",
+        "they look a name up every 30 s",
+        11,
+        _without(connection, "_OPTIONS", "dns_min_time"),
+        _NOT_REPLACED,
+    ),
+    _mutant("clients keep a channel", "a name that was unknown is looked up ever more rarely", 10, _NOT_REPLACED),
+    _mutant("servers do not ping", "silent clients stay connected", 14, _without(server, "SERVER_OPTIONS", *PINGS)),
+    _mutant(
+        "servers wait for pings",
+        "a frozen client has gRPC's minute to answer",
+        15,
+        _without(server, "SERVER_OPTIONS", "ping_timeout"),
+    ),
+]
