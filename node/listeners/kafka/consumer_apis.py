@@ -1,7 +1,6 @@
 """The newer protocol of consumer groups (KIP-848): ConsumerGroupHeartbeat."""
 
 import uuid
-from collections.abc import Mapping
 from dataclasses import replace
 
 from penstock.node.coordinators.group.membership.join_request import MAX_POLL_INTERVAL_MS, subscription_of
@@ -10,11 +9,11 @@ from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import join_code
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember, interval_ms
+from penstock.node.listeners.kafka.heartbeat848 import Answer, ConsumerMember, ConsumerSubscription, Heartbeat
 from penstock.node.listeners.kafka.join_requests import ASSIGNORS, check_texts
 from penstock.node.listeners.kafka.joining import Joining
 from penstock.node.listeners.kafka.local_groups import FIND_TIMEOUT_S, check_instance, members_at
-from penstock.node.listeners.kafka.member_view import MemberView, generation_of
+from penstock.node.listeners.kafka.member_view import generation_of
 from penstock.node.listeners.kafka.members import KafkaMember, KafkaMembers
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT_REQUEST,
@@ -83,26 +82,33 @@ async def _serve(
 ) -> ConsumerGroupHeartbeatResponse:
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
         return _refused(request, Code.UNSUPPORTED_ASSIGNOR, "the server's assignors are uniform and range")
+    named = _named(request)
+    is_full = request.member_epoch == JOINS or (request.rebalance_timeout_ms > 0 and named is not None)
+    beat = Heartbeat(context.connection.id, request.member_epoch, named, is_full)
     if request.member_epoch == JOINS:
         member = await _join(request, context, members)
     else:
         check_instance(context, request.group_id, request.member_id, request.instance_id, request.member_epoch)
         member = members.heard(request.member_id, context.connection)
-        says = member.consumer.on_subscription(request.subscribed_topic_names, request.subscribed_topic_regex)
-        if says or (member.consumer.regex and not context.rights.caller.is_open):  # what it may read may have changed
-            await _subscribe(member, members, context)
+        member.order.admits(context.connection.id)  # also if this is its first request here
+        says = member.subscription.update(request.subscribed_topic_names, request.subscribed_topic_regex)
+        depends_on_rights = member.subscription.regex and not context.rights.caller.is_open
+        if (says or depends_on_rights) and not member.consumer.is_unknown(beat):
+            beat = beat._replace(resubscribes=await _subscribe(member, members, context))
     view = members.view(member)
     if generation_of(request.member_epoch) > view.generation:
         return _refused(request, Code.FENCED_MEMBER_EPOCH, f"the group is in generation {view.generation} only")
-    reads = _reads(request)
-    is_repeat = request.rebalance_timeout_ms > 0
-    members.release(member, member.consumer.on_heartbeat(view, reads, is_repeat=is_repeat))
-    view = member.consumer.known_part(view, context.services.image.topics, request.member_epoch)
-    told = member.consumer.to_tell(view, is_full=reads is not None)
-    return _told(member, view, told)
+    answer = member.consumer.on_heartbeat(beat, view, context.services.image.topics)
+    members.release(member, answer.released)
+    members.core.on_revocation_told(member.member_id, answer.revokes, members.now_ms())
+    if answer.asks_for_all:
+        return _refused(request, Code.COORDINATOR_NOT_AVAILABLE, "the coordinator needs a full heartbeat; send it")
+    return _response(member, answer)
 
 
-def _reads(request: ConsumerGroupHeartbeatRequest) -> frozenset[GroupPartition] | None:
+def _named(request: ConsumerGroupHeartbeatRequest) -> frozenset[GroupPartition] | None:
+    if request.member_epoch == JOINS:
+        return frozenset()
     if request.topic_partitions is None:
         return None
     return frozenset(
@@ -110,21 +116,20 @@ def _reads(request: ConsumerGroupHeartbeatRequest) -> frozenset[GroupPartition] 
     )
 
 
-def _told(
-    member: KafkaMember, view: MemberView, told: Mapping[GroupPartition, int] | None
-) -> ConsumerGroupHeartbeatResponse:
+def _response(member: KafkaMember, answer: Answer) -> ConsumerGroupHeartbeatResponse:
+    told = answer.assignment
     assignment = None if told is None else Assignment([TopicPartitions(*one) for one in indexes_by_topic(told).items()])
     return ConsumerGroupHeartbeatResponse(
         member_id=member.member_id,
-        member_epoch=view.number,
-        heartbeat_interval_ms=interval_ms(view),
+        member_epoch=answer.epoch,
+        heartbeat_interval_ms=answer.interval_ms,
         assignment=assignment,
     )
 
 
 async def _join(request: ConsumerGroupHeartbeatRequest, context: Context, members: KafkaMembers) -> KafkaMember:
-    said = ConsumerMember()
-    said.on_subscription(request.subscribed_topic_names, request.subscribed_topic_regex)
+    said = ConsumerSubscription()
+    said.update(request.subscribed_topic_names, request.subscribed_topic_regex)
     rebalance_ms = request.rebalance_timeout_ms if request.rebalance_timeout_ms > 0 else REBALANCE_TIMEOUT_MS
     wanted = MemberInfo(
         request.member_id or str(uuid.uuid4()),
@@ -135,19 +140,23 @@ async def _join(request: ConsumerGroupHeartbeatRequest, context: Context, member
         session_timeout_ms=SESSION_TIMEOUT_MS,
         rebalance_timeout_ms=min(rebalance_ms, MAX_POLL_INTERVAL_MS),
     )
-    member = await members.join(Joining(_subscribed(wanted, said, members, context)), context.connection)
-    member.consumer, member.speaks_classic = said, False
+    await members.end_removal(wanted.member_id)
+    may_read = members.unconfirmed(wanted.member_id)
+    member = await members.join(Joining(_subscribed(wanted, said, members, context), may_read), context.connection)
+    member.consumer, member.subscription, member.speaks_classic = ConsumerMember(may_read), said, False
     return member
 
 
-async def _subscribe(member: KafkaMember, members: KafkaMembers, context: Context) -> None:
+async def _subscribe(member: KafkaMember, members: KafkaMembers, context: Context) -> bool:
+    """Give the member the subscription that it has named. Return whether that is a change."""
     present = members.core.group.members[member.member_id]
-    wanted = _subscribed(present, member.consumer, members, context)
+    wanted = _subscribed(present, member.subscription, members, context)
     if wanted != present:
         await members.subscribe(member, wanted)
+    return wanted != present
 
 
-def _subscribed(member: MemberInfo, said: ConsumerMember, members: KafkaMembers, context: Context) -> MemberInfo:
+def _subscribed(member: MemberInfo, said: ConsumerSubscription, members: KafkaMembers, context: Context) -> MemberInfo:
     """Return the member with the subscription that it has named, without what its user may not read."""
     present = members.core.group.members.get(member.member_id)
     former = None if present is None else subscription_of(present)

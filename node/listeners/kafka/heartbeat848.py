@@ -1,132 +1,192 @@
-"""A member that speaks Kafka's newer protocol (KIP-848): everything goes by ConsumerGroupHeartbeat. Pure.
+"""Reconciles a member of Kafka's newer protocol (KIP-848) with its partitions, heartbeat by heartbeat. Pure.
 
-The answer to a heartbeat has the partitions that the member is to read, if it may not know them. The member hands them
-to its application, which may take minutes, and then names them in one heartbeat. All others say that nothing has
-changed. After a request without an answer, the member repeats everything: then it names what it had before, and says
-nothing of the partitions that its application has just got. Invariants:
+A member works on one assignment at a time, for as long as its application's callbacks take, and then *names* its
+partitions in one heartbeat. The others name nothing. After an error it sends a *full* request, which names what it
+finished last. It is silent about an assignment that equals what it has.
 
-- A revoked partition is released only when the member cannot be about to read it. What it said it reads is void for all
-  that it was told since, until it names its partitions again (rule 46).
-- A member that reads partitions of deleted topics is told nothing new until it has given them up. Clients keep their
-  positions by the topic's name: in a topic that was deleted and made again at once, they would go on at the old offset.
-  The coordinator does not know whether it does if it has named nothing here yet, or not since it was told them. Then
-  it waits DOUBTS heartbeats with what was granted after the member's number, and takes no commit for that until the
-  member names its partitions. In all these cases the member keeps its number (see member_view).
+The coordinator keeps three sets: what the member has `named`, what it was `told`, and all that it `may_read` now or
+soon. `pending` is `may_read - named`; `wanted` is what the group has for it. The first row that applies counts:
+
+    state        when                     the answer tells          the wait ends, if the member says nothing
+    UNKNOWN      no full request came     nothing                   every other answer is an error, to which clients
+                 by this connection                                 reply with a full request
+    REVOKING     named - told             the same again            by the rebalance timeout: it must speak
+    OUTDATED     named - wanted           told & wanted             at once: it is REVOKING
+    WITHDRAWING  pending - wanted         pending, with and         one of the two is news to it, so it speaks; else
+                                          without these by turns    by the rebalance timeout
+    ASSIGNING    pending                  named | pending           after PATIENCE it is told the rest too
+    STABLE       otherwise                wanted                    there is no wait
+
+Invariants:
+
+- A revoked partition is released when it is not in `may_read`, which only an acknowledgement narrows (rule 46).
+- A member gives up before it gets more. So it drops its position in a deleted topic before it is told the next topic of
+  that name. While it may read a deleted topic, it keeps its epoch (see member_view).
+
+Nothing of this is stored: a new coordinator takes all that the member owns for `may_read` (ADR 43).
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
 
 from penstock.node.coordinators.group.membership.readable_pattern import ReadablePattern
 from penstock.node.listeners.kafka.member_view import MemberView, generation_of
 from penstock.raft.metadata.image import GroupPartition
 
+Partitions = frozenset[GroupPartition]
+
 CALM_INTERVAL_MS = 3_000
 BUSY_INTERVAL_MS = 250
 """While partitions move, since members learn of them by heartbeats only."""
-DOUBTS = 12
-"""A member that has nothing to give up stays silent, so there must be an end."""
+PATIENCE = 40
+"""Heartbeats for which new partitions wait behind pending ones. A client never names a topic that it cannot find."""
+TURN = 4
+"""Heartbeats for which WITHDRAWING tells each of its two assignments."""
 
 
-class ConsumerMember:
-    """What the member and its coordinator have told each other. It is lost with the coordinator."""
+class State(Enum):
+    """A row of the module's table."""
+
+    UNKNOWN = auto()
+    REVOKING = auto()
+    OUTDATED = auto()
+    WITHDRAWING = auto()
+    ASSIGNING = auto()
+    STABLE = auto()
+
+
+class Heartbeat(NamedTuple):
+    """What a ConsumerGroupHeartbeat says about the member's partitions."""
+
+    connection: int
+    """A client that misses an answer closes its connection. So it has got all former answers of this one."""
+    epoch: int
+    named: Partitions | None = None
+    is_full: bool = False
+    resubscribes: bool = False
+    """It has changed the member's subscription."""
+
+
+class Answer(NamedTuple):
+    """What follows from a heartbeat."""
+
+    released: list[GroupPartition]
+    epoch: int
+    interval_ms: int
+    assignment: Partitions | None = None
+    """None: as before."""
+    revokes: Partitions = frozenset()
+    """What the member is told to give up from now on. Its rebalance timeout for these begins."""
+    asks_for_all: bool = False
+    """Answer with a retriable error instead."""
+
+
+class ConsumerSubscription:
+    """A member's subscription, of which heartbeats say only what has changed."""
 
     def __init__(self) -> None:
-        self._reads: frozenset[GroupPartition] | None = None
-        """As the member has said; None: not yet."""
-        self._unnamed: frozenset[GroupPartition] = frozenset()
-        """What it was told and has not named since: it may be about to read these."""
-        self._unsure: frozenset[GroupPartition] = frozenset()
-        """Those of them about which it may never say more, since it has repeated everything."""
         self.names: tuple[str, ...] = ()
         self.regex = ""
-        """The member's subscription. Heartbeats say only what has changed."""
         self.readable = ReadablePattern()
-        self._told: Mapping[GroupPartition, int] | None = None
-        self.held_back: frozenset[GroupPartition] = frozenset()
-        """Partitions that it has, and was not told yet."""
-        self._came_with = 0
-        """The number that it had from a former coordinator; 0: none."""
-        self._doubts = 0
 
-    def on_subscription(self, names: Sequence[str] | None, regex: str | None) -> bool:
-        """Take what a heartbeat says about the subscription. Return whether it says anything."""
+    def update(self, names: Sequence[str] | None, regex: str | None) -> bool:
+        """Take what a heartbeat says. Return whether it says anything."""
         if names is not None:
             self.names = tuple(names)
         if regex is not None:
             self.regex = regex
         return names is not None or regex is not None
 
-    def on_heartbeat(
-        self, view: MemberView, reads: frozenset[GroupPartition] | None, *, is_repeat: bool = False
-    ) -> list[GroupPartition]:
-        """Take a heartbeat and return what it releases.
 
-        `reads`: None if this has not changed. `is_repeat`: the member says everything again.
+@dataclass(slots=True)
+class ConsumerMember:
+    """A coordinator's knowledge of what one member reads. It is lost with the coordinator."""
+
+    may_read: Partitions | None = None
+    """Includes `named` and `told`. None before the first heartbeat, unless the member has joined here."""
+    named: Partitions = frozenset()
+    told: Partitions = frozenset()
+    connection: int | None = None
+    """That of the latest full request."""
+    waited: int = 0
+    """Heartbeats since the member has last named something else or got more, while there was something to wait for."""
+    held_back: Partitions = frozenset()
+    """Those granted after the epoch that it keeps: a commit may mean a deleted topic of the same name."""
+
+    def is_unknown(self, beat: Heartbeat) -> bool:
+        """Return whether requests or answers may have been lost since the member last said everything."""
+        return not beat.is_full and beat.connection != self.connection
+
+    def on_heartbeat(self, beat: Heartbeat, view: MemberView, topics: Container[bytes]) -> Answer:
+        """Take a heartbeat. `topics`: the ids of those that exist."""
+        owned = frozenset(one for one in (*view.partitions, *view.revoked) if one.topic_id in topics)
+        wanted = owned - view.revoked
+        may_read = owned if self.may_read is None else self.may_read
+        if self.is_unknown(beat):
+            self.may_read, self.waited = may_read, self.waited + 1
+            released = sorted(view.revoked - may_read)
+            return Answer(released, beat.epoch, BUSY_INTERVAL_MS, asks_for_all=self.waited % 2 == 0)
+        if beat.named is not None:
+            may_read = self._narrowed(may_read, beat, beat.named, owned)
+        told = self._assignment(may_read - self.named, wanted, owned, topics)
+        is_news = told != self.told or beat.is_full
+        is_busy = told != wanted or not view.is_whole
+        self.waited = self.waited + 1 if is_busy and told <= may_read else 0
+        revokes = (self.told & self.named) - told
+        self.told, self.may_read = told, may_read | told
+        keeps_epoch = beat.epoch > 0 and any(one.topic_id not in topics for one in may_read)
+        epoch = beat.epoch if keeps_epoch else view.number
+        self.held_back = frozenset(one for one in wanted if view.partitions[one] > generation_of(epoch))
+        return Answer(
+            sorted(view.revoked - self.may_read),
+            epoch,
+            BUSY_INTERVAL_MS if is_busy else CALM_INTERVAL_MS,
+            told if is_news else None,
+            revokes,
+        )
+
+    def _narrowed(self, may_read: Partitions, beat: Heartbeat, named: Partitions, owned: Partitions) -> Partitions:
+        """Take a naming, and return what the member may read after it.
+
+        It is an acknowledgement if the member has finished an assignment since the last answer, and has got that
+        answer. Then it can have begun no other assignment than the one that it was told last.
         """
-        if reads is not None:
-            self._name(view, reads, is_repeat=is_repeat)
-        if self._reads is None:
-            return []
-        return sorted(view.revoked - self._reads - self._unnamed)
+        former, self.named = self.named, named
+        has_got_answer = beat.connection == self.connection
+        if self.connection is None:
+            self.told = named
+        elif beat.resubscribes and beat.is_full and has_got_answer:
+            self.told -= former - named  # franz-go drops a topic by itself, and says no more about it
+        self.connection = beat.connection
+        if named != former:
+            self.waited = 0
+        if has_got_answer and (named != former or not beat.is_full):
+            return named | self.told
+        deleted = may_read - owned if named & self.held_back else former - owned  # those that it is done with
+        return named | self.told | (may_read - deleted)
 
-    def _name(self, view: MemberView, reads: frozenset[GroupPartition], *, is_repeat: bool) -> None:
-        """The member names what it reads.
+    def _state(self, pending: Partitions, wanted: Partitions) -> State:
+        if self.named - self.told:
+            return State.REVOKING
+        if self.named - wanted:
+            return State.OUTDATED
+        if pending - wanted:
+            return State.WITHDRAWING
+        return State.ASSIGNING if pending else State.STABLE
 
-        Normally it has just finished an assignment, and goes on with the latest one that it was told. A repeat does not
-        show whether it has finished, and neither does its first word to a new coordinator.
-        """
-        may_come = view.revoked if self._told is None else frozenset(self._told)
-        if is_repeat:
-            may_come |= self._unnamed
-        self._reads, self._unnamed = reads, may_come - reads
-        self._unsure = self._unnamed if is_repeat or self._told is None else frozenset()
-
-    def known_part(self, view: MemberView, topics: Container[bytes], number: int = 0) -> MemberView:
-        """Return what the member may know of `view`. `topics`: the ids of those that exist. `number`: the member's."""
-        if self._told is None:
-            self._came_with = max(0, number)
-        if self._reads is None and self._came_with:
-            return self._part_in_doubt(view, number)
-        reads = (self._reads or frozenset()) | (self._told or {}).keys()
-        if all(partition.topic_id in topics for partition in reads):
-            if any(partition.topic_id not in topics for partition in self._unnamed):
-                return self._part_in_doubt(view, number)
-            self.held_back, self._doubts = frozenset(), 0
-            return view
-        known = {partition: granted for partition, granted in view.partitions.items() if partition in reads}
-        self.held_back = frozenset(view.partitions.keys() - known.keys())
-        return view._replace(partitions=known, is_whole=False, kept_number=number)
-
-    def _part_in_doubt(self, view: MemberView, number: int) -> MemberView:
-        latest, reads = generation_of(number), self._reads or frozenset()
-        known = {one: granted for one, granted in view.partitions.items() if granted <= latest or one in reads}
-        self.held_back = frozenset(view.partitions.keys() - known.keys())
-        self._doubts += bool(self.held_back)
-        if self.held_back or not view.is_whole:
-            view = view._replace(kept_number=number)
-        return view._replace(partitions=known, is_whole=False) if self.held_back and self._doubts <= DOUBTS else view
-
-    def to_tell(self, view: MemberView, *, is_full: bool) -> Mapping[GroupPartition, int] | None:
-        """Return the partitions for the answer; None: the member knows them.
-
-        `is_full`: the heartbeat named what the member reads. A coordinator's first answer always has the partitions:
-        the member's number does not show whether it knows that some have gone with their topic.
-        """
-        partitions = self._to_read(view)
-        is_known = self._told == partitions and (not is_full or self._reads == frozenset(partitions))
-        self._told = partitions
-        self._unnamed |= partitions.keys() - (self._reads or frozenset())
-        return None if is_known else partitions
-
-    def _to_read(self, view: MemberView) -> Mapping[GroupPartition, int]:
-        """Return what the member is to read now.
-
-        Where nobody knows whether it reads a revoked partition, it is told to, since it still owns it. Then it names
-        the partition, is told to give it up, and says so. Otherwise it could stay silent, and nobody would get it.
-        """
-        return {**view.partitions, **dict.fromkeys(view.revoked & self._unsure, 0)}
-
-
-def interval_ms(view: MemberView) -> int:
-    """Return when the member is to send its next heartbeat."""
-    return CALM_INTERVAL_MS if view.is_whole else BUSY_INTERVAL_MS
+    def _assignment(
+        self, pending: Partitions, wanted: Partitions, owned: Partitions, topics: Container[bytes]
+    ) -> Partitions:
+        rest = wanted if self.waited >= PATIENCE else frozenset()
+        match self._state(pending, wanted):
+            case State.REVOKING | State.OUTDATED as state:
+                told = self.told if state is State.REVOKING else self.told & wanted
+                return told if all(one.topic_id in topics for one in self.named) else told & self.named
+            case State.WITHDRAWING:
+                return self.named | (pending & (wanted if self.waited // TURN % 2 else owned)) | rest
+            case State.ASSIGNING:
+                return self.named | pending | rest
+            case _:
+                return wanted

@@ -31,13 +31,17 @@ class Joining(NamedTuple):
 def begin_join(core: GroupCore, stream: int, joining: Joining, now_ms: int) -> Outputs:
     """Let a member join, or join again with what may be another subscription. Releases what it no longer reads.
 
+    A static member that has announced a restart may come back with its own id.
     Raises UNKNOWN_MEMBER if the member was removed and does not know it, and the errors of GroupCore.on_join.
     """
     wanted = joining.member
     if wanted.member_id not in core.group.members:
         _check_not_removed(core, joining, now_ms)
         return core.on_join(MembershipRequest(wanted, generation=0), stream, now_ms)
-    outputs = attach(core, stream, wanted.member_id, now_ms)
+    if core.sessions[wanted.member_id].returning and not joining.reads:
+        outputs = core.on_join(MembershipRequest(wanted, core.group.generation), stream, now_ms)
+    else:
+        outputs = attach(core, stream, wanted.member_id, now_ms)
     core.on_heartbeat(wanted.member_id, 0, now_ms)
     if not is_admitted(core, wanted):
         core.on_subscribe(MembershipRequest(wanted, generation=0))

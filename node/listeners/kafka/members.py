@@ -18,7 +18,7 @@ from penstock.node.coordinators.group.membership.subscription import TopicCatalo
 from penstock.node.listeners.kafka.api import Connection, DisconnectError
 from penstock.node.listeners.kafka.classic import ClassicMember
 from penstock.node.listeners.kafka.connection_order import ConnectionOrder
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
+from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember, ConsumerSubscription
 from penstock.node.listeners.kafka.joining import Joining, attach, begin_join, is_admitted
 from penstock.node.listeners.kafka.member_view import MemberView, view_of
 from penstock.node.process.clock import loop_s, occasion
@@ -45,6 +45,7 @@ class KafkaMember:
         self.member_id = member_id
         self.classic = ClassicMember()
         self.consumer = ConsumerMember()
+        self.subscription = ConsumerSubscription()
         self.speaks_classic = True
         self.order = ConnectionOrder()
         self.connection_id = 0
@@ -139,6 +140,20 @@ class KafkaMembers:
             self._shell.close_stream(member)
             raise
         return member
+
+    async def end_removal(self, member_id: str) -> None:
+        """A process joins with the id that it had: it reads nothing, so its removal need not wait for its session."""
+        session = self.core.sessions.get(member_id)
+        if session is not None and session.removal is not None:
+            self._leave(member_id, "", returning=False)
+            await self.until_gone({member_id})
+
+    def unconfirmed(self, member_id: str) -> frozenset[GroupPartition]:
+        """Return what a member may still read although it joins: its first request here may be a late one (rule 46)."""
+        session = self.core.sessions.get(member_id)
+        if session is None or not session.is_awaited:
+            return frozenset()
+        return frozenset(self.core.group.members[member_id].owned)
 
     async def subscribe(self, member: KafkaMember, wanted: MemberInfo) -> None:
         """Change a member's subscription. Returns when the group shows it."""

@@ -222,7 +222,7 @@ class GroupCore:
 
         This ends a deletion of the group, unless it is on its way to the controller.
         """
-        if self.group.members or self._joins:
+        if not self._opaque_members():
             self.check_unused()
         if self._is_deleting and not self._change.is_under_way:
             self._is_deleting = False
@@ -273,6 +273,11 @@ class GroupCore:
                 session.revoked.pop(partition, None)
                 self.is_dirty = True
 
+    def on_revocation_told(self, member_id: str, partitions: Iterable[GroupPartition], now_ms: int) -> None:
+        """A member that gets one assignment at a time hears only now of revoked partitions: its timeout starts anew."""
+        revoked = self.sessions[member_id].revoked
+        revoked.update((partition, now_ms) for partition in partitions if partition in revoked)
+
     def on_leave(self, member_id: str, reason: str, now_ms: int, *, returning: bool) -> Outputs:
         """A member leaves. A static member that is `returning` keeps its partitions until its session ends."""
         cause = f"left: {reason[:REASON_CHARACTERS]}" if reason else "left"
@@ -282,12 +287,12 @@ class GroupCore:
                 self._left_early[member_id] = cause
             return [EndStream(join.stream)]
         member, session = self.group.members.get(member_id), self.sessions.get(member_id)
-        if member is None or session is None or session.removal is not None:
+        if member is None or session is None:
             return []
         self.is_dirty = True
         session.heartbeat(session.polls, now_ms)
-        if returning and member.instance_id:
-            session.returning = True
+        if returning and member.instance_id and session.removal is None:
+            session.returning, session.is_awaited = True, False
             session.revoked.clear()
             stream, session.stream = session.stream, NO_STREAM
             return [EndStream(stream)]
@@ -459,6 +464,8 @@ class GroupCore:
         session = self.sessions[member.member_id]
         if session.removal is not None:
             raise self._not_a_member(member.member_id)
+        if opaque_members := self._opaque_members():  # it was added by a change that everybody had given up
+            raise taken_by_opaque(self.group_id, opaque_members)
         if request.member.instance_id != member.instance_id:
             raise invalid(
                 f"{describe_member(member)} joined with instance_id {member.instance_id!r} and cannot change it"

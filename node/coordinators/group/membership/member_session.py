@@ -5,7 +5,7 @@ shows it without an owner or granted again. A member that is being removed gets 
 session counts from when it sent the last acknowledged heartbeat, so by `removable_ms` it knows that it owns nothing.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition, MemberInfo
@@ -67,12 +67,14 @@ class MemberSession:
     def begin_removal(self, member: MemberInfo, cause: str, reason: Reason = Reason.UNKNOWN_MEMBER) -> None:
         """Begin to remove the member."""
         if self.removal is None:
-            self.removal = PendingRemoval(cause, self.heard_ms if self.returning else self.end_ms(member), reason)
+            self.removal = PendingRemoval(cause, 0 if self.returning else self.end_ms(member), reason)
 
     def leave(self, cause: str, now_ms: int) -> None:
-        """The member leaves, and knows that it owns nothing."""
+        """The member leaves, and knows that it owns nothing. So a removal that has begun waits no longer."""
         if self.removal is None:
             self.removal = PendingRemoval(cause, now_ms, has_left=True)
+        elif now_ms < self.removal.removable_ms:
+            self.removal = replace(self.removal, removable_ms=now_ms)
 
     def due_ms(self, member: MemberInfo) -> int:
         """Return when `removal_cause` may have a result, or when the member may be removed."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from penstock.node.coordinators.group.membership.join_request import MembershipRequest
+from penstock.node.listeners.kafka.heartbeat848 import Answer
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import GroupPartition, MemberInfo
 
@@ -253,9 +254,12 @@ class ConsumerClient(KafkaClient):
             self._be_busy(now_ms)
 
     def _take(self, request: Request, now_ms: int) -> None:
-        assert isinstance(request.answer, tuple)
-        self.generation, told = request.answer
-        if told is not None and (told.keys() != self.target[1] or not self.target[0]):
+        assert isinstance(request.answer, Answer)
+        if request.answer.asks_for_all:
+            self.said = None
+            return
+        self.generation, told = request.answer.epoch, request.answer.assignment
+        if told is not None and (told != self.target[1] or not self.target[0]):
             self.target = self.target[0] + 1, frozenset(told)
             if self.applying is None:
                 self._be_busy(now_ms)  # until the application asks for records again

@@ -9,9 +9,8 @@ from unittest import mock
 from penstock.node.listeners.kafka import classic, joining
 from penstock.node.listeners.kafka.classic import ClassicMember
 from penstock.node.listeners.kafka.connection_order import ConnectionOrder
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
+from penstock.node.listeners.kafka.heartbeat848 import Answer, ConsumerMember, Heartbeat
 from penstock.node.listeners.kafka.member_view import MemberView
-from penstock.raft.metadata.image import GroupPartition
 
 
 @dataclass(frozen=True)
@@ -33,27 +32,21 @@ class Mutant:
             yield
 
 
-def _says_nothing(member: ConsumerMember, view: MemberView, reads: object, *, is_repeat: bool) -> list[object]:
-    return sorted(view.revoked)
-
-
-_name = ConsumerMember._name
-
-
-def _names_all(member: ConsumerMember, view: MemberView, reads: frozenset[GroupPartition], *, is_repeat: bool) -> None:
-    del is_repeat
-    _name(member, view, reads, is_repeat=False)
-
-
 _on_heartbeat = ConsumerMember.on_heartbeat
 
 
-def _goes_on_counting(
-    member: ConsumerMember, view: MemberView, reads: frozenset[GroupPartition] | None, *, is_repeat: bool
-) -> list[GroupPartition]:
-    told = member._told or {}
-    _on_heartbeat(member, view, reads, is_repeat=is_repeat)
-    return [] if member._reads is None else sorted(view.revoked - member._reads - told.keys())
+def _says_nothing(member: ConsumerMember, beat: Heartbeat, view: MemberView, topics: Any) -> Answer:
+    return _on_heartbeat(member, beat, view, topics)._replace(released=sorted(view.revoked))
+
+
+def _goes_on_counting(member: ConsumerMember, beat: Heartbeat, view: MemberView, topics: Any) -> Answer:
+    answer = _on_heartbeat(member, beat, view, topics)
+    return answer._replace(released=sorted(view.revoked - member.named - member.told))
+
+
+def _names_all(member: ConsumerMember, may_read: Any, beat: Heartbeat, named: Any, owned: Any) -> Any:
+    member.named, member.connection = named, beat.connection
+    return named | member.told
 
 
 MUTANTS = (
@@ -68,9 +61,9 @@ MUTANTS = (
     Mutant("a JoinGroup releases nothing", "I7", joining, "released_by_join", lambda view, _: [], 4),
     Mutant("a heartbeat releases what is still read", "I1", ConsumerMember, "on_heartbeat", _says_nothing, 7),
     Mutant(
-        "46 what it said counts after it was told more", "I1", ConsumerMember, "on_heartbeat", _goes_on_counting, 32
+        "46 what it said counts after it was told more", "I1", ConsumerMember, "on_heartbeat", _goes_on_counting, 25
     ),
-    Mutant("46 a repeat counts as finished", "I1", ConsumerMember, "_name", _names_all, 870),
+    Mutant("46 a repeat counts as finished", "I1", ConsumerMember, "_narrowed", _names_all, 37),
     Mutant("46 late requests count", "I1", ConnectionOrder, "admits", lambda *_: True, 450),
     Mutant("a heartbeat never calls for a JoinGroup", "I7", ClassicMember, "is_settled", lambda *_: True, 1),
     Mutant("a new coordinator takes every member for told", "I7", classic, "was_told", lambda *_: True, 120),

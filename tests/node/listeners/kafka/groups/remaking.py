@@ -26,7 +26,7 @@ from tests.node.listeners.kafka.groups.world import KafkaSchedule, KafkaWorld
 NAME = "u"
 PATIENCE_MS = 6_000
 """Session and rebalance timeout: above the longest hold of a JoinGroup, and two slow callbacks."""
-DOUBTS = 45
+HEARTBEATS = 45
 """Heartbeats are more frequent here. I8 needs a wait that is longer than the callbacks of applications."""
 
 
@@ -143,7 +143,7 @@ class RemakingSchedule(KafkaSchedule):
 def run_remaking(world: RemakingWorld, seed: int) -> None:
     """Run a world with a seed. Raises Violation, with the seed."""
     try:
-        with mock.patch.object(heartbeat848, "DOUBTS", DOUBTS):
+        with mock.patch.object(heartbeat848, "PATIENCE", HEARTBEATS):
             RemakingSchedule(world, seed).run()
     except Violation as violation:
         violation.add_note(f"seed {seed}")

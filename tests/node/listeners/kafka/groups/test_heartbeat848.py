@@ -1,161 +1,291 @@
-"""Members of KIP-848, heartbeat by heartbeat."""
+"""Members of KIP-848, heartbeat by heartbeat, at the real handler. test_model848.py tries all orders."""
+
+import asyncio
 
 import pytest
 
-from penstock.node.listeners.kafka.heartbeat848 import (
-    BUSY_INTERVAL_MS,
-    CALM_INTERVAL_MS,
-    DOUBTS,
-    ConsumerMember,
-    interval_ms,
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.listeners.kafka.api import DisconnectError
+from penstock.node.listeners.kafka.classic_apis import join_group
+from penstock.node.listeners.kafka.consumer_apis import consumer_group_heartbeat
+from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.heartbeat848 import BUSY_INTERVAL_MS, CALM_INTERVAL_MS, PATIENCE, TURN
+from penstock.node.listeners.kafka.member_view import generation_of
+from penstock.node.listeners.kafka.members import KafkaMembers
+from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
+    ConsumerGroupHeartbeatRequest,
+    TopicPartitions,
 )
-from penstock.node.listeners.kafka.member_view import MemberView, generation_of
-from tests.node.coordinators.group.membership.metadata import parts
+from tests.node.coordinators.group.membership.metadata import GROUP, create, metadata, move_leadership
+from tests.node.coordinators.group.membership.stand import Stand, turns
+from tests.node.listeners.kafka.groups.test_apis import BEAT, JOIN, RANGE, Client
 
-ZERO, ONE = sorted(parts("t", 0, 1))
-
-
-def view(generation: int, *partitions: object, revoked: tuple = (), whole: bool = True) -> MemberView:
-    return MemberView(generation, dict.fromkeys(partitions, 1), frozenset(revoked), whole)
+REBALANCE_MS = 20_000
 
 
-def test_a_member_is_told_its_partitions_once_and_again_when_it_says_that_it_has_others() -> None:
-    member, first = ConsumerMember(), view(1, ZERO, ONE)
-    assert member.on_heartbeat(first, frozenset()) == []
-    assert member.to_tell(first, is_full=True) == first.partitions
-    member.on_heartbeat(first, frozenset({ZERO, ONE}))
-    assert member.to_tell(first, is_full=True) is None
-    member.on_heartbeat(first, None)
-    assert member.to_tell(first, is_full=False) is None
-    member.on_heartbeat(first, frozenset())  # the answer was lost
-    assert member.to_tell(first, is_full=True) == first.partitions
+class Group:
+    """Topics a and b have one partition each, so a string of their names is an assignment."""
+
+    def __init__(self):
+        self.stand = Stand(metadata(a=1, b=1))
+        self.names = {topic_id: name for name, topic_id in self.stand.world.image.topic_ids.items()}
+        self.connections = 0
+
+    def connect(self):
+        self.connections += 1
+        return Client(self.stand, self.connections)
+
+    async def move(self, *members):
+        await self.stand.close()
+        move_leadership(self.stand.world, 2)
+        self.stand = Stand(self.stand.world)
+        for member in members:
+            member.client = self.connect()
+
+    async def make_b_again(self):
+        """The new topic is B in assignments."""
+        world = self.stand.world
+
+        def change():
+            world.do(delete_topic=pb.DeleteTopic(topic_id=world.image.topic_ids["b"]))
+            create(world, "b", 1, topic_id="b-again")
+
+        self.stand.do(change)
+        self.names[world.image.topic_ids["b"]] = "B"
+        await turns()
+
+    async def joined(self, member_id, topics, **fields):
+        member = Member(self, member_id, topics, fields)
+        await member.join()
+        return member
+
+    async def settled(self, member_id, topics, **fields):
+        member = await self.joined(member_id, topics, **fields)
+        await member.beat(member.told)
+        return member
 
 
-def test_a_revoked_partition_is_released_when_the_member_was_told_so_and_no_longer_names_it() -> None:
-    member, first = ConsumerMember(), view(1, ZERO, ONE)
-    member.on_heartbeat(first, frozenset())
-    member.to_tell(first, is_full=True)
-    second = view(2, ZERO, revoked=(ONE,), whole=False)
-    assert member.on_heartbeat(second, None) == []  # it may be about to read what it was told
-    assert member.to_tell(second, is_full=False) == second.partitions
-    assert member.on_heartbeat(second, frozenset({ZERO, ONE})) == []
-    assert member.on_heartbeat(second, frozenset({ZERO})) == [ONE]
+class Member:
+    """Says only what the test lets it say."""
+
+    def __init__(self, group, member_id, topics, fields):
+        self.group, self.id, self.client = group, member_id, group.connect()
+        self.all = {"subscribed_topic_names": list(topics), "rebalance_timeout_ms": REBALANCE_MS, **fields}
+        self.epoch, self.told, self.answer = 0, None, None
+
+    async def join(self):
+        self.epoch = 0
+        return await self.beat("", full=True)
+
+    async def leave(self, epoch=-1):
+        self.epoch = epoch
+        assert await self.beat() == self.told
+
+    async def beat(self, named=None, *, full=False, **fields):
+        """Return what it was told last, or the error."""
+        ids = {name: topic_id for topic_id, name in self.group.names.items()}
+        partitions = None if named is None else [TopicPartitions(ids[name], [0]) for name in named]
+        request = ConsumerGroupHeartbeatRequest(GROUP, self.id, self.epoch, topic_partitions=partitions, **fields)
+        self.client._services.image = self.group.stand.world.image
+        self.answer = await self.client.ask(consumer_group_heartbeat, request._replace(**self.all if full else {}), 1)
+        await turns()
+        if self.answer.error_code:
+            return Code(self.answer.error_code)
+        self.epoch = self.answer.member_epoch
+        if self.answer.assignment is not None:
+            self.told = "".join(sorted(self.group.names[one[0]] for one in self.answer.assignment.topic_partitions))
+        return self.told
 
 
-def test_rule_46_what_a_member_reads_is_open_while_its_application_gets_what_it_was_told() -> None:
-    member, first = ConsumerMember(), view(1, ZERO, ONE)
-    member.on_heartbeat(first, frozenset())
-    member.to_tell(first, is_full=True)
-    second = view(2, ZERO, revoked=(ONE,), whole=False)
-    for _ in range(3):  # its callback takes longer than some heartbeats
-        assert member.on_heartbeat(second, None) == []
-        member.to_tell(second, is_full=False)
-    assert member.on_heartbeat(second, frozenset({ZERO, ONE})) == []
-    assert member.on_heartbeat(second, frozenset({ZERO})) == [ONE]
+@pytest.fixture
+async def group():
+    group = Group()
+    yield group
+    await group.stand.close()
 
 
-def test_rule_46_who_repeats_everything_is_told_again_to_read_what_it_may_have() -> None:
-    """A member names nothing new in a repeat. If it had finished before, it would stay silent from then on."""
-    member, first = ConsumerMember(), view(1, ZERO, ONE)
-    member.on_heartbeat(first, frozenset(), is_repeat=True)
-    member.to_tell(first, is_full=True)
-    second = view(2, ZERO, revoked=(ONE,), whole=False)
-    member.on_heartbeat(second, None)
-    assert member.to_tell(second, is_full=False) == second.partitions
-    assert member.on_heartbeat(second, frozenset({ZERO}), is_repeat=True) == []
-    told = member.to_tell(second, is_full=True)
-    assert told is not None
-    assert told.keys() == {ZERO, ONE}
-    assert member.on_heartbeat(second, frozenset({ZERO, ONE})) == []
-    assert member.to_tell(second, is_full=True) == second.partitions
-    assert member.on_heartbeat(second, frozenset({ZERO})) == [ONE]
+async def test_a_partition_moves_when_its_owner_has_named_the_rest_and_heartbeats_are_frequent_until_then(group):
+    first = await group.settled("first", "ab")
+    assert (first.told, first.answer.assignment, first.answer.heartbeat_interval_ms) == ("ab", None, CALM_INTERVAL_MS)
+    second = await group.joined("second", "b")
+    assert (await first.beat(), await first.beat(), await second.beat()) == ("a", "a", "")
+    assert first.answer.heartbeat_interval_ms == second.answer.heartbeat_interval_ms == BUSY_INTERVAL_MS
+    assert (await first.beat("a"), await second.beat()) == ("a", "b")
 
 
-def test_a_new_coordinator_does_not_take_a_members_first_word_for_its_last() -> None:
-    member, present = ConsumerMember(), view(3, ZERO, revoked=(ONE,), whole=False)
-    assert member.on_heartbeat(present, frozenset({ZERO})) == []
-    told = member.to_tell(present, is_full=True)
-    assert told is not None
-    assert told.keys() == {ZERO, ONE}
+async def test_rule_46_what_a_member_reads_is_open_while_its_application_gets_what_it_was_told(group):
+    first, second = await group.joined("first", "ab"), await group.joined("second", "b")
+    for _ in range(3 * TURN):
+        await first.beat("", full=True)
+        assert await second.beat() == ""
+    await first.beat("ab")
+    assert (await first.beat("a"), await second.beat()) == ("a", "b")
 
 
-def test_a_new_coordinator_tells_each_member_its_partitions_once() -> None:
-    member, present = ConsumerMember(), view(3, ZERO)
-    assert [member.to_tell(present, is_full=False) for _ in range(2)] == [present.partitions, None]
+async def test_rule_46_who_repeats_everything_is_told_again_to_read_what_it_may_have(group):
+    """It names what it has already, so it would be silent about that assignment."""
+    first, second = await group.joined("first", "ab"), await group.joined("second", "b")
+    first.client = group.connect()
+    assert (await first.beat("a", full=True), await second.beat()) == ("ab", "")
+    assert (await first.beat("ab"), await first.beat("a"), await second.beat()) == ("a", "a", "b")
 
 
-def test_heartbeats_are_frequent_while_partitions_move() -> None:
-    assert interval_ms(view(1, ZERO)) == CALM_INTERVAL_MS
-    assert interval_ms(view(1, ZERO, whole=False)) == BUSY_INTERVAL_MS
+async def test_a_member_in_its_callback_is_told_nothing_more_so_what_comes_and_goes_meanwhile_does_not_wait(group):
+    leaving = await group.settled("leaving", "b")
+    busy = await group.joined("busy", "ab")
+    await leaving.leave()
+    assert await busy.beat() == "a"
+    heir = await group.joined("heir", "b")
+    assert (await busy.beat(), await heir.beat()) == ("a", "b")
 
 
-def test_heartbeats_name_only_what_has_changed_of_the_subscription() -> None:
-    member = ConsumerMember()
-    assert member.on_subscription(["a"], None)
-    assert not member.on_subscription(None, None)
-    assert member.on_subscription(None, "b.*")
-    assert (member.names, member.regex) == (("a",), "b.*")
+async def test_a_new_coordinator_asks_a_silent_member_and_releases_what_it_never_told(group):
+    leaving, silent = await group.settled("leaving", "b"), await group.settled("silent", "ab")
+    await group.move(leaving, silent)
+    assert [await silent.beat(), await silent.beat()] == ["a", Code.COORDINATOR_NOT_AVAILABLE]
+    await leaving.leave()
+    heir = await group.joined("heir", "b")
+    assert (await silent.beat(), await heir.beat()) == ("a", "b")
+    assert await silent.beat("a", full=True) == "a"
+    assert [await silent.beat() for _ in range(3)] == ["a"] * 3
 
 
-def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_deleted_one() -> None:
-    """Its client knows topics by name: it would go on at the offset that it had in the deleted one."""
-    member, first = ConsumerMember(), view(1, ZERO)
-    member.on_heartbeat(first, frozenset())
-    member.to_tell(member.known_part(first, {ZERO.topic_id}), is_full=True)
-    member.on_heartbeat(first, frozenset({ZERO}))
-    (new,) = parts("again", 0)
-    second = view(2, new)
-    for _ in range(2):
-        known = member.known_part(second, {new.topic_id})
-        assert (known.partitions, known.is_whole, member.held_back) == ({}, False, {new})
-        member.to_tell(known, is_full=False)
-        assert member.on_heartbeat(second, None) == []
-    member.on_heartbeat(second, frozenset())
-    known = member.known_part(second, {new.topic_id})
-    assert (known, member.held_back) == (second, frozenset())
-    assert member.to_tell(known, is_full=True) == second.partitions
+@pytest.mark.parametrize("first_request", ["silent", "full", "a late join"])
+async def test_rule_46_a_new_coordinator_releases_nothing_that_the_member_may_have_been_told(group, first_request):
+    busy = await group.joined("busy", "ab")
+    epoch = busy.epoch
+    await group.move(busy)
+    heir = await group.joined("heir", "b")
+    await {"silent": busy.beat, "full": lambda: busy.beat("", full=True), "a late join": busy.join}[first_request]()
+    busy.client, busy.epoch = group.connect(), epoch
+    assert (await busy.beat("", full=True), await heir.beat()) == ("ab", "")
+    assert (await busy.beat("ab"), await busy.beat("a"), await heir.beat()) == ("a", "a", "b")
 
 
-def test_a_new_coordinator_that_does_not_know_what_the_member_reads_holds_back_what_is_new() -> None:
-    member, (new,) = ConsumerMember(), parts("again", 0)
-    number = view(1, ZERO).number  # from the former coordinator
-    second = MemberView(2, {new: 2}, frozenset(), is_whole=True)
-    answers = []
-    for _ in range(DOUBTS + 1):
-        member.on_heartbeat(second, None)
-        known = member.known_part(second, {new.topic_id}, number)
-        answers.append(member.to_tell(known, is_full=False))
-        number = known.number
-        assert member.held_back == {new}, "a commit would be one for the deleted topic"
-    assert answers == [{}, *[None] * (DOUBTS - 1), second.partitions]
-    member.on_heartbeat(second, frozenset({new}))
-    assert (member.known_part(second, {new.topic_id}, number), member.held_back) == (second, frozenset())
+async def test_rule_46_a_late_leave_is_void_after_the_first_heartbeat_at_a_new_coordinator(group):
+    member = await group.settled("member", "a")
+    await group.move(member)
+    older, member.client = member.client, group.connect()
+    await member.beat("a", full=True)
+    with pytest.raises(DisconnectError):
+        await older.ask(consumer_group_heartbeat, ConsumerGroupHeartbeatRequest(GROUP, "member", -1), 1)
+    assert await member.beat() == "a"
 
 
-@pytest.mark.parametrize("has_named", [True, False])
-@pytest.mark.parametrize("is_owned", [True, False])
-def test_while_it_may_read_a_deleted_topic_its_number_commits_nothing_of_the_new_one(has_named, is_owned) -> None:
-    """At whichever coordinator the commit arrives, and also if the member owns the partition only a moment later."""
-    member, first, (new,) = ConsumerMember(), view(1, ZERO), parts("again", 0)
-    number = first.number
-    if has_named:
-        member.on_heartbeat(first, frozenset({ZERO}))
-        member.to_tell(member.known_part(first, {ZERO.topic_id}, number), is_full=True)
-    second = MemberView(2, {new: 2} if is_owned else {}, frozenset(), is_whole=is_owned)
-    for _ in range(DOUBTS + 2):
-        member.on_heartbeat(second, None)
-        known = member.known_part(second, {new.topic_id}, number)
-        member.to_tell(known, is_full=False)
-        assert known.number >= number
-        number = known.number
-        assert generation_of(number) < 2
-    member.on_heartbeat(second, frozenset())
-    assert member.known_part(second, {new.topic_id}, number).number == second.number
+async def test_a_member_that_has_missed_an_answer_and_does_not_say_so_is_told_again(group):
+    leaving, member = await group.settled("leaving", "b"), await group.settled("member", "ab")
+    await leaving.leave()
+    assert await member.beat() == "ab"
+    member.told, member.client = "a", group.connect()
+    assert [await member.beat(), await member.beat()] == ["a", Code.COORDINATOR_NOT_AVAILABLE]
+    assert await member.beat("a", full=True) == "ab"
 
 
-def test_a_new_coordinator_tells_the_member_that_the_partitions_of_a_deleted_topic_are_gone() -> None:
-    """Else it keeps them, and takes those of the next topic of that name for the same."""
-    member, number = ConsumerMember(), view(1, ZERO).number  # from the former coordinator
-    nothing = view(2)
-    member.on_heartbeat(nothing, None)
-    assert member.to_tell(member.known_part(nothing, (), number), is_full=False) == {}
+async def test_a_new_coordinator_does_not_take_a_part_of_the_subscription_for_the_whole(group):
+    member = await group.settled("member", "a")
+    await group.move(member)
+    await member.beat(subscribed_topic_regex="b")
+    assert group.stand.world.image.groups[GROUP].members["member"].topics == ("a",)
+    assert await member.beat("a", full=True) == "ab"
+
+
+async def test_the_rebalance_timeout_begins_when_the_member_is_told_to_give_up(group):
+    slow, heir = await group.joined("slow", "ab"), await group.joined("heir", "b")
+    await group.stand.pass_time(REBALANCE_MS - 1)
+    assert await slow.beat("ab") == "a"
+    await group.stand.pass_time(REBALANCE_MS - 1)
+    assert (await slow.beat(), await heir.beat()) == ("a", "")
+    await group.stand.pass_time(1)
+    assert await slow.beat() == Code.UNKNOWN_MEMBER_ID
+
+
+# ---- a topic is made again
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_the_new_topic_is_told_and_takes_commits_when_the_member_has_given_up_the_deleted_one(group, has_moved):
+    member = await group.settled("member", "ab")
+    epoch = member.epoch
+    await group.make_b_again()
+    if has_moved:
+        await group.move(member)
+        for _ in range(PATIENCE + 2):
+            await member.beat()
+        assert (member.told, member.epoch) == ("ab", epoch)
+        await member.beat("ab", full=True)
+    assert {await member.beat() for _ in range(PATIENCE + 2)} == {"a"}
+    (held_back,) = KafkaMembers(group.stand.members, GROUP).held_back("member")
+    assert (member.epoch, group.names[held_back.topic_id]) == (epoch, "B")
+    assert await member.beat("a") == "Ba"
+    assert generation_of(member.epoch) == group.stand.world.image.groups[GROUP].generation
+    assert not KafkaMembers(group.stand.members, GROUP).held_back("member")
+
+
+async def test_a_member_that_never_found_the_deleted_topic_gets_the_new_one_in_the_end(group):
+    member = await group.joined("member", "b")
+    epoch = member.epoch
+    await group.make_b_again()
+    assert [await member.beat() for _ in range(PATIENCE + 1)] == [""] * PATIENCE + ["B"]
+    assert member.epoch == epoch
+    await member.beat("B")
+    assert member.epoch > epoch
+
+
+# ---- members that come back
+
+
+async def test_a_static_member_comes_back_with_its_own_id_at_once_and_nothing_moves(group):
+    static = await group.settled("static", "ab", instance_id="one")
+    generation = group.stand.world.image.groups[GROUP].generation
+    await static.leave(-2)
+    static.told = None
+    assert await static.join() == "ab"
+    assert group.stand.world.image.groups[GROUP].generation == generation
+
+
+async def test_a_static_member_whose_first_request_at_a_new_coordinator_is_its_leave_is_replaced_at_once(group):
+    static = await group.settled("static", "ab", instance_id="one")
+    await group.move(static)
+    await static.leave(-2)
+    heir = await asyncio.wait_for(group.joined("heir", "ab", instance_id="one"), 60)
+    assert heir.told == "ab"
+    assert await static.join() == Code.FENCED_INSTANCE_ID
+
+
+@pytest.mark.parametrize("says", ["join", "leave"])
+async def test_a_member_that_is_being_removed_ends_the_wait_for_its_session_by_saying_that_it_has_nothing(group, says):
+    slow, heir = await group.settled("slow", "ab"), await group.joined("heir", "b")
+    await slow.beat()
+    await group.stand.pass_time(REBALANCE_MS)
+    assert (await slow.beat(), await heir.beat()) == (Code.UNKNOWN_MEMBER_ID, "")
+    if says == "join":
+        assert await slow.join() == "a"
+    else:
+        await slow.leave()
+    assert await heir.beat() == "b"
+
+
+# ---- members that assign the work themselves
+
+STREAMS = JOIN._replace(protocols=[RANGE._replace(name="stream")], member_id="streams")
+JOINS_A = BEAT._replace(subscribed_topic_names=["a"])
+
+
+async def test_none_joins_while_the_change_that_adds_a_consumer_is_under_way_although_that_one_is_gone(group):
+    client = group.connect()
+    await group.stand.members.ensure_group(GROUP)
+    group.stand.gate.clear()
+    consumer = asyncio.create_task(client.ask(consumer_group_heartbeat, JOINS_A, 1))
+    await turns()
+    consumer.cancel()
+    await turns()
+    refused = await asyncio.wait_for(client.ask(join_group, STREAMS), 60)
+    assert refused.error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+
+
+async def test_a_consumer_that_a_late_change_has_added_beside_them_gets_nothing_and_does_not_shut_them_out(group):
+    member = await group.settled("member", "a")
+    await group.move(member)
+    group.stand.members.opaque_members = lambda _: 1
+    assert await member.join() == Code.INCONSISTENT_GROUP_PROTOCOL
+    assert group.stand.members.serving_core(GROUP).on_opaque_join() == []

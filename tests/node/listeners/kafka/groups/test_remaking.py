@@ -5,7 +5,6 @@ from unittest import mock
 import pytest
 
 from penstock.node.listeners.kafka.classic import ClassicMember
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
 from penstock.node.listeners.kafka.member_view import MemberView
 from tests.node.coordinators.group.membership.world import Violation
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
@@ -13,17 +12,10 @@ from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaki
 FOUND_FAULTS = (77, 122, 124, 173, 181, 220, 482, 829)
 BUDGET = 200
 
-_untold, _known_part = ClassicMember._untold, ConsumerMember.known_part
-
-
-def _forgets_what_was_told(member: ConsumerMember, *arguments: object) -> MemberView:
-    with mock.patch.object(member, "_unnamed", frozenset()):
-        return _known_part(member, *arguments)
-
+_untold = ClassicMember._untold
 
 MUTANTS = {
     "the number goes on": (MemberView, "number", property(lambda view: 2 * view.generation + view.is_whole), 0),
-    "only what it has named counts": (ConsumerMember, "known_part", _forgets_what_was_told, 77),
     "revoked partitions do not count": (
         ClassicMember,
         "_untold",

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from penstock.node.coordinators.group.membership.outputs import EndStream, Outputs
 from penstock.node.listeners.kafka.classic import ClassicMember
 from penstock.node.listeners.kafka.connection_order import ConnectionOrder
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
+from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember, Heartbeat
 from penstock.node.listeners.kafka.joining import Joining, attach, begin_join, is_admitted, release
 from penstock.node.listeners.kafka.member_view import MemberView, generation_of, view_of
 from penstock.protocol.errors import PenstockError
@@ -138,10 +138,12 @@ class KafkaWorld(GroupWorld):
         side = self._side(term, request.member_id, new=not joins_again)
         side.order = order
         order.admits(request.connection)
-        if request.kind == "consumer":
-            side.consumer = ConsumerMember()
         before = self._revoked(client, term)
         joining = self._joining(request, term)
+        if request.kind == "consumer":
+            is_awaited = joins_again and term.core.sessions[request.member_id].is_awaited
+            joining = joining._replace(reads=term.core.group.members[request.member_id].owned if is_awaited else ())
+            side.consumer = ConsumerMember(frozenset(joining.reads))
         self.perform(term, begin_join(term.core, side.stream, joining, self.now_ms))
         self._note_released(client, term, before)
         request.began_ms = self.now_ms
@@ -186,13 +188,11 @@ class KafkaWorld(GroupWorld):
         term.core.on_heartbeat(request.member_id, 0, self.now_ms)
         view = self._view(term, request.member_id)
         before = view.revoked
-        released = side.consumer.on_heartbeat(view, request.reads, is_repeat=request.is_repeat)
-        release(term.core, request.member_id, view, released)
+        beat = Heartbeat(request.connection, request.number, request.reads, request.is_repeat)
+        answer = side.consumer.on_heartbeat(beat, view, (term.image or self.metadata.image).topics)
+        release(term.core, request.member_id, view, answer.released)
         self._note_released(client, term, before)
-        if term.image is not None:
-            view = side.consumer.known_part(view, term.image.topics, request.number)
-        told = side.consumer.to_tell(view, is_full=request.reads is not None)
-        return view.number, told
+        return answer
 
 
 WAITS = object()
