@@ -26,7 +26,7 @@ class MemberView(NamedTuple):
     revoked: frozenset[GroupPartition]
     """To be given up."""
     is_whole: bool
-    """The member has its whole target, and nothing else."""
+    """The member has its whole target, and nothing else. The metadata says so too, since a release can be lost."""
     revoked_grants: Mapping[GroupPartition, int] = MappingProxyType({})
     """When those that are to be given up were granted."""
     kept_number: int = 0
@@ -44,7 +44,7 @@ def view_of(core: GroupCore, member_id: str, now_ms: int) -> MemberView | None:
     if assigned is None:
         return None
     member = core.group.members[member_id]
-    is_whole = not assigned.revoked and len(assigned.partitions) == len(member.target)
+    is_whole = member.owned.keys() == member.target and len(assigned.partitions) == len(member.target)
     grants = {one: member.owned[one] for one in assigned.revoked if one in member.owned}
     return MemberView(assigned.generation, dict(assigned.partitions), frozenset(assigned.revoked), is_whole, grants)
 

@@ -37,7 +37,7 @@ GONE_S = 1.0
 
 
 class KafkaMember:
-    """What a coordinator knows about one member: a Stream of its group (see streams.py). `ended` is called once."""
+    """What a coordinator knows about one member: a Stream of its group (see streams.py)."""
 
     def __init__(self, number: int, group_id: str, member_id: str, ended: "Callable[[KafkaMember], object]") -> None:
         self.number = number
@@ -71,8 +71,11 @@ class KafkaMember:
         if not self.is_ended:
             self.is_ended, self.error = True, error
             self._changed.set()
-            self._neighbours.discard(self)
-            self._ended(self)
+        self._ended(self)
+
+    def forget_connection(self) -> None:
+        """Nobody asks for its connection any more."""
+        self._neighbours.discard(self)
 
     def note_connection(self, connection: Connection) -> None:
         """Its latest request came by this connection."""
@@ -143,10 +146,13 @@ class KafkaMembers:
 
     async def end_removal(self, member_id: str) -> None:
         """A process joins with the id that it had: it reads nothing, so its removal need not wait for its session."""
-        session = self.core.sessions.get(member_id)
-        if session is not None and session.removal is not None:
+        if self._is_being_removed(member_id):
             self._leave(member_id, "", returning=False)
             await self.until_gone({member_id})
+
+    def _is_being_removed(self, member_id: str) -> bool:
+        session = self.core.sessions.get(member_id)
+        return session is not None and session.removal is not None
 
     def unconfirmed(self, member_id: str) -> frozenset[GroupPartition]:
         """Return what a member may still read although it joins: its first request here may be a late one (rule 46)."""
@@ -178,6 +184,9 @@ class KafkaMembers:
 
     async def _begin(self, joining: Joining, connection: Connection) -> KafkaMember:
         deadline = loop_s() + INSTANCE_WAIT_S
+        holder = self.holder(joining.member.instance_id) if joining.member.instance_id else ""
+        if holder != joining.member.member_id and self._is_being_removed(holder):
+            self._make_room(holder, connection)
         while True:
             try:
                 return self._try_to_join(joining, connection)
@@ -312,6 +321,12 @@ class KafkaMembers:
         return member
 
     def _close(self, member: KafkaMember) -> None:
-        asyncio.get_running_loop().call_soon(
-            self._shell.close_stream, member
-        )  # not while the core's outputs are performed
+        asyncio.get_running_loop().call_soon(self._forget, member)  # not while the core's outputs are performed
+
+    def _forget(self, member: KafkaMember) -> None:
+        """Keep a member until its removal is done, which ends its stream again: a successor asks for its connection."""
+        with contextlib.suppress(PenstockError):  # this node does not serve the group
+            if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
+                return
+        member.forget_connection()
+        self._shell.close_stream(member)

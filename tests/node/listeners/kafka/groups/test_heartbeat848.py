@@ -265,6 +265,42 @@ async def test_a_member_that_is_being_removed_ends_the_wait_for_its_session_by_s
     assert await heir.beat() == "b"
 
 
+@pytest.mark.parametrize("connection", ["the same", "closed", "still open"])
+async def test_a_static_member_that_is_being_removed_makes_room_like_any_other(group, connection):
+    slow = await group.settled("slow", "ab", instance_id="one")
+    await group.joined("other", "b")
+    await slow.beat()
+    await group.stand.pass_time(REBALANCE_MS)
+    heir = Member(group, "heir", "ab", {"instance_id": "one"})
+    if connection == "the same":
+        heir.client = slow.client
+    elif connection == "closed":
+        slow.client.close()
+    joining = asyncio.create_task(heir.join())
+    for _ in range(3):
+        await turns()
+    assert heir.told == (None if connection == "still open" else "a")
+    if connection == "still open":
+        await slow.leave(-2)
+    assert await joining == "a"
+    assert len(group.stand.members.streams._streams) == 2
+
+
+async def test_an_epoch_says_that_the_member_has_its_whole_target_only_when_its_release_is_stored(group):
+    """The next coordinator would take a classic member for told of a partition whose release was lost."""
+    member = await group.settled("member", "ab")
+    await group.joined("heir", "b")
+    await member.beat()
+    group.stand.gate.clear()
+    await member.beat("a")
+    await member.beat()
+    assert member.epoch % 2 == 0
+    group.stand.gate.set()
+    await turns()
+    await member.beat()
+    assert member.epoch % 2 == 1
+
+
 # ---- members that assign the work themselves
 
 STREAMS = JOIN._replace(protocols=[RANGE._replace(name="stream")], member_id="streams")
