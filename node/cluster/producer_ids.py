@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from penstock.node.process.clock import loop_s
+
 BLOCK = 1000
 DEFAULT_TIMEOUT_S = 30.0
 
@@ -20,22 +22,25 @@ class ProducerIds:
 
     async def next(self, timeout_s: float | None) -> int:
         """Return a new producer id. Raises PenstockError if the controller does not answer in time."""
-        async with self._lock:
-            if not self._block:
-                self._block = await self._new_block(BLOCK, timeout_s)
-            producer_id, self._block = self._block[0], self._block[1:]
-            return producer_id
+        if not self._block:  # else it does not wait for who asks the controller for `next_with`
+            deadline = _deadline(timeout_s)
+            async with self._lock:
+                if not self._block:
+                    self._block = await self._new_block(BLOCK, deadline)
+        producer_id, self._block = self._block[0], self._block[1:]
+        return producer_id
 
     async def next_with(self, remainder: int, modulus: int, timeout_s: float | None = None) -> int:
         """Return a new producer id that leaves this remainder. Raises the same as `next`.
 
         The coordinator of a transaction is found by that remainder.
         """
+        deadline = _deadline(timeout_s)
         async with self._lock:
             if self._modulus != modulus:
                 self._modulus, self._sorted = modulus, {}
             if not self._sorted.get(remainder):
-                block = await self._new_block(max(BLOCK, modulus), timeout_s)
+                block = await self._new_block(max(BLOCK, modulus), deadline)
                 for first in block[:modulus]:
                     if first % modulus == remainder or not self._sorted.get(first % modulus):
                         self._sorted[first % modulus] = block[first - block[0] :: modulus]
@@ -43,5 +48,10 @@ class ProducerIds:
             self._sorted[remainder] = ids[1:]
             return ids[0]
 
-    async def _new_block(self, count: int, timeout_s: float | None) -> range:
-        return await self._allocate(count, DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s)
+    async def _new_block(self, count: int, deadline: float) -> range:
+        return await self._allocate(count, max(0.001, deadline - loop_s()))
+
+
+def _deadline(timeout_s: float | None) -> float:
+    """A caller's time runs while it waits for others: else the tenth would wait ten times as long as it has asked."""
+    return loop_s() + (DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s)

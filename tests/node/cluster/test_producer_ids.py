@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from penstock.node.cluster import producer_ids
 from penstock.node.cluster.producer_ids import BLOCK, ProducerIds
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -64,3 +65,30 @@ async def test_a_block_serves_all_remainders() -> None:
     ids = ProducerIds(controller)
     assert {await ids.next_with(remainder, 16) for remainder in range(16)} == set(range(16))
     assert controller.next_id == BLOCK
+
+
+async def test_an_id_that_is_there_does_not_wait_for_the_controller() -> None:
+    ids = ProducerIds(Allocator())
+    await ids.next(1)
+    ids._allocate = lambda *_: asyncio.Event().wait()
+    waiting = asyncio.create_task(ids.next_with(0, 4))
+    await asyncio.sleep(0)
+    getting = asyncio.create_task(ids.next(1))
+    await asyncio.sleep(0)
+    assert getting.result() == 1
+    waiting.cancel()
+
+
+async def test_the_timeouts_of_callers_do_not_add_up(monkeypatch) -> None:
+    now_s = 0.0
+
+    async def silent(count: int, timeout_s: float) -> range:
+        nonlocal now_s
+        await asyncio.sleep(0)
+        now_s += timeout_s
+        raise PenstockError(Reason.NO_CONTROLLER, "")
+
+    monkeypatch.setattr(producer_ids, "loop_s", lambda: now_s)
+    ids = ProducerIds(silent)
+    await asyncio.gather(*(ids.next(20) for _ in range(10)), return_exceptions=True)
+    assert now_s == pytest.approx(20, abs=0.1)
