@@ -18,7 +18,7 @@ from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.applied import OtherNodes
 from penstock.node.cluster.clock_trust import ClockTrust
 from penstock.node.cluster.controller import Controller, ControllerClient
-from penstock.node.cluster.peers import PeerChannels, lost_nodes
+from penstock.node.cluster.peers import Peer, PeerChannels, lost_nodes
 from penstock.node.cluster.producer_ids import ProducerIds
 from penstock.node.cluster.session import Session
 from penstock.node.cluster.session.registration import registration
@@ -192,6 +192,7 @@ class Broker:
             election_timeout_s=(limits.election_timeout_min_ms / 1000, limits.election_timeout_max_ms / 1000),
             heartbeat_s=min(HEARTBEAT_MAX_S, limits.election_timeout_min_ms / 1000 / HEARTBEATS),
             registered=self._registered_address,
+            applied_uuid=lambda: machine.image.known_uuid,
             credentials=self._peer_credentials,
         )
         self._raft = self._platform.consensus(raft_config, machine)
@@ -206,15 +207,13 @@ class Broker:
         node = self._view.image.nodes.get(node_id)
         return None if node is None else str(node.peer_address)
 
-    def _peer_address(self, node_id: int) -> Endpoint | None:
-        """Return the address at which to connect to a node's peer listener."""
-        override = self.config.peer_override.get(node_id)
-        if override is not None:
-            return override
-        node = self._view.image.nodes.get(node_id)
+    def _find_peer(self, node_id: int) -> Peer | None:
+        """Return where to connect to a node's peer listener."""
+        override, node = self.config.peer_override.get(node_id), self._view.image.nodes.get(node_id)
         if node is not None:
-            return Endpoint(*node.peer_address)
-        return self.config.voters.get(node_id)
+            return Peer(override or Endpoint(*node.peer_address), node.start_id)
+        endpoint = override or self.config.voters.get(node_id)
+        return None if endpoint is None else Peer(endpoint)
 
     # ---- composition
 
@@ -246,7 +245,7 @@ class Broker:
             ReplicationDependencies(
                 now_ms=monotonic_ms,
                 rng=platform.rng,
-                dial=self._dial,
+                dial=self._peers.dial,
                 refuses=self._refuses,
                 alter=lambda request: self._client.alter_partitions(request, ALTER_TIMEOUT_S),
                 connection_refused=self._report_unreachable,
@@ -316,7 +315,7 @@ class Broker:
 
         Records of clients have connections of their own: on a slow network, heartbeats would wait behind them.
         """
-        channels = PeerChannels(self._peer_address, self._platform.channel, self._peer_credentials)
+        channels = PeerChannels(self._find_peer, self._raft.addressee, self._platform.channel, self._peer_credentials)
         stack.push_async_callback(channels.close)
         return channels
 
@@ -328,12 +327,9 @@ class Broker:
         with contextlib.suppress(PenstockError):
             await self._client.report_unreachable(node_id, REPORT_TIMEOUT_S)
 
-    def _dial(self, node_id: int) -> grpc.aio.Channel | None:
-        endpoint = self._peer_address(node_id)
-        return None if endpoint is None else self._platform.channel(endpoint, self._peer_credentials())
-
     async def _refuses(self, node_id: int) -> bool:
-        return await self._platform.refuses(self._peer_address(node_id))
+        peer = self._find_peer(node_id)
+        return peer is not None and await self._platform.refuses(peer.endpoint)
 
     def _registration(self) -> metadata_pb2.Registration:
         return registration(

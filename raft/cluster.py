@@ -23,6 +23,8 @@ from typing import NamedTuple
 
 from pysyncobj import FAIL_REASON
 
+from penstock.raft.addressee import Addressee
+from penstock.raft.cluster_uuid import UNKNOWN
 from penstock.raft.core import COMMAND, MAX_COMMAND_BYTES, MEMBERSHIP, Settings, StateMachine
 from penstock.raft.errors import OutcomeUnknown, RaftError, SubmitRefused
 from penstock.raft.journal import RaftJournal
@@ -71,6 +73,8 @@ class RaftConfig:
     snapshot_tail: int = 1024  # entries kept before a snapshot, so that followers slightly behind do not need it
     registered: Callable[[int], str | None] = lambda _: None
     """Returns the peer address that a node has told the cluster. Called on the event loop."""
+    applied_uuid: Callable[[], str] = lambda: UNKNOWN
+    """Returns what the state machine knows of the cluster's UUID. Called on the consensus thread."""
     credentials: Credentials = None
     seed: int | None = None  # of the random numbers for timeouts; None: random
 
@@ -102,6 +106,7 @@ class RaftNode:
         self.on_gone = []
         self.on_fatal = []
         self._status = _Status()
+        self._cluster_uuid = UNKNOWN
         self._announced: tuple[int | None, int] = (None, 0)
         self._servicer = RaftServicer()
         self._rng = random.Random(config.seed)  # noqa: S311  jitter, not secrets
@@ -139,6 +144,15 @@ class RaftNode:
     def cluster_id(self) -> str:
         """The cluster to which the journal belongs. Known after the start."""
         return self._transport.identity.cluster_id
+
+    @property
+    def cluster_uuid(self) -> str:
+        """What this node knows of its cluster's UUID, durably: see `raft.cluster_uuid`. Known after the start."""
+        return self._cluster_uuid
+
+    def addressee(self, node_id: int) -> Addressee:
+        """Return how calls name a node of this cluster. Known after the start."""
+        return Addressee(self.cluster_id, self._cluster_uuid, node_id)
 
     @property
     def journal_id(self) -> bytes:
@@ -198,6 +212,7 @@ class RaftNode:
         )
         self._transport.on_gone = self._tell_gone
         self._transport.newer_addresses = self._newer_addresses
+        self._transport.cluster_uuid = lambda: self._cluster_uuid
         started = self._loop.create_future()
         self._thread = threading.Thread(target=self._run, args=(journal, started), name="raft", daemon=True)
         self._thread.start()
@@ -250,6 +265,7 @@ class RaftNode:
 
     def _build(self, journal: RaftJournal) -> RaftMachine:
         config = self.config
+        self._cluster_uuid = journal.cluster_uuid  # before the machine names the voters, which are then greeted
         settings = Settings(
             config.node_id,
             Membership.of(config.voters),
@@ -277,6 +293,8 @@ class RaftNode:
         self._publish(machine, journal)
 
     def _publish(self, machine: RaftMachine, journal: RaftJournal) -> None:
+        journal.learn_uuid(self.config.applied_uuid())
+        self._cluster_uuid = journal.cluster_uuid
         leading = machine._isLeader()  # noqa: SLF001  the library's public name for it
         status = _Status(
             machine.leader,

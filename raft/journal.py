@@ -1,4 +1,4 @@
-"""The consensus journal of one node: entries, term, vote, commit index, snapshot, identity.
+"""The consensus journal of one node: entries, term, vote, commit index, snapshot, identity, the cluster's UUID.
 
 Owns the copy of the log in memory, and knows which part of it is not on disk yet. `RaftJournal` implements pysyncobj's
 journal interface (hence the names in camel case) on a `JournalDisk`. `raft.journal_disk` implements that in LMDB; the
@@ -13,6 +13,7 @@ called (rule 27). A failed commit is never retried: the error is raised, and the
 from pathlib import Path
 from typing import overload
 
+from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_complete
 from penstock.raft.errors import InvariantViolation, damaged
 from penstock.raft.journal_disk import LmdbDisk
 from penstock.raft.journal_records import (
@@ -22,9 +23,16 @@ from penstock.raft.journal_records import (
     Identity,
     JournalBatch,
     JournalDisk,
+    JournalImage,
     JournalState,
     StoredSnapshot,
 )
+
+
+def _known_uuid(image: JournalImage) -> str:
+    if image.cluster_uuid is not None:
+        return image.cluster_uuid
+    return UPGRADED if image.entries and image.entries[-1].index > FIRST_INDEX else UNKNOWN
 
 
 class RaftJournal:
@@ -37,6 +45,8 @@ class RaftJournal:
         self.membership = image.membership
         self.snapshot = image.snapshot
         self._entries = image.entries
+        self.cluster_uuid = _known_uuid(image)
+        """Here as well as in the metadata, because a node must know it before it greets anybody."""
         self._state = self._clamped(image.state)
         self._check_continuity()
         self._clean_to = self.last_index  # entries up to here are the same on disk
@@ -182,6 +192,16 @@ class RaftJournal:
             self._dirty = self._urgent = True
             self.sync()
 
+    def learn_uuid(self, applied: str) -> None:
+        """Keep what the applied metadata says of the cluster's UUID, durably, unless the journal knows more."""
+        if self.cluster_uuid.startswith(applied):
+            return
+        if is_complete(self.cluster_uuid) and is_complete(applied):
+            raise InvariantViolation(f"the journal is of cluster {self.cluster_uuid!r}, its metadata of {applied!r}")
+        self.cluster_uuid = applied
+        self._dirty = True
+        self.sync()
+
     def found(self, membership: bytes) -> None:
         """Store the configuration with which the log begins."""
         self.membership = membership
@@ -212,8 +232,9 @@ class RaftJournal:
         first = self._entries[0].index
         start = max(self._clean_to + 1, first)
         fresh = self._entries[start - first :]
+        state = self._clamped(self._state)
         self._disk.commit(
-            JournalBatch(self._clamped(self._state), first, start, fresh, self._new_snapshot, self.membership)
+            JournalBatch(state, first, start, fresh, self._new_snapshot, self.membership, self.cluster_uuid)
         )
         self._clean_to = self.last_index
         self._dirty = self._soft = self._urgent = False

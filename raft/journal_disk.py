@@ -60,6 +60,11 @@ def _packed(state: JournalState) -> bytes:
     return _STATE.pack(state.term, state.voted_for or 0, state.commit_index, state.may_vote)
 
 
+def _identity_record(identity: Identity, cluster_uuid: str | None) -> bytes:
+    record = raft_pb2.JournalIdentity(format=FORMAT, cluster_uuid=cluster_uuid, **identity._asdict())
+    return record.SerializeToString(deterministic=True)
+
+
 class LmdbDisk:
     """A JournalDisk in LMDB. `log`: index -> entry. `meta`: identity, state, membership, snapshot, commit."""
 
@@ -69,7 +74,7 @@ class LmdbDisk:
         try:
             self._log, self._meta = (self._environment.open_db(name, create=False) for name in DATABASES)
             self._records, count = self._load_meta()
-            self._identity = self._load_identity()  # first, because a newer format may have other records
+            self._identity, self._cluster_uuid = self._load_identity()  # first: a newer format may have other records
         except lmdb.Error as error:
             raise damaged(f"{file.file} cannot be read: {error}") from error
         if len(self._records) != count:
@@ -81,10 +86,9 @@ class LmdbDisk:
     ) -> Identity:
         """Create an empty journal in a new or empty directory. After a crash it is complete, or not there at all."""
         identity = Identity(cluster_id, node_id, secrets.token_bytes(16))
-        record = raft_pb2.JournalIdentity(format=FORMAT, **identity._asdict())
         records = {
             b"state": _packed(JournalState(may_vote=founding)),
-            b"identity": record.SerializeToString(deterministic=True),
+            b"identity": _identity_record(identity, None),
         }
 
         def fill(environment: Any) -> None:
@@ -126,7 +130,7 @@ class LmdbDisk:
             found = {key: _unsealed(key, value) for key, value in values.items() if value is not None}
             return found, int(transaction.stat(self._meta)["entries"])
 
-    def _load_identity(self) -> Identity:
+    def _load_identity(self) -> tuple[Identity, str | None]:
         if b"identity" not in self._records:
             raise damaged("the record of its cluster and node is missing")
         record = raft_pb2.JournalIdentity()
@@ -139,7 +143,8 @@ class LmdbDisk:
                 f"{self._file.file} has format {record.format}, but this version of Penstock reads only up to {FORMAT}"
             )
             raise errors.NewerFormatError(f"{message}; start it with the version that wrote it, or a newer one")
-        return Identity(record.cluster_id, record.node_id, record.journal_id)
+        cluster_uuid = record.cluster_uuid if record.HasField("cluster_uuid") else None
+        return Identity(record.cluster_id, record.node_id, record.journal_id), cluster_uuid
 
     def load(self) -> JournalImage:
         """Read everything, checking each record."""
@@ -154,7 +159,8 @@ class LmdbDisk:
             snapshot = StoredSnapshot(index, at_term, stored[_SNAPSHOT.size :])
         term, vote, commit_index, may_vote = _STATE.unpack(state)
         image_state = JournalState(term, vote or None, commit_index, may_vote)
-        return JournalImage(self._identity, image_state, records.get(b"membership"), snapshot, self._load_entries())
+        membership, entries = records.get(b"membership"), self._load_entries()
+        return JournalImage(self._identity, image_state, membership, snapshot, entries, self._cluster_uuid)
 
     def _check_commit(self, record: bytes | None) -> None:
         """Compare the commit numbers. Journals written by old versions do not have this record."""
@@ -204,11 +210,14 @@ class LmdbDisk:
                 self._append(transaction, batch)
                 self._put(transaction, b"state", _packed(batch.state))
                 self._put(transaction, b"commit", _KEY.pack(transaction.id()))
+                if batch.cluster_uuid != self._cluster_uuid:
+                    self._put(transaction, b"identity", _identity_record(self._identity, batch.cluster_uuid))
                 if batch.membership is not None:
                     self._put(transaction, b"membership", batch.membership)
                 if batch.snapshot is not None:
                     header = _SNAPSHOT.pack(batch.snapshot.index, batch.snapshot.term)
                     self._put(transaction, b"snapshot", header + batch.snapshot.frame)
+            self._cluster_uuid = batch.cluster_uuid
             self._file.after_commit()
         except STRUCTURE_ERRORS as error:
             raise damaged(f"{self._file.file} could not be written: {error}") from error

@@ -53,6 +53,7 @@ class JournalImage(NamedTuple):
     membership: bytes | None  # the founding configuration, which is needed until the first snapshot
     snapshot: StoredSnapshot | None
     entries: list[Entry]
+    cluster_uuid: str | None  # None: only versions that keep none have written to the journal
 
 
 class JournalBatch(NamedTuple):
@@ -64,6 +65,7 @@ class JournalBatch(NamedTuple):
     entries: Sequence[Entry]
     snapshot: StoredSnapshot | None
     membership: bytes | None
+    cluster_uuid: str
 
 
 class JournalDisk(Protocol):

@@ -3,7 +3,8 @@
 Runs on the event loop. Invariants: messages to a peer are sent in order, each at most once. Messages that are queued
 when a stream ends are lost, and the machine is told: it gets Disconnected before the next Connected. A new stream of a
 peer ends its previous one before any message of the new one is processed. Both sides first name cluster, node and
-journal; a wrong name ends the stream. Idle streams send keepalives, so that the first request for votes finds a working
+journal; a wrong name ends the stream, and so does a cluster UUID that differs from the one that a node learns later.
+Idle streams send keepalives, so that the first request for votes finds a working
 one. All queues have limits: a full send queue refuses the message, and a full inbox pauses reading.
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
@@ -14,11 +15,13 @@ Addresses are only hints. A voter is looked for at each one that is known, and t
 """
 
 import asyncio
+import contextlib
 import logging
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import grpc
@@ -27,6 +30,8 @@ import grpc.aio
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.raft import messages
+from penstock.raft.addressee import Addressee, addressed
+from penstock.raft.cluster_uuid import UNKNOWN, may_be_same
 from penstock.raft.journal_records import Identity
 from penstock.raft.machine import Connected, Disconnected, Event, Received
 from penstock.raft.outbox import Message
@@ -155,6 +160,7 @@ class Inbound:
     """A stream that a peer opened."""
 
     peer: int
+    cluster_uuid: str  # as far as the peer knew it when it greeted
     queue: SendQueue = field(default_factory=SendQueue)
     ending: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the stream
     ended: asyncio.Event = field(default_factory=asyncio.Event)  # set when no more messages of it are processed
@@ -219,27 +225,32 @@ class Link:
 
     async def _session(self, address: str) -> None:
         self._misses += 1
-        async with self._transport.channel(address) as channel:
+        async with addressed(
+            self._transport.channel(address), partial(self._transport.addressee, self.peer)
+        ) as channel:
             call = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
             try:
-                await self._greet(call)
+                cluster_uuid = await self._greet(call)
                 self._misses = 0
                 if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
                     log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
-                await self._exchange(call)
+                await self._exchange(call, cluster_uuid)
             finally:
                 call.cancel()
 
-    async def _greet(self, call: Any) -> None:
+    async def _greet(self, call: Any) -> str:
+        """Return what the peer knows of its cluster's UUID."""
         hello = self._transport.hello(self.peer)
         async with asyncio.timeout(HANDSHAKE_S):
-            await call.write(raft_pb2.ExchangeRequest(hello=hello))
+            with contextlib.suppress(asyncio.InvalidStateError):  # it has refused already, and the read says why
+                await call.write(raft_pb2.ExchangeRequest(hello=hello))
             answer = await call.read()
             if answer is grpc.aio.EOF:
                 raise HandshakeError(await call.details() or "the peer closed the stream")
         self._transport.check_hello(answer.hello, self.peer)
+        return str(answer.hello.cluster_uuid)
 
-    async def _exchange(self, call: Any) -> None:
+    async def _exchange(self, call: Any, cluster_uuid: str) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
             await call.write(raft_pb2.ExchangeRequest(messages=batch))
 
@@ -250,7 +261,7 @@ class Link:
                 silence.end()
                 if answer is grpc.aio.EOF:
                     return
-                await self._transport.take(self.peer, answer.messages)
+                await self._transport.take(self.peer, cluster_uuid, answer.messages)
 
         queue, silence = SendQueue(), Silence()
         self._transport.opened(self.peer, queue)
@@ -290,6 +301,7 @@ class PeerTransport:
         self._refused = ""  # why a stream was refused last
         self.on_gone: Callable[[int], None] = lambda _: None  # called when no stream with a peer is left
         self.newer_addresses: Callable[[int], Iterable[str]] = lambda _: ()  # tried before the remembered one
+        self.cluster_uuid: Callable[[], str] = lambda: UNKNOWN  # as far as this node knows it
 
     # --- called by the machine, on the consensus thread --------------------------------------------------------------
 
@@ -363,11 +375,20 @@ class PeerTransport:
             return grpc.aio.insecure_channel(address, options=_OPTIONS)
         return grpc.aio.secure_channel(address, credentials, options=_OPTIONS)
 
+    def addressee(self, peer: int) -> Addressee:
+        """Return how a call names a peer."""
+        return Addressee(self.identity.cluster_id, self.cluster_uuid(), peer)
+
     def hello(self, peer: int) -> raft_pb2.RaftHello:
         """Return this node's greeting."""
         cluster, node, journal = self.identity
         return raft_pb2.RaftHello(
-            protocol=PROTOCOL, cluster_id=cluster, from_node=node, to_node=peer, journal_id=journal
+            protocol=PROTOCOL,
+            cluster_id=cluster,
+            cluster_uuid=self.cluster_uuid(),
+            from_node=node,
+            to_node=peer,
+            journal_id=journal,
         )
 
     def check_hello(self, hello: raft_pb2.RaftHello, peer: int | None) -> None:
@@ -383,6 +404,11 @@ class PeerTransport:
             raise HandshakeError(f"the peer wants to reach node {hello.to_node}, but this is node {node}")
         if hello.from_node in (0, node) or hello.from_node != (peer or hello.from_node):
             raise HandshakeError(f"the peer is node {hello.from_node}, which is not expected here")
+        self._check_uuid(hello.cluster_uuid)
+
+    def _check_uuid(self, cluster_uuid: str) -> None:
+        if not may_be_same(cluster_uuid, self.cluster_uuid()):
+            raise HandshakeError(f"the peer belongs to another cluster with the name {self.identity.cluster_id!r}")
 
     def opened(self, peer: int, queue: SendQueue) -> None:
         """Send messages to the peer through this queue from now on."""
@@ -410,8 +436,12 @@ class PeerTransport:
         """Whether there is a stream with the peer, whoever opened it."""
         return peer in self._queues or peer in self._inbound
 
-    async def take(self, peer: int, records: Sequence[raft_pb2.RaftMessage]) -> None:
-        """Pass a peer's messages to the machine. Returns when there is room for more."""
+    async def take(self, peer: int, cluster_uuid: str, records: Sequence[raft_pb2.RaftMessage]) -> None:
+        """Pass a peer's messages to the machine. Returns when there is room for more.
+
+        Raises HandshakeError if this node has learned since the greeting that `cluster_uuid` is another cluster's.
+        """
+        self._check_uuid(cluster_uuid)
         if records:
             self._inbox.deliver([Received(peer, messages.decode(record)) for record in records])
             await self._inbox.room.wait()
@@ -429,7 +459,7 @@ class PeerTransport:
                 log.warning("refused a consensus stream: %s", error)
                 self._refused = str(error)
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
-        inbound = Inbound(first.hello.from_node)
+        inbound = Inbound(first.hello.from_node, first.hello.cluster_uuid)
         former = self._inbound.get(inbound.peer)
         self._inbound[inbound.peer] = inbound
         try:
@@ -458,7 +488,7 @@ class PeerTransport:
                 silence.end()
                 if request is grpc.aio.EOF or self._inbound.get(inbound.peer) is not inbound:
                     return
-                await self.take(inbound.peer, request.messages)
+                await self.take(inbound.peer, inbound.cluster_uuid, request.messages)
 
         silence = Silence()
         await _first_of(inbound.queue.run(write, KEEPALIVE_S), read(), silence.watch(), inbound.ending.wait())
@@ -504,5 +534,5 @@ class RaftServicer(raft_pb2_grpc.RaftServiceServicer):
             return
         try:
             await self.transport.serve(context)
-        except (TimeoutError, messages.MalformedMessageError, grpc.aio.AioRpcError) as error:
+        except (TimeoutError, HandshakeError, messages.MalformedMessageError, grpc.aio.AioRpcError) as error:
             await context.abort(grpc.StatusCode.ABORTED, str(error) or "no message was received for too long")

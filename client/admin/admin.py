@@ -187,6 +187,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
             tuple(_broker(broker) for broker in metadata.brokers),
             tuple(_topic(topic) for topic in metadata.topics),
             change_of(metadata),
+            metadata.cluster_uuid,
         )
 
     async def cluster_id(self) -> str:

@@ -143,6 +143,8 @@ class ClusterDescription:
     topics: tuple[TopicDescription, ...]
     voter_change: VoterChange | None = None
     """In progress."""
+    cluster_uuid: str = ""
+    """Random: it tells the cluster from others with its `cluster_id`. Empty until all nodes have version 0.8."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,21 +3,26 @@
 import asyncio
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 import grpc
 
+from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
+from penstock.raft.addressee import Addressee, addressed
 from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
+FAILING_S = 2.0
+"""A channel that cannot connect is replaced at this age: gRPC pauses up to 2 minutes over a name that is unknown."""
 GREETING_S = 0.1
 CONNECT_MS = 500
 """How long one attempt to connect may take: more than a busy node needs until it greets."""
 KEEPALIVE_TIME_MS = 2_000
-KEEPALIVE_TIMEOUT_MS = 5_000
+KEEPALIVE_TIMEOUT_MS = 3_000
 CHANNEL_OPTIONS = (
     *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
     ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
@@ -93,16 +98,36 @@ async def _closes(endpoint: Endpoint) -> bool:
             await writer.wait_closed()
 
 
+class Peer(NamedTuple):
+    """Where a node is to be found, and which of its processes has registered last."""
+
+    endpoint: Endpoint
+    start_id: bytes = b""
+
+
 class _Open(NamedTuple):
     """A channel, and how it was made."""
 
-    endpoint: Endpoint
+    peer: Peer
     credentials: grpc.ChannelCredentials | None
     channel: grpc.aio.Channel
+    opened_s: float
+
+    def is_good_for(self, peer: Peer, credentials: grpc.ChannelCredentials | None) -> bool:
+        """Return whether new calls to this peer may use it."""
+        if peer != self.peer:
+            return False
+        state = self.channel.get_state()
+        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and loop_s() - self.opened_s > FAILING_S:
+            return False
+        return state is grpc.ChannelConnectivity.READY or credentials is self.credentials
 
 
 class PeerChannels:
-    """Owns the channels. A node that registers with a new address gets a new channel.
+    """Owns the channels. Each call on them names its addressee.
+
+    A node that registers with a new address gets a new channel. So does one that has started again: its machine may
+    have lost power, which closes no connection, and its name may have another address now.
 
     A channel has the same credentials for ever. So when there are new ones, it is replaced as soon as it would have to
     connect again.
@@ -110,11 +135,13 @@ class PeerChannels:
 
     def __init__(
         self,
-        address_of: Callable[[int], Endpoint | None],
+        find: Callable[[int], Peer | None],
+        addressee: Callable[[int], Addressee],
         open_channel: OpenChannel = channel_to,
         credentials: Callable[[], grpc.ChannelCredentials | None] = lambda: None,
     ) -> None:
-        self._address_of = address_of
+        self._find = find
+        self._addressee = addressee
         self._open_channel = open_channel
         self._credentials = credentials
         self._channels: dict[int, _Open] = {}
@@ -126,21 +153,25 @@ class PeerChannels:
 
     def present(self, node_id: int) -> grpc.aio.Channel | None:
         """Do the same as `to`."""
-        endpoint = self._address_of(node_id)
-        if endpoint is None:
+        peer, known = self._find(node_id), self._channels.get(node_id)
+        if peer is None:
             return None
         credentials = self._credentials()
-        known = self._channels.get(node_id)
-        if known is not None and known.endpoint == endpoint:
-            if known.credentials is credentials or known.channel.get_state() is grpc.ChannelConnectivity.READY:
-                return known.channel
-            self._end_later(known.channel, LAST_CALLS_S)
-            known = None
-        channel = self._open_channel(endpoint, credentials)
-        self._channels[node_id] = _Open(endpoint, credentials, channel)
         if known is not None:
-            self._end_later(known.channel, None)
+            if known.is_good_for(peer, credentials):
+                return known.channel
+            self._end_later(known.channel, LAST_CALLS_S if known.peer.endpoint == peer.endpoint else None)
+        channel = self._open(node_id, peer.endpoint, credentials)
+        self._channels[node_id] = _Open(peer, credentials, channel, loop_s())
         return channel
+
+    def dial(self, node_id: int) -> grpc.aio.Channel | None:
+        """Open a channel that is shared with nobody. The caller closes it. None: the address is not known."""
+        peer = self._find(node_id)
+        return None if peer is None else self._open(node_id, peer.endpoint, self._credentials())
+
+    def _open(self, node_id: int, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
+        return addressed(self._open_channel(endpoint, credentials), partial(self._addressee, node_id))
 
     def _end_later(self, channel: grpc.aio.Channel, last_calls_s: float | None) -> None:
         """Close a channel in the background. Its last calls have this time to succeed."""

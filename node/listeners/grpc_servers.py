@@ -16,6 +16,7 @@ from penstock.node.listeners.metrics.requests import RequestCounter
 from penstock.node.parts.node_parts import NodeParts
 from penstock.node.parts.store_compaction import StoreCompaction
 from penstock.node.schemas.registrar import Registrar
+from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
 from penstock.node.services.backup_service import BackupService
 from penstock.node.services.cluster_service import ClusterService
 from penstock.node.services.consumer_service import ConsumerService
@@ -43,7 +44,9 @@ class GrpcServers:
             *parts.access.interceptors,
             QuotaInterceptor(parts.quotas),
         )
-        self.peer = parts.platform.server(peer_checks(parts.config.peer_tls))
+        addressee = AddresseeCheck(lambda: parts.raft.addressee(parts.config.node_id))
+        self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee))
+        self._peer_services = at_both_paths(self.peer)
         self.client = parts.platform.server(interceptors)
         reader = MetadataReader(parts.view, parts.has_served)
         groups, passed_on = parts.groups.handlers(reader)
@@ -54,10 +57,10 @@ class GrpcServers:
         self._add_subscriptions(groups)
         self.schemas = self._add_schemas(stack)
         parts.access.add_service(self.client, reader)
-        parts.transactions.add_services(self.client, self.peer)
+        parts.transactions.add_services(self.client, self._peer_services)
 
     def _add_peer_services(self, groups: grpc.GenericRpcHandler) -> None:
-        parts, peer = self._parts, self.peer
+        parts, peer = self._parts, self._peer_services
         raft_pb2_grpc.add_RaftServiceServicer_to_server(parts.raft.servicer(), peer)
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(ControllerService(parts.controller), peer)
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(ForwardService(parts.publisher, parts.reads), peer)
@@ -109,7 +112,7 @@ class GrpcServers:
         unlimited = ConsumerService(parts.locator, parts.config.limits)  # the subscriber's own node has the limits
         metadata = reading_of_metadata(self.cluster_service)
         relays = relayed((metadata, unlimited.handler(), parts.subscriptions.peer_handler(), groups))
-        self.peer.add_generic_rpc_handlers((relays,))
+        self._peer_services.add_generic_rpc_handlers((relays,))
 
     def _add_schemas(self, stack: contextlib.AsyncExitStack) -> Registrar:
         parts = self._parts

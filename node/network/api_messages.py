@@ -59,6 +59,7 @@ def metadata_message(
     """Return the cluster with the selected topics, sorted by name."""
     return cluster.ClusterMetadata(
         cluster_id=image.cluster_id,
+        cluster_uuid=image.cluster_uuid,
         metadata_version=image.version,
         controller=controller,
         feature_level=image.feature_level,

@@ -196,6 +196,8 @@ class Replicas:
         self._durabilities.clear()
         gone = {} if former is None else {key: former.topics[key].name for key in former.topics.keys() - image.topics}
         self._drop_removed({**gone, **(deleted or {})})
+        if former is not None and former.nodes is not image.nodes:
+            self._fetcher.restart(_started_again(former, image))  # a machine that loses power closes no stream
         node = image.nodes.get(self.node_id)
         if node_epoch is None or node is None or node.node_epoch != node_epoch:
             return  # rule 26: the metadata must include the command that gave this node its node_epoch
@@ -456,6 +458,12 @@ class Replicas:
                         await asyncio.sleep(0)  # if the follower is back meanwhile, this task is cancelled
                 return
             await asyncio.sleep(PROBE_PAUSE_MS / 1000)
+
+
+def _started_again(former: MetadataImage, image: MetadataImage) -> set[int]:
+    """Return the nodes of which another process has registered between two images."""
+    both = former.nodes.keys() & image.nodes.keys()
+    return {node_id for node_id in both if former.nodes[node_id].start_id != image.nodes[node_id].start_id}
 
 
 def _view_of(topic: TopicInfo, info: PartitionInfo) -> PartitionView:

@@ -1,8 +1,7 @@
 """Refuses clients of the peer listener whose certificate is of the nodes' CA, but is not a node's."""
 
-import inspect
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import grpc
@@ -10,7 +9,8 @@ import grpc
 from penstock.node.network.addresses import host_of
 from penstock.node.network.tls.names import is_named
 from penstock.node.process.complaints import Complaints
-from penstock.node.services.status import Context, changed
+from penstock.node.services.interceptors import guarded
+from penstock.node.services.status import Context
 from penstock.node.settings.tls import PeerTls
 
 _log = logging.getLogger(__name__)
@@ -41,19 +41,7 @@ class PeerCheck(grpc.aio.ServerInterceptor):
     ) -> "Handler | None":
         """Return the guarded handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
-        return None if handler is None else changed(handler, self._guarded)
-
-    def _guarded(self, behavior: Any) -> Any:
-        async def call(request: Any, context: Context) -> Any:
-            await self._check(context)
-            return await behavior(request, context)
-
-        async def generate(request: Any, context: Context) -> AsyncIterator[Any]:
-            await self._check(context)
-            async for response in behavior(request, context):
-                yield response
-
-        return generate if inspect.isasyncgenfunction(behavior) else call
+        return None if handler is None else guarded(handler, self._check)
 
     async def _check(self, context: Context) -> None:
         shown = context.auth_context()

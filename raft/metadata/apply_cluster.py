@@ -1,7 +1,8 @@
-"""Applies commands about the whole cluster: genesis, feature level, producer ids. Pure."""
+"""Applies commands about the whole cluster: genesis, UUID, feature level, producer ids. Pure."""
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, UnknownCommandError
+from penstock.raft import cluster_uuid
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL, UnknownCommandError
 from penstock.raft.metadata.draft import Draft
 from penstock.raft.metadata.refused import Refused, malformed, stale
 
@@ -20,7 +21,26 @@ def genesis(draft: Draft, command: pb.Genesis, index: int) -> pb.MetadataResult:
     _stop_above(command.feature_level)
     draft.cluster_id = command.cluster_id
     draft.feature_level = command.feature_level
+    if command.feature_level >= UUID_LEVEL and command.cluster_uuid:
+        draft.cluster_uuid = _checked(command.cluster_uuid)
     return pb.MetadataResult()
+
+
+def identify_cluster(draft: Draft, command: pb.IdentifyCluster, index: int) -> pb.MetadataResult:
+    """Give a UUID to a cluster that was founded without one. Possible only once."""
+    del index
+    if draft.cluster_uuid:
+        raise stale(f"the cluster has the UUID {draft.cluster_uuid!r} already")
+    if not command.cluster_uuid.startswith(cluster_uuid.UPGRADED):  # nodes that are behind would be strangers
+        raise malformed(f"the UUID of a cluster that was founded without one begins with {cluster_uuid.UPGRADED!r}")
+    draft.cluster_uuid = _checked(command.cluster_uuid)
+    return pb.MetadataResult()
+
+
+def _checked(uuid: str) -> str:
+    if not cluster_uuid.is_complete(uuid) or len(uuid) > cluster_uuid.MAX_LENGTH:
+        raise malformed(f"the cluster's UUID has no random part, or more than {cluster_uuid.MAX_LENGTH} characters")
+    return uuid
 
 
 def raise_feature_level(draft: Draft, command: pb.RaiseFeatureLevel, index: int) -> pb.MetadataResult:

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError, Message
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 10
+SUPPORTED_LEVEL = 11
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -45,6 +45,9 @@ VOTERS_LEVEL = 10
 EXPLICIT_LEVEL = 10
 """First feature level at which a cluster knows settings of topics that were set to their defaults."""
 
+UUID_LEVEL = 11
+"""First feature level at which a cluster has a UUID. The controller raises the level to it as soon as it can."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -59,6 +62,7 @@ _LEVELS = {
     "alter_quotas": ACCESS_LEVEL,
     "remove_node": REMOVAL_LEVEL,
     "change_voters": VOTERS_LEVEL,
+    "identify_cluster": UUID_LEVEL,
 }
 """The feature level that a kind of command needs, if it is not 1."""
 

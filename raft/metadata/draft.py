@@ -18,6 +18,7 @@ class Draft:
     def __init__(self, image: MetadataImage) -> None:
         self._image = image
         self.cluster_id = image.cluster_id
+        self.cluster_uuid = image.cluster_uuid
         self.feature_level = image.feature_level
         self.next_producer_id = image.next_producer_id
         self.nodes = image.nodes
@@ -102,6 +103,7 @@ class Draft:
         return MetadataImage(
             version=version,
             cluster_id=self.cluster_id,
+            cluster_uuid=self.cluster_uuid,
             feature_level=self.feature_level,
             nodes=self.nodes,
             topics=topics,

@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from penstock.protocol.keys import partition_of
+from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
 from penstock.raft.metadata.access_image import NO_ACCESS_TABLE, AccessTable
 from penstock.raft.metadata.quota_image import QuotaTable
 from penstock.raft.metadata.schema_image import EMPTY_REGISTRY, SchemaRegistry
@@ -236,6 +237,13 @@ class MetadataImage:
     """Limits of users, clients and addresses."""
     voter_change: VoterChange | None = None
     """In progress. There is one at a time."""
+    cluster_uuid: str = ""
+    """Empty: the cluster has none yet."""
+
+    @property
+    def known_uuid(self) -> str:
+        """What a node with this image knows of its cluster's UUID: see `raft.cluster_uuid`."""
+        return self.cluster_uuid or (UPGRADED if self.feature_level else UNKNOWN)
 
     def partition(self, topic_id: bytes, index: int) -> PartitionInfo | None:
         """Return a partition by its topic's id and its index, or None."""

@@ -64,6 +64,7 @@ def encode_image(
             for request_id, request in image.requests.items()
         ],
     )
+    last = pb.MetadataSnapshot(voter_change=_change_record(image.voter_change), cluster_uuid=image.cluster_uuid)
     # What follows has the highest field numbers, so this equals a serialization of the complete message.
     return b"".join(
         (
@@ -72,7 +73,7 @@ def encode_image(
             (schemas or RegistryEncoder()).encode(image.schemas),
             (access or AccessEncoder()).encode(image.access),
             (quotas or QuotaEncoder()).encode(image.quotas),
-            pb.MetadataSnapshot(voter_change=_change_record(image.voter_change)).SerializeToString(),
+            last.SerializeToString(deterministic=True),
         )
     )
 
@@ -93,6 +94,7 @@ def decode_image(data: bytes) -> MetadataImage:
     return MetadataImage(
         version=snapshot.version,
         cluster_id=snapshot.cluster_id,
+        cluster_uuid=snapshot.cluster_uuid,
         feature_level=snapshot.feature_level,
         nodes={record.node_id: _node_of(record) for record in snapshot.nodes},
         topics=topics,

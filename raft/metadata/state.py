@@ -29,6 +29,7 @@ from penstock.raft.metadata.refused import Refused, malformed
 
 _HANDLERS: dict[str, Callable[[Draft, Any, int], pb.MetadataResult]] = {
     "genesis": apply_cluster.genesis,
+    "identify_cluster": apply_cluster.identify_cluster,
     "raise_feature_level": apply_cluster.raise_feature_level,
     "register_node": apply_nodes.register_node,
     "fence_node": apply_nodes.fence_node,

@@ -30,7 +30,7 @@ class _Recording(Platform):
         self.served.append(methods)
 
         def remember(handlers: Sequence[Any]) -> None:
-            methods.update(name for handler in handlers for name in handler._method_handlers)
+            methods.update(name for handler in handlers for name in getattr(handler, "_method_handlers", ()))
             add(handlers)
 
         async def started() -> None:

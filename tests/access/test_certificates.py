@@ -14,15 +14,18 @@ from typing import Any
 import grpc
 import pytest
 
+from penstock.client import Admin
 from penstock.client.certificates.folder import CertificateFolder, Lifetimes
 from penstock.client.certificates.names import CLIENT_AUTHORITY, NODE_AUTHORITY, NodeNames, node_file, peer_file
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
+from penstock.raft.addressee import metadata_for
 from penstock.v1 import access_service_pb2 as pb
 from tests.access.callers import Caller
 from tests.access.served import served_methods
 from tests.access.table import GRPC, full_name, rows
+from tests.cluster.peer_port import addressee_in
 from tests.nodes import formatted, running
 
 DAY = timedelta(days=1)
@@ -63,7 +66,7 @@ def shown(cluster: DevCluster, authority: str, name: str) -> grpc.ChannelCredent
     return grpc.ssl_channel_credentials((folder / f"{authority}.pem").read_bytes(), *pair)
 
 
-def answers(address: str, credentials: grpc.ChannelCredentials | None, methods: list[str]) -> set[str]:
+def answers(address: str, credentials: grpc.ChannelCredentials | None, methods: list[str], metadata=()) -> set[str]:
     """Call methods, and return the statuses."""
     options = [("grpc.enable_http_proxy", 0)]
     opened = (
@@ -75,7 +78,7 @@ def answers(address: str, credentials: grpc.ChannelCredentials | None, methods: 
     with opened as channel:
         for method in methods:
             try:
-                channel.unary_unary(method)(b"", timeout=60.0)
+                channel.unary_unary(method)(b"", timeout=60.0, metadata=metadata)
                 found.add("OK")
             except grpc.RpcError as error:
                 found.add(error.code().name)
@@ -122,9 +125,11 @@ async def test_the_peer_port_answers_nodes_alone(secure: DevCluster, tmp_path: P
     for_nodes, _ = await served_methods(config)
     peer, methods = secure.plan.nodes[0].peer, sorted(for_nodes)
     assert len(methods) > 20
-    assert answers(peer, None, methods) == {"UNAVAILABLE"}
+    async with Admin(secure.bootstrap, credentials=shown(secure, CLIENT_AUTHORITY, "alice")) as admin:
+        named = metadata_for(await addressee_in(admin, 1))
+    assert answers(peer, None, methods, named) == {"UNAVAILABLE"}
     for name in ("", "alice", node_file(2), "gone", peer_file(GONE), peer_file(LATE)):
-        assert answers(peer, shown(secure, NODE_AUTHORITY, name), methods) == {"UNAVAILABLE"}, name
+        assert answers(peer, shown(secure, NODE_AUTHORITY, name), methods, named) == {"UNAVAILABLE"}, name
     harmless = "/penstock.v1.TransactionService/ListTransactions"
     assert harmless in methods
-    assert answers(peer, shown(secure, NODE_AUTHORITY, peer_file(2)), [harmless]) == {"OK"}
+    assert answers(peer, shown(secure, NODE_AUTHORITY, peer_file(2)), [harmless], named) == {"OK"}

@@ -243,3 +243,34 @@ def test_a_vote_outlives_the_process(journal: type[RaftJournal], monkeypatch: py
     bench.peers[1].receive(3, dict(question))
     votes_again = bool(bench.peers[1].sent)
     assert votes_again == (journal is mutants.ForgetfulJournal)
+
+
+def _reopened_uuid(path: Path, *applied: str) -> str:
+    """Open the journal, tell it what the metadata says, and end as a killed process does."""
+    journal = RaftJournal.open(path)
+    try:
+        known = journal.cluster_uuid
+        journal.add(NO_OP, journal.last_index + 1, 0)
+        journal.sync()
+        for cluster_uuid in applied:
+            journal.learn_uuid(cluster_uuid)
+    finally:
+        journal.abandon()
+    return known
+
+
+def test_the_clusters_uuid_is_known_at_a_start_and_a_replay_does_not_take_it_back(path: Path) -> None:
+    assert _reopened_uuid(path) == ""
+    assert _reopened_uuid(path, "upgraded:") == ""
+    assert _reopened_uuid(path, "", "upgraded:", "upgraded:a") == "upgraded:"
+    assert _reopened_uuid(path, "", "upgraded:") == "upgraded:a"
+    with pytest.raises(errors.InvariantViolation, match="is of cluster 'upgraded:a', its metadata of 'b'"):
+        _reopened_uuid(path, "b")
+    assert _reopened_uuid(path) == "upgraded:a"
+
+
+def test_a_journal_that_an_older_version_has_used_is_of_an_upgraded_cluster(path: Path) -> None:
+    _reopened_uuid(path)
+    record = raft_pb2.JournalIdentity(format=1, cluster_id="c1", node_id=7, journal_id=bytes(16))
+    _write(path, b"identity", _sealed(b"identity", record.SerializeToString()))
+    assert _reopened_uuid(path) == "upgraded:"

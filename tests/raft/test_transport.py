@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
+from penstock.node.services.addressee_check import at_both_paths
 from penstock.raft import messages, transport
 from penstock.raft.journal_records import Entry, Identity
 from penstock.raft.machine import Connected, Disconnected, Event, Received
@@ -26,15 +27,17 @@ from tests.raft.members import until
 class End:
     """One node's transport and listener."""
 
-    def __init__(self, node_id: int, cluster_id: str = "c") -> None:
+    def __init__(self, node_id: int, cluster_id: str = "c", cluster_uuid: str = "") -> None:
         self.events: list[Event] = []
         self.inbox = Inbox(self.events.extend)
         identity = Identity(cluster_id, node_id, bytes([node_id]) * 16)
         self.transport = PeerTransport(identity, {}, None, self.inbox, random.Random(node_id))
+        self.cluster_uuid = cluster_uuid
+        self.transport.cluster_uuid = lambda: self.cluster_uuid
         self.servicer = RaftServicer()
         self.servicer.transport = self.transport
         self.server = grpc.aio.server()
-        raft_pb2_grpc.add_RaftServiceServicer_to_server(self.servicer, self.server)
+        raft_pb2_grpc.add_RaftServiceServicer_to_server(self.servicer, at_both_paths(self.server))
         self.port = self.server.add_insecure_port("127.0.0.1:0")
 
     @property
@@ -265,6 +268,29 @@ async def test_who_looks_for_another_node_again_and_again_is_logged_once(caplog:
     ]
 
 
+async def test_a_namesake_is_a_stranger_and_a_node_that_is_behind_is_none() -> None:
+    async with ends(End(1, "c", "upgraded:a"), End(2, "c", "upgraded:b"), End(2, "c", "upgraded:")) as nodes:
+        one, namesake, behind = nodes
+        one.transport.newer_addresses = lambda _: [namesake.address]
+        one.transport.set_voters({2: behind.address})
+        await until(lambda: Connected(1) in behind.events)
+        assert namesake.events == []
+
+
+@pytest.mark.parametrize("new_one_dials", [True, False])
+async def test_a_new_node_that_learns_its_cluster_leaves_the_namesake_that_it_had_met(new_one_dials: bool) -> None:
+    async with ends(End(1), End(2, "c", "a")) as (new, namesake):
+        if new_one_dials:
+            new.transport.set_voters({2: namesake.address})
+        else:
+            namesake.transport.set_voters({1: new.address})
+        await until(lambda: Connected(2) in new.events and Connected(1) in namesake.events)
+        new.cluster_uuid = "b"
+        namesake.transport.post([(1, numbered(5))])
+        await until(lambda: Disconnected(2) in new.events)
+        assert new.numbers() == []
+
+
 async def test_a_message_of_no_known_kind_ends_the_stream() -> None:
     async with ends(End(1)) as (one,), grpc.aio.insecure_channel(one.address) as channel:
         call: Any = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
@@ -318,9 +344,9 @@ async def test_idle_streams_carry_keepalives_and_dead_ones_are_given_up(monkeypa
     heard: Counter[int] = Counter()
     take = PeerTransport.take
 
-    async def counted(self: PeerTransport, peer: int, received: Any) -> None:
+    async def counted(self: PeerTransport, peer: int, uuid: str, received: Any) -> None:
         heard[peer] += 1
-        await take(self, peer, received)
+        await take(self, peer, uuid, received)
 
     monkeypatch.setattr(PeerTransport, "take", counted)
     async with ends(End(1), End(2)) as (one, two):

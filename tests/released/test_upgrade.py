@@ -1,11 +1,11 @@
-"""A cluster of the released version is upgraded node by node, while applications of both versions use it."""
+"""A cluster of a released version is upgraded node by node, while applications of both versions use it."""
 
 import asyncio
 import contextlib
 import json
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,12 +17,12 @@ from penstock.client import Admin
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.raft.metadata.command import ACCESS_LEVEL
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy, read_all, until
 from tests.cluster.writing import check
 from tests.nodes import running
 from tests.released.released_code import unpack_code
+from tests.released.releases import RELEASES
 
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
@@ -79,8 +79,8 @@ async def compare(cluster: DevCluster, topic: str, told: dict[str, Any]) -> None
     assert read == {(place.partition, offset): value for place, rows in found.items() for offset, value in rows}
 
 
-async def upgrade(cluster: DevCluster, admin: Admin, node_id: int) -> None:
-    """Stop the node as the documentation says, and start it with the code of today."""
+async def restart(cluster: DevCluster, admin: Admin, node_id: int, program: Sequence[str]) -> None:
+    """Stop the node as the documentation says, and start it with this program."""
     await healthy(cluster)
 
     async def may_stop() -> bool:
@@ -88,16 +88,20 @@ async def upgrade(cluster: DevCluster, admin: Admin, node_id: int) -> None:
 
     await until(may_stop)
     assert await asyncio.to_thread(cluster.stop, [node_id], STOP_S) == []
-    cluster.program = PENSTOCKD
+    cluster.program = program
     cluster.start([node_id])
     await asyncio.to_thread(cluster.wait_serving)
 
 
 @pytest.mark.long
-async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place(tmp_path: Path) -> None:
-    released, today = str(unpack_code(tmp_path / "released")), os.environ.get("PYTHONPATH", "")
+@pytest.mark.parametrize("release", RELEASES)
+async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place(
+    tmp_path: Path, release: str
+) -> None:
+    released, today = str(unpack_code(tmp_path / "released", release)), os.environ.get("PYTHONPATH", "")
     plan = make_plan(free_ports(6), limits=CALM)
-    cluster = DevCluster.create(tmp_path / "cluster", plan, ("env", f"PYTHONPATH={released}", *PENSTOCKD))
+    former = ("env", f"PYTHONPATH={released}", *PENSTOCKD)
+    cluster = DevCluster.create(tmp_path / "cluster", plan, former)
     with running(cluster):
         async with AsyncExitStack() as stack:
             admin = await stack.enter_async_context(Admin(cluster.bootstrap))
@@ -109,13 +113,22 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
             async def work(word: str = "more") -> list[str]:
                 return await asyncio.gather(*(each.ask(word) for each in applications.values()))
 
+            async def has_uuid() -> bool:
+                return bool((await admin.describe_cluster()).cluster_uuid)
+
             await work()
-            for node_id in cluster.node_ids:
-                await upgrade(cluster, admin, node_id)
+            for node_id in (1, 2):
+                await restart(cluster, admin, node_id, PENSTOCKD)
                 await work()
-            assert (await admin.describe_cluster()).feature_level < ACCESS_LEVEL
+            await restart(cluster, admin, 2, former)  # the way back is open while one node has the former version
+            await work()
+            assert not await has_uuid()
+            for node_id in (2, 3):
+                await restart(cluster, admin, node_id, PENSTOCKD)
+                await work()
+            await until(has_uuid)
             await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")
-            assert (await admin.describe_cluster()).feature_level >= ACCESS_LEVEL
+            await healthy(cluster)
             await work()
             for topic, told in zip(applications, await work("end"), strict=True):
                 await compare(cluster, topic, json.loads(told))

@@ -23,6 +23,7 @@ from penstock.node.cluster.peers import is_connected
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.addressee import WRONG_ADDRESSEE
 from penstock.v1 import topic_service_pb2 as v1
 
 RETRY_S = 0.02
@@ -297,7 +298,10 @@ class ControllerClient:
         try:
             return await method(attempt.request, timeout=max(0.001, deadline - clock()))
         except grpc.RpcError as error:
-            raise from_call(error) from error
+            failure = from_call(error)
+            if WRONG_ADDRESSEE in failure.metadata:
+                raise _no_controller(f"the controller, node {leader}, cannot be reached: {failure.message}") from error
+            raise failure from error
 
 
 async def _at_once(topic_id: bytes, version: int, timeout_s: float) -> None:

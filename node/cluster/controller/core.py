@@ -18,7 +18,7 @@ from penstock.node.cluster.controller.reports import HeartbeatReports
 from penstock.node.cluster.controller.sessions import NodeSession, SessionTable
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import SUPPORTED_LEVEL
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo
 
 PROBE_PAUSE_MS = 100
@@ -48,8 +48,10 @@ class Decision:
 class ControllerCore:
     """Takes events and returns decisions. `image` is always the latest one that this node has applied."""
 
-    def __init__(self, cluster_id: str, timing: Timing, image: MetadataImage, now_ms: int) -> None:
+    def __init__(self, cluster_id: str, cluster_uuid: str, timing: Timing, image: MetadataImage, now_ms: int) -> None:
+        """`cluster_uuid`: what the cluster gets if it has none."""
         self._cluster_id = cluster_id
+        self._cluster_uuid = cluster_uuid
         self._sessions = SessionTable(timing.session_timeout_ms, timing.heartbeat_interval_ms)
         self._leaders = LeaderWatch(timing.preferred_leader_delay_ms)
         self._reassignments = ReassignmentWatch()
@@ -67,7 +69,9 @@ class ControllerCore:
     def decide(self, image: MetadataImage, now_ms: int) -> Decision:
         """Return what to do now. Nodes that registered with an earlier controller get a new session here."""
         if image.feature_level == 0:
-            genesis = pb.Genesis(cluster_id=self._cluster_id, feature_level=SUPPORTED_LEVEL)
+            genesis = pb.Genesis(
+                cluster_id=self._cluster_id, cluster_uuid=self._cluster_uuid, feature_level=SUPPORTED_LEVEL
+            )
             return Decision([pb.MetadataCommand(genesis=genesis)])
         self._follow_nodes(image, now_ms)
         self._leaders.update(image, now_ms)
@@ -78,7 +82,8 @@ class ControllerCore:
         store_state_commands = self._reports.store_state_commands(image)
         if store_state_commands:
             return Decision(store_state_commands)
-        return Decision(self._drains(image) + self._changes(now_ms), self._probes(image, now_ms))
+        commands = self._drains(image) + self._changes(now_ms) + self._identification(image)
+        return Decision(commands, self._probes(image, now_ms))
 
     def trouble(self, node_id: int, now_ms: int) -> str:
         """Say why a node has to be fenced."""
@@ -174,6 +179,14 @@ class ControllerCore:
 
     def _fence(self, node: NodeInfo) -> pb.MetadataCommand:
         return pb.MetadataCommand(fence_node=pb.FenceNode(node_id=node.node_id, node_epoch=node.node_epoch))
+
+    def _identification(self, image: MetadataImage) -> list[pb.MetadataCommand]:
+        """Return the next step towards a UUID, for a cluster that was founded without one and is upgraded by now."""
+        if image.cluster_uuid or min((node.supported_level for node in image.nodes.values()), default=0) < UUID_LEVEL:
+            return []
+        if image.feature_level < UUID_LEVEL:
+            return [pb.MetadataCommand(raise_feature_level=pb.RaiseFeatureLevel(feature_level=UUID_LEVEL))]
+        return [pb.MetadataCommand(identify_cluster=pb.IdentifyCluster(cluster_uuid=self._cluster_uuid))]
 
     def _drains(self, image: MetadataImage) -> list[pb.MetadataCommand]:
         commands = []

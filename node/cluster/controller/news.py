@@ -44,6 +44,9 @@ def _of_nodes(command: pb.MetadataCommand, before: MetadataImage) -> str | None:
             return f"node {command.drain_node.node_id} is drained: its leaderships move to other nodes"
         case "remove_node":
             return f"node {command.remove_node.node_id} was removed from the cluster"
+        case "identify_cluster":
+            uuid = command.identify_cluster.cluster_uuid
+            return f"the cluster has got the UUID {uuid!r}, which tells it from others of the same name"
         case "raise_feature_level":
             level = command.raise_feature_level.feature_level
             return f"the feature level is now {level}: nodes of versions that do not know it cannot join"

@@ -23,6 +23,7 @@ from penstock.node.settings.config import Limits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.cluster import Applied
+from penstock.raft.cluster_uuid import completed
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.metadata.command import decode_result, encode
 from penstock.raft.metadata.image import MetadataImage
@@ -61,6 +62,11 @@ class Consensus(Configuration, Protocol):
     @property
     def cluster_id(self) -> str:
         """The id of the cluster that the journal belongs to."""
+        ...
+
+    @property
+    def cluster_uuid(self) -> str:
+        """What this node knows of that cluster's UUID."""
         ...
 
     @property
@@ -207,7 +213,10 @@ class ControllerShell:
 
     async def _run_term(self, term: ControllerTerm) -> None:
         await self._take_over(term)
-        core = term.core = ControllerCore(self.raft.cluster_id, self._timing, self.view.image, self.clock())
+        cluster_uuid = completed(self.raft.cluster_uuid, self.rng.randbytes(16))
+        core = term.core = ControllerCore(
+            self.raft.cluster_id, cluster_uuid, self._timing, self.view.image, self.clock()
+        )
         _log.info(
             "this node is the controller in term %d, from metadata version %d", term.number, self.view.image.version
         )

@@ -8,7 +8,7 @@ are sent together in the next one.
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Protocol
 
 import grpc
@@ -384,11 +384,11 @@ class Fetcher:
         self._streams += 1
         return self._streams
 
-    def restart(self) -> None:
-        """The node has a new node_epoch: close every stream and open it again (rule 7)."""
-        links, self._links = self._links, {}
-        members = [(replica, link.leader) for link in links.values() for replica in link.release()]
-        for link in links.values():
+    def restart(self, leaders: Container[int] | None = None) -> None:
+        """Close the streams to these nodes, or to all, and open them again."""
+        links = [self._links.pop(leader) for leader in list(self._links) if leaders is None or leader in leaders]
+        members = [(replica, link.leader) for link in links for replica in link.release()]
+        for link in links:
             self._close(link)
         for replica, leader in members:
             self._of.pop(replica.key, None)

@@ -1,5 +1,6 @@
 """A channel on which the Python client calls a node at its peer listener, as if it were the listener for clients."""
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -54,7 +55,8 @@ class RelayChannel:
         """Return when the present channel is in another state."""
         channel = self._present()
         if channel is not None:
-            await channel.wait_for_state_change(last)
+            with contextlib.suppress(grpc.aio.UsageError):  # it was replaced and closed
+                await channel.wait_for_state_change(last)
 
     async def close(self) -> None:
         """Do nothing: see the class."""

@@ -4,11 +4,11 @@ They come to the peer listener, and may do everything: the node that was called 
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 import grpc
 
 from penstock.node.services.cluster_service import ClusterService
+from penstock.node.services.interceptors import CallDetails
 from penstock.v1 import cluster_service_pb2 as pb
 
 SERVICE = "penstock.internal.v1.SubscriptionService"
@@ -23,13 +23,6 @@ RELAYED = (
     "/penstock.v1.GroupService/CommitOffsets",
     "/penstock.v1.GroupService/FetchOffsets",
 )
-
-
-class _Details(NamedTuple):
-    """grpc.HandlerCallDetails."""
-
-    method: str
-    invocation_metadata: tuple[tuple[str, str], ...] = ()
 
 
 def path_at_peers(method: str) -> str:
@@ -56,7 +49,7 @@ def relayed(handlers: Sequence[grpc.GenericRpcHandler]) -> grpc.GenericRpcHandle
     """Return what the peer listener serves. `handlers`: of the public services."""
     found = {}
     for method in RELAYED:
-        details: grpc.HandlerCallDetails = _Details(method)  # type: ignore[assignment]  # gRPC reads its fields only
+        details: grpc.HandlerCallDetails = CallDetails(method)  # type: ignore[assignment]  # gRPC reads only fields
         served = [rpc for handler in handlers if (rpc := handler.service(details)) is not None]
         found[path_at_peers(method).rpartition("/")[2]] = served[0]
     return grpc.method_handlers_generic_handler(SERVICE, found)

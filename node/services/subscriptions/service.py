@@ -14,7 +14,7 @@ from typing import Any
 
 import grpc
 
-from penstock.node.cluster.peers import PeerChannels
+from penstock.node.cluster.peers import PeerChannels, is_connected
 from penstock.node.coordinators.group.membership.subscription import Subscription as Selection
 from penstock.node.coordinators.group.membership.subscription import TopicCatalog
 from penstock.node.guard.access.authorizer import RIGHTS, Rights
@@ -217,12 +217,8 @@ class SubscriptionService:
 
     async def _ready_channel(self, node_id: int, timeout_s: float) -> grpc.aio.Channel:
         channel = self._peers.present(node_id)
-        if channel is not None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(CONNECT_S, timeout_s)):
-                    await channel.channel_ready()
-            if channel.get_state() is grpc.ChannelConnectivity.READY:
-                return channel
+        if channel is not None and await is_connected(channel, timeout_s):
+            return channel
         text = f"node {node_id}, which serves the stream, cannot be reached: repeat this until it is known whether"
         raise PenstockError(Reason.NOT_SERVING, f"{text} it has stopped")
 

@@ -109,11 +109,14 @@ class ClusterMetadata(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     DENIED_TOPICS_FIELD_NUMBER: _builtins.int
     VOTER_CHANGE_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     metadata_version: _builtins.int
     controller: _builtins.int
     """node id, where one is known"""
     feature_level: _builtins.int
+    cluster_uuid: _builtins.str
+    """Random: it tells the cluster from others with the same cluster_id. Empty until all nodes have version 0.8 or newer."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """by node id"""
@@ -141,10 +144,11 @@ class ClusterMetadata(_message.Message):
         topics: _abc.Iterable[_topic_service_pb2.Topic] | None = ...,
         denied_topics: _abc.Iterable[_builtins.str] | None = ...,
         voter_change: Global___VoterChange | None = ...,
+        cluster_uuid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_controller", b"_controller", "controller", b"controller", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_controller", b"_controller", "brokers", b"brokers", "cluster_id", b"cluster_id", "controller", b"controller", "denied_topics", b"denied_topics", "feature_level", b"feature_level", "metadata_version", b"metadata_version", "topics", b"topics", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_controller", b"_controller", "brokers", b"brokers", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "controller", b"controller", "denied_topics", b"denied_topics", "feature_level", b"feature_level", "metadata_version", b"metadata_version", "topics", b"topics", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__controller: _TypeAlias = _typing.Literal["controller"]  # noqa: Y015
     _WhichOneofArgType__controller: _TypeAlias = _typing.Literal["_controller", b"_controller"]  # noqa: Y015

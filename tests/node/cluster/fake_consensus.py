@@ -15,6 +15,7 @@ class FakeConsensus:
     """What the controller needs from a RaftNode."""
 
     cluster_id = CLUSTER
+    cluster_uuid = ""
 
     def __init__(self, view: View) -> None:
         self.on_leadership: list[Callable[[int | None, int], None]] = []

@@ -6,8 +6,9 @@ from pathlib import Path
 
 from penstock.internal.v1 import controller_pb2_grpc, metadata_pb2, raft_pb2_grpc
 from penstock.node.cluster.controller import Controller, ControllerClient, ControllerService
-from penstock.node.cluster.peers import PeerChannels, refuses
+from penstock.node.cluster.peers import Peer, PeerChannels, refuses
 from penstock.node.cluster.session import Session
+from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
 from penstock.node.services.server import new_server
 from penstock.node.settings.config import Endpoint, Limits
 from penstock.raft.cluster import RaftConfig, RaftNode
@@ -41,17 +42,20 @@ class MetadataNode:
         self.starts += 1
         self.view = View()
         voters = {node_id: f"127.0.0.1:{port}" for node_id, port in self.ports.items()}
-        config = RaftConfig(self.node_id, self.data_dir, voters, election_timeout_s=(0.3, 0.6), heartbeat_s=0.05)
-        self.raft = RaftNode(config, MetadataMachine(self.view.publish))
+        machine = MetadataMachine(self.view.publish)
+        config = RaftConfig(self.node_id, self.data_dir, voters, applied_uuid=lambda: machine.image.known_uuid)
+        self.raft = RaftNode(config, machine)
         await self.raft.start()
-        self.peers = PeerChannels(self._address)
+        self.peers = PeerChannels(lambda node_id: Peer(self._address(node_id)), self.raft.addressee)
         self.controller = Controller(self.raft, self.view, LIMITS, lambda node_id: refuses(self._address(node_id)))
         self.client = ControllerClient(self.node_id, self.controller, lambda: self.raft.leader, self.peers.to)
         self.raft.on_leadership.append(self.client.on_leadership)
         self.session = Session(self._registration, self.client, self.view, LIMITS)
-        self.server = new_server()
-        raft_pb2_grpc.add_RaftServiceServicer_to_server(self.raft.servicer(), self.server)
-        controller_pb2_grpc.add_ControllerServiceServicer_to_server(ControllerService(self.controller), self.server)
+        self.server = new_server([AddresseeCheck(lambda: self.raft.addressee(self.node_id))])
+        raft_pb2_grpc.add_RaftServiceServicer_to_server(self.raft.servicer(), at_both_paths(self.server))
+        controller_pb2_grpc.add_ControllerServiceServicer_to_server(
+            ControllerService(self.controller), at_both_paths(self.server)
+        )
         self.server.add_insecure_port(f"127.0.0.1:{self.ports[self.node_id]}")
         await self.server.start()
         await self.controller.start()

@@ -16,7 +16,7 @@ from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.access_world import acl, acls, user, users
 from tests.raft.metadata.group_world import alter, change, elect_coordinator, make_offsets, member, part
-from tests.raft.metadata.metadata_world import World, id16, placement
+from tests.raft.metadata.metadata_world import UUID, World, id16, placement
 from tests.raft.metadata.quota_world import quota, quotas
 from tests.raft.metadata.schema_world import configure, delete, register, registration
 
@@ -379,6 +379,19 @@ def history_10() -> World:
     return world
 
 
+def history_11() -> World:
+    """A cluster of level 10 that gets a UUID: too early, malformed, for good, and once more."""
+    world = World.with_nodes(3, level=10)
+    world.do(identify_cluster=pb.IdentifyCluster(cluster_uuid="upgraded:early"))
+    world.supported_level = 11
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=11))
+    for cluster_uuid in (UUID, "upgraded:", f"upgraded:{UUID}", "upgraded:late"):
+        world.do(identify_cluster=pb.IdentifyCluster(cluster_uuid=cluster_uuid))
+    return world
+
+
 def _make_transactions(world: World) -> None:
     config = TopicConfig(min_insync_replicas=2, cleanup_policy=common.CLEANUP_POLICY_COMPACT)
     created = pb.CreateTopic(
@@ -402,6 +415,7 @@ HISTORIES = {
     8: history_8,
     9: history_9,
     10: history_10,
+    11: history_11,
 }
 
 

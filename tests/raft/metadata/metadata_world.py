@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata import state
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL, encode
 from penstock.raft.metadata.image import EMPTY_IMAGE, NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import is_full
 from penstock.raft.metadata.records import config_record, decode_image, encode_image
@@ -12,6 +12,7 @@ from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata import access_checks, group_checks, schema_checks
 
+UUID = "5f0c1b1e-8d47-4c0a-9a39-0d7c2f6e4b21"
 CLUSTER = "c1"
 
 
@@ -38,7 +39,11 @@ class World:
         """A cluster of this feature level whose nodes 1 to `count` have registered."""
         world = cls()
         world.supported_level = level
-        world.do(genesis=pb.Genesis(cluster_id=CLUSTER, feature_level=level))
+        world.do(
+            genesis=pb.Genesis(
+                cluster_id=CLUSTER, cluster_uuid=UUID if level >= UUID_LEVEL else "", feature_level=level
+            )
+        )
         for node_id in range(1, count + 1):
             world.register(node_id, durability=durability)
         return world

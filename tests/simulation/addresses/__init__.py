@@ -1,6 +1,7 @@
 """Whole clusters whose nodes come back at other addresses, one of them or all. Otherwise as `tests.simulation.cluster`.
 
 A node reads the addresses of the voters from its file when it starts, so those that run on have old ones.
+Other clusters get these (`tests.simulation.cluster.strangers`).
 """
 
 import random
@@ -16,7 +17,7 @@ __all__ = ["Action", "Result", "from_json", "options_of", "plan_of", "run", "to_
 
 def options_of(seed: int) -> Options:
     """Draw what the seed's world is like."""
-    return replace(cluster.options_of(seed), real_transport=True, new_addresses=True)
+    return replace(cluster.options_of(seed), real_transport=True, new_addresses=True, upgrading=seed % 3 == 0)
 
 
 def plan_of(seed: int) -> tuple[Action, ...]:

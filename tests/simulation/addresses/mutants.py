@@ -1,10 +1,15 @@
 """Deliberate bugs in how nodes find each other. Worlds with new addresses must show each."""
 
 from collections.abc import Iterable
+from typing import Any
 
+from penstock.internal.v1 import raft_pb2
+from penstock.node.services import addressee_check
+from penstock.raft.addressee import HEADER, Addressee, Refusal
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import PeerTransport
 from tests.simulation.addresses import run
+from tests.simulation.cluster import strangers
 from tests.simulation.transactions.mutants import Mutant
 
 
@@ -17,7 +22,26 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
 async def _does_not_answer(self: PeerTransport, peer: int) -> None: ...
 
 
+def _by_name_alone(own: Addressee, method: str, metadata: Any) -> Refusal | None:
+    named = raft_pb2.Addressee.FromString(dict(metadata)[HEADER])
+    return None if (named.cluster_id, named.node_id) == (own.cluster_id, own.node_id) else Refusal("a stranger")
+
+
 MUTANTS = [
+    Mutant(
+        "calls for anybody",
+        "addresses",
+        "only consensus and replication compare names, and only those of cluster and node",
+        ((addressee_check, "refusal", lambda *_: None), (strangers, "NAMESAKES", 0.0)),
+        budget=60,
+    ),
+    Mutant(
+        "namesakes",
+        "addresses",
+        "a cluster is known by its name alone",
+        ((addressee_check, "refusal", _by_name_alone),),
+        budget=60,
+    ),
     Mutant(
         "addresses remembered",
         "addresses",

@@ -282,6 +282,7 @@ class SimTransport(PeerTransport):
         self._raft = raft
         self._network = network
         self.newer_addresses = raft._newer_addresses
+        self.cluster_uuid = lambda: raft.cluster_uuid
 
     def post(self, batch: Sequence[tuple[int, Message]]) -> None:
         for peer, message in batch:

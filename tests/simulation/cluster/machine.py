@@ -29,6 +29,7 @@ from penstock.protocol.kafka_batch import header_of_kafka, with_append_time
 from penstock.protocol.payload import to_kafka
 from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
 from penstock.raft.journal import RaftJournal
+from penstock.raft.metadata.command import UUID_LEVEL
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.machine import MetadataMachine
 from penstock.storage import (
@@ -308,10 +309,19 @@ class SimBroker(Broker):
         self.is_composed = True
         self._view.subscribe(lambda old, new: checks.on_view(machine, old, new))
 
+    def _registration(self) -> metadata_pb2.Registration:
+        registration = super()._registration()
+        is_first = self._machine.generations == 1 and self.image.feature_level < UUID_LEVEL
+        if self._machine.world.options.upgrading and is_first:
+            registration.supported_level = UUID_LEVEL - 1
+        return registration
+
     def _watch_controller(self) -> None:
         world, submit = self._machine.world, self._controller.submit
 
         async def submit_and_tell(command: metadata_pb2.MetadataCommand, timeout_s: float) -> Decided:
+            if world.options.upgrading and command.HasField("genesis"):
+                command.genesis.feature_level, command.genesis.cluster_uuid = UUID_LEVEL - 1, ""
             world.checks.on_decision(self._machine, command)
             return await submit(command, timeout_s)
 
@@ -377,7 +387,7 @@ class Process:
         self.broker: SimBroker | None = None
 
     async def run(self, config: NodeConfig, machine: "Machine") -> None:
-        self.broker = SimBroker(config, SimPlatform(machine), machine)
+        self.broker = SimBroker(config, machine.platform(machine), machine)
         await self.broker.run()
 
 
@@ -410,10 +420,12 @@ class Held:
 class Machine:
     """A host with its disks. They stay, processes come and go."""
 
-    def __init__(self, world: "World", node_id: int, *, founding: bool) -> None:
+    platform: Callable[["Machine"], Platform] = SimPlatform
+
+    def __init__(self, world: "World", node_id: int, *, founding: bool, host: str = "") -> None:
         self.world = world
         self.node_id = node_id
-        self.host = host_of(node_id)
+        self.host = host or host_of(node_id)
         self.moves = 0
         """How often it got other addresses."""
         self.clock_offset = 1_000.0 * node_id

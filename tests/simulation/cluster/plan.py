@@ -161,6 +161,8 @@ class Options:
     replication_credit_bytes: int = 8 << 20
     new_addresses: bool = False
     """Nodes may come back at other addresses (see `tests.simulation.addresses`)."""
+    upgrading: bool = False
+    """The cluster is founded without a UUID, and gets one when each node has been started again."""
     frail: bool = False
     """Streams between nodes have few slots, reads fail and probes are late (see `frailty`)."""
     rests: bool = False

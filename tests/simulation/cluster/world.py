@@ -23,8 +23,9 @@ from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.history import Violation as HistoryViolation
 from tests.simulation.cluster.machine import CLIENT_PORT, OTHER_CLIENT_PORT, Machine
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, options_of, plan_of
+from tests.simulation.cluster.strangers import ReassigningNetwork, Strangers
 from tests.simulation.cluster.workload import Workload
-from tests.simulation.kernel.network import Network, Weather
+from tests.simulation.kernel.network import Weather
 from tests.simulation.kernel.scheduler import START, Scheduler
 
 STORE_VARIABLE = "SIMULATION_STORE"
@@ -85,11 +86,12 @@ class World:
         self.process_rng, self.lag_rng, self.disk_rng = rng("process"), rng("lag"), rng("disk")
         self.fault_rng, self.thread_rng = rng("fault"), rng("threads")
         self._unique_rng = rng("unique")
-        self.network = Network(self.scheduler, rng("network"), Weather(slow_share=self.options.slow_share))
+        self.network = ReassigningNetwork(self.scheduler, rng("network"), Weather(slow_share=self.options.slow_share))
         self.network.heartbeat_timeouts[RAFT_PORT] = DEAD_S
         self.time = clocks.ProcessTime()
         self.checks = Checks(self)
         self.machines = {i: self._machine(i) for i in range(1, self.options.nodes + 1)}
+        self.strangers = Strangers(self)
         self.workload = Workload(self)
         self.faults = Faults(self)
         self.refused_at: dict[str, float] = {}
@@ -184,6 +186,8 @@ class World:
     def _run(self) -> None:
         for machine in self.machines.values():
             self.start(machine)
+        for stranger in self.strangers.all.values():
+            stranger.start()
         self.workload.start()
         self._watch(0, 0)
         if self.options.link_s:
@@ -237,7 +241,7 @@ class World:
 
     def _close(self) -> None:
         self.workload.close()
-        for machine in self.machines.values():
+        for machine in (*self.machines.values(), *self.strangers.all.values()):
             process, machine.process = machine.process, None
             if process is not None:
                 process.loop.close()

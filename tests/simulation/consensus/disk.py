@@ -28,12 +28,14 @@ class MemoryDisk:
         self.membership: bytes | None = None
         self.snapshot: StoredSnapshot | None = None
         self.entries: list[Entry] = []
+        self.cluster_uuid: str | None = None
         self.armed: tuple[int, bool] | None = None
         self.failing: int | None = None
         self.commits = 0
 
     def load(self) -> JournalImage:
-        return JournalImage(self.identity, self.state, self.membership, self.snapshot, list(self.entries))
+        entries = list(self.entries)
+        return JournalImage(self.identity, self.state, self.membership, self.snapshot, entries, self.cluster_uuid)
 
     @property
     def last_index(self) -> int:
@@ -76,6 +78,7 @@ class MemoryDisk:
         entries += batch.entries
         self.state = batch.state
         self.membership = batch.membership
+        self.cluster_uuid = batch.cluster_uuid
         if batch.snapshot is not None:
             self.snapshot = dataclasses.replace(batch.snapshot)
 

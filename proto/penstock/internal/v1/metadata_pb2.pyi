@@ -139,6 +139,7 @@ class MetadataCommand(_message.Message):
     ALTER_QUOTAS_FIELD_NUMBER: _builtins.int
     REMOVE_NODE_FIELD_NUMBER: _builtins.int
     CHANGE_VOTERS_FIELD_NUMBER: _builtins.int
+    IDENTIFY_CLUSTER_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
     """The feature level that a cluster must have reached for this command. Above the cluster's: refused. Above what the
     software knows: it stops.
@@ -219,6 +220,10 @@ class MetadataCommand(_message.Message):
     def change_voters(self) -> Global___ChangeVoters:
         """feature level 10"""
 
+    @_builtins.property
+    def identify_cluster(self) -> Global___IdentifyCluster:
+        """feature level 11"""
+
     def __init__(
         self,
         *,
@@ -249,12 +254,13 @@ class MetadataCommand(_message.Message):
         alter_quotas: Global___AlterQuotas | None = ...,
         remove_node: Global___RemoveNode | None = ...,
         change_voters: Global___ChangeVoters | None = ...,
+        identify_cluster: Global___IdentifyCluster | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -268,21 +274,46 @@ class Genesis(_message.Message):
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     feature_level: _builtins.int
+    cluster_uuid: _builtins.str
+    """from feature level 11 on"""
     def __init__(
         self,
         *,
         cluster_id: _builtins.str = ...,
         feature_level: _builtins.int = ...,
+        cluster_uuid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "feature_level", b"feature_level"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Genesis: _TypeAlias = Genesis  # noqa: Y015
+
+@_typing.final
+class IdentifyCluster(_message.Message):
+    """A cluster that was founded without a UUID gets one. Possible only once."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    cluster_uuid: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster_uuid: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IdentifyCluster: _TypeAlias = IdentifyCluster  # noqa: Y015
 
 @_typing.final
 class RaiseFeatureLevel(_message.Message):
@@ -2273,12 +2304,15 @@ class MetadataSnapshot(_message.Message):
     ACCESS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
     VOTER_CHANGE_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
     cluster_id: _builtins.str
     feature_level: _builtins.int
     next_producer_id: _builtins.int
+    cluster_uuid: _builtins.str
+    """empty: it has none yet"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeRecord]:
         """by node_id"""
@@ -2327,10 +2361,11 @@ class MetadataSnapshot(_message.Message):
         access: Global___AccessRecord | None = ...,
         quotas: Global___QuotaTableRecord | None = ...,
         voter_change: Global___ChangeVoters | None = ...,
+        cluster_uuid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "quotas", b"quotas", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "quotas", b"quotas", "requests", b"requests", "schemas", b"schemas", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "quotas", b"quotas", "requests", b"requests", "schemas", b"schemas", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -111,12 +111,15 @@ class RaftHello(_message.Message):
     FROM_NODE_FIELD_NUMBER: _builtins.int
     TO_NODE_FIELD_NUMBER: _builtins.int
     JOURNAL_ID_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     """1"""
     cluster_id: _builtins.str
     from_node: _builtins.int
     to_node: _builtins.int
     journal_id: _builtins.bytes
+    cluster_uuid: _builtins.str
+    """as far as the sender knows it"""
     def __init__(
         self,
         *,
@@ -125,14 +128,43 @@ class RaftHello(_message.Message):
         from_node: _builtins.int = ...,
         to_node: _builtins.int = ...,
         journal_id: _builtins.bytes = ...,
+        cluster_uuid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "from_node", b"from_node", "journal_id", b"journal_id", "protocol", b"protocol", "to_node", b"to_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "protocol", b"protocol", "to_node", b"to_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RaftHello: _TypeAlias = RaftHello  # noqa: Y015
+
+@_typing.final
+class Addressee(_message.Message):
+    """Whom a call on the peer listener is for, in its metadata "penstock-addressee-bin"."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    cluster_uuid: _builtins.str
+    """as far as the caller knows it"""
+    node_id: _builtins.int
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        cluster_uuid: _builtins.str = ...,
+        node_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Addressee: _TypeAlias = Addressee  # noqa: Y015
 
 @_typing.final
 class RaftMessage(_message.Message):
@@ -648,11 +680,14 @@ class JournalIdentity(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     JOURNAL_ID_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     cluster_id: _builtins.str
     node_id: _builtins.int
     journal_id: _builtins.bytes
+    cluster_uuid: _builtins.str
+    """as far as the node knows it; absent: no version that keeps it has written here"""
     def __init__(
         self,
         *,
@@ -660,11 +695,14 @@ class JournalIdentity(_message.Message):
         cluster_id: _builtins.str = ...,
         node_id: _builtins.int = ...,
         journal_id: _builtins.bytes = ...,
+        cluster_uuid: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_cluster_uuid", b"_cluster_uuid", "cluster_uuid", b"cluster_uuid"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "format", b"format", "journal_id", b"journal_id", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cluster_uuid", b"_cluster_uuid", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "format", b"format", "journal_id", b"journal_id", "node_id", b"node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__cluster_uuid: _TypeAlias = _typing.Literal["cluster_uuid"]  # noqa: Y015
+    _WhichOneofArgType__cluster_uuid: _TypeAlias = _typing.Literal["_cluster_uuid", b"_cluster_uuid"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__cluster_uuid) -> _WhichOneofReturnType__cluster_uuid | None: ...
 
 Global___JournalIdentity: _TypeAlias = JournalIdentity  # noqa: Y015

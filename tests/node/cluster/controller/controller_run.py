@@ -4,7 +4,7 @@ from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.core import ControllerCore, Timing
 from penstock.raft.metadata.command import encode
-from tests.raft.metadata.metadata_world import CLUSTER, World
+from tests.raft.metadata.metadata_world import CLUSTER, UUID, World
 
 SESSION_MS, HEARTBEAT_MS, PREFERRED_MS = 1_500, 300, 10_000
 TIMING = Timing(SESSION_MS, HEARTBEAT_MS, PREFERRED_MS)
@@ -25,7 +25,7 @@ class ControllerRun:
         self.refusing: set[int] = set()
         self.commands: list[pb.MetadataCommand] = []
         self.probed: list[int] = []
-        self.core = ControllerCore(CLUSTER, TIMING, world.image, now_ms)
+        self.core = ControllerCore(CLUSTER, world.image.known_uuid + UUID, TIMING, world.image, now_ms)
 
     def settle(self) -> list[str]:
         """Decide, apply and probe until there is nothing left to do. Return the kinds of the commands."""

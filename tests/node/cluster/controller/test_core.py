@@ -13,7 +13,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.image import NO_LEADER
 from tests.node.cluster.controller.controller_run import HEARTBEAT_MS, PREFERRED_MS, SESSION_MS, ControllerRun
-from tests.raft.metadata.metadata_world import World, id16
+from tests.raft.metadata.metadata_world import UUID, World, id16
 
 OK, REGISTER = controller.HEARTBEAT_STATUS_OK, controller.HEARTBEAT_STATUS_REGISTER
 
@@ -34,7 +34,22 @@ def ruled(world: World | None = None) -> ControllerRun:
 def test_a_new_cluster_begins_with_its_genesis() -> None:
     rule = ControllerRun(World())
     assert rule.settle() == ["genesis"]
-    assert rule.world.image.feature_level == SUPPORTED_LEVEL
+    assert (rule.world.image.feature_level, rule.world.image.cluster_uuid) == (SUPPORTED_LEVEL, UUID)
+
+
+def test_an_older_cluster_gets_a_uuid_as_soon_as_its_last_node_is_upgraded() -> None:
+    rule = ruled(World.with_nodes(3, level=10))
+    world = rule.world
+    world.supported_level = SUPPORTED_LEVEL
+    for node_id in (1, 2):
+        world.register(node_id)
+    world.fence(3)
+    assert rule.settle() == []
+    assert (world.image.cluster_uuid, world.image.known_uuid) == ("", "upgraded:")
+    world.register(3)
+    assert rule.settle() == ["raise_feature_level", "identify_cluster"]
+    assert world.image.cluster_uuid == f"upgraded:{UUID}"
+    assert world.do(identify_cluster=pb.IdentifyCluster(cluster_uuid="upgraded:other")).refusal == pb.REFUSAL_STALE
 
 
 def test_with_everybody_alive_nothing_is_proposed() -> None:

@@ -14,7 +14,6 @@ from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Topi
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal
-from tests.raft.metadata.metadata_world import CLUSTER
 
 APPLIED = metadata.REFUSAL_UNSPECIFIED
 
@@ -206,8 +205,7 @@ async def test_too_many_changes_are_refused(driver: ControllerDriver) -> None:
 
 async def test_groups_raise_the_feature_level_once_every_node_knows_it() -> None:
     driver = ControllerDriver()
-    genesis = metadata.Genesis(cluster_id=CLUSTER, feature_level=GROUP_LEVEL - 1)
-    driver.raft.apply(encode(metadata.MetadataCommand(genesis=genesis)))
+    driver.found_at(GROUP_LEVEL - 1)
     await driver.rule(2)
     await driver.register(3, supported_level=GROUP_LEVEL - 1)
     for work in (ensure(driver), alter(driver, metadata.GroupChange(group_id="g"))):
@@ -223,8 +221,7 @@ async def test_groups_raise_the_feature_level_once_every_node_knows_it() -> None
 
 async def test_the_topic_of_transactions_raises_the_feature_level_once_every_node_knows_it() -> None:
     driver = ControllerDriver()
-    genesis = metadata.Genesis(cluster_id=CLUSTER, feature_level=TRANSACTION_LEVEL - 1)
-    driver.raft.apply(encode(metadata.MetadataCommand(genesis=genesis)))
+    driver.found_at(TRANSACTION_LEVEL - 1)
     await driver.rule(2)
     await driver.register(3, supported_level=TRANSACTION_LEVEL - 1)
     error = await refusal(ensure(driver, TRANSACTIONS_TOPIC))
@@ -242,8 +239,7 @@ async def test_the_topic_of_transactions_raises_the_feature_level_once_every_nod
 
 async def test_a_node_asks_for_a_level_before_it_writes_what_needs_it() -> None:
     driver = ControllerDriver()
-    genesis = metadata.Genesis(cluster_id=CLUSTER, feature_level=KAFKA_LEVEL - 1)
-    driver.raft.apply(encode(metadata.MetadataCommand(genesis=genesis)))
+    driver.found_at(KAFKA_LEVEL - 1)
     await driver.rule(2)
     await driver.register(3, supported_level=KAFKA_LEVEL - 1)
     asked = pb.RequireLevelRequest(feature_level=KAFKA_LEVEL)

@@ -18,7 +18,7 @@ from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal, registration
 from tests.node.cluster.fake_consensus import REFUSED, UNKNOWN
-from tests.raft.metadata.metadata_world import CLUSTER, id16
+from tests.raft.metadata.metadata_world import id16
 
 
 @pytest.fixture
@@ -224,8 +224,7 @@ async def test_invalid_settings_are_refused_by_name(driver: ControllerDriver) ->
 
 async def test_settings_of_compaction_raise_the_feature_level_once_every_node_knows_it() -> None:
     driver = ControllerDriver()
-    genesis = metadata.Genesis(cluster_id=CLUSTER, feature_level=2)
-    driver.raft.apply(encode(metadata.MetadataCommand(genesis=genesis)))
+    driver.found_at(2)
     await driver.rule(nodes=0)
     for node_id in (1, 2, 3):
         await driver.register(node_id, supported_level=3 if node_id > 1 else 2)
@@ -710,8 +709,7 @@ async def test_a_reassignment_that_was_overtaken_is_decided_again_and_the_others
 
 async def test_the_first_reassignment_raises_the_feature_level_once_every_node_knows_it() -> None:
     driver = ControllerDriver()
-    genesis = metadata.Genesis(cluster_id=CLUSTER, feature_level=1)
-    driver.raft.apply(encode(metadata.MetadataCommand(genesis=genesis)))  # a cluster created by an earlier version
+    driver.found_at(1)
     await driver.rule(3)
     await driver.register(4, supported_level=1)
     topic_id = (await driver.create(assignments=assigned([1, 2, 3]))).topic.topic_id

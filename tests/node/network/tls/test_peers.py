@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -9,13 +10,14 @@ import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.cluster.peers import PeerChannels
+from penstock.node.cluster.peers import Peer, PeerChannels
 from penstock.node.network.tls.credentials import PeerSecurity
 from penstock.node.services.peer_check import peer_checks
 from penstock.node.services.port import GrpcPort
 from penstock.node.services.server import new_server
 from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import PeerTls
+from penstock.raft.addressee import Addressee
 from tests.certificates import YESTERDAY, Authority
 
 METHOD = "/service/name"
@@ -52,7 +54,9 @@ class Node:
 
     @asynccontextmanager
     async def channels_to(self, other: "Node") -> AsyncIterator[PeerChannels]:
-        channels = PeerChannels(lambda _: other.endpoint, credentials=self.security.channel)
+        channels = PeerChannels(
+            lambda _: Peer(other.endpoint), partial(Addressee, "c", ""), credentials=self.security.channel
+        )
         try:
             yield channels
         finally:

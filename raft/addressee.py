@@ -1,0 +1,159 @@
+"""Whom a call between nodes is for: how the caller says it, and when the node that is called refuses (ADR 40).
+
+An address may belong to another node by now, also to one of another cluster. So every call on the peer listener names
+cluster and node in its metadata. Versions before 0.8 send no names, and obey whatever arrives. Once a cluster has its
+UUID, none of its nodes runs such a version: from then on it refuses calls without names, and makes its own at paths
+that those versions do not serve.
+"""
+
+from collections.abc import Callable, Generator, Iterable
+from functools import lru_cache, partial
+from typing import Any, NamedTuple, Self, cast
+
+import grpc
+from google.protobuf.message import DecodeError
+from grpc_status import rpc_status
+
+from penstock.internal.v1 import raft_pb2
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.reasons import Reason
+from penstock.raft.cluster_uuid import UPGRADED, is_complete, may_be_same
+
+HEADER = "penstock-addressee-bin"
+PATH_PREFIX = "/addressed."
+"""Replaces the slash with which the path of a method begins."""
+CONSENSUS_PATH = "/penstock.internal.v1.RaftService/Exchange"
+WRONG_ADDRESSEE = "wrong_addressee"
+"""A key in the metadata of the error with which a call is refused."""
+SHOWN_CHARACTERS = 255
+"""Of a name that a stranger has sent."""
+
+Metadata = tuple[tuple[str, bytes], ...]
+
+
+class Addressee(NamedTuple):
+    """A node of a cluster, as it knows itself, or as a caller names it."""
+
+    cluster_id: str
+    cluster_uuid: str
+    node_id: int
+
+    def __str__(self) -> str:
+        known = f" ({self.cluster_uuid[:SHOWN_CHARACTERS]!r})" if is_complete(self.cluster_uuid) else ""
+        return f"node {self.node_id} of cluster {self.cluster_id[:SHOWN_CHARACTERS]!r}{known}"
+
+
+class Refusal(NamedTuple):
+    """Why a call is refused."""
+
+    text: str
+    is_stranger: bool = True
+    """False: one of the two nodes is only behind, which passes by itself."""
+
+
+@lru_cache(maxsize=1024)
+def metadata_for(addressee: Addressee) -> Metadata:
+    """Return the metadata of a call to this node."""
+    return ((HEADER, raft_pb2.Addressee(**addressee._asdict()).SerializeToString()),)
+
+
+def path_for(addressee: Addressee, method: str) -> str:
+    """Return the path at which to call a method of this node."""
+    return PATH_PREFIX + method[1:] if is_complete(addressee.cluster_uuid) else method
+
+
+def method_of(path: str) -> str:
+    """Return the method that a call at this path means."""
+    return "/" + path.removeprefix(PATH_PREFIX) if path.startswith(PATH_PREFIX) else path
+
+
+def refusal(own: Addressee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> Refusal | None:
+    """Return why the node `own` must refuse a call. None: it is for this node."""
+    header = next((value for key, value in metadata if key == HEADER), None)
+    if header == metadata_for(own)[0][1]:
+        return None
+    if not isinstance(header, bytes):
+        if is_complete(own.cluster_uuid):
+            return Refusal(f"this is {own}, which needs Penstock 0.8 or newer, but the caller has an older version")
+        named = own._replace(cluster_uuid=UPGRADED)
+    else:
+        try:
+            message = raft_pb2.Addressee.FromString(header)
+        except DecodeError:
+            return Refusal(f"this is {own}, and it cannot read whom the call is for")
+        named = Addressee(message.cluster_id, message.cluster_uuid, message.node_id)
+    return _mismatch(own, named, method)
+
+
+def _mismatch(own: Addressee, named: Addressee, method: str) -> Refusal | None:
+    if (named.cluster_id, named.node_id) != (own.cluster_id, own.node_id):
+        return Refusal(f"this is {own}, but the call is for {named}")
+    if not may_be_same(named.cluster_uuid, own.cluster_uuid):
+        return Refusal(f"this is {own}, but the call is for {named}, another cluster of the same name")
+    if named.cluster_uuid != own.cluster_uuid and method != CONSENSUS_PATH:  # which is how a node learns the UUID
+        return Refusal(f"this is {own}, and it or the caller does not know the cluster's UUID yet", is_stranger=False)
+    return None
+
+
+def wrong_addressee(text: str) -> PenstockError:
+    """Return the error of a call that has reached somebody else. All versions take it as "no effect, try again"."""
+    return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: "true"})
+
+
+class _UnaryCall:
+    """A call at a path with PATH_PREFIX. Who does not serve that path is a stranger, not a node that lacks a method."""
+
+    def __init__(self, call: Any, addressee: Addressee) -> None:
+        self._call = call
+        self._addressee = addressee
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call, name)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        try:
+            return (yield from self._call.__await__())
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.UNIMPLEMENTED or rpc_status.from_call(error) is not None:
+                raise
+            text = f"another program has the address of {self._addressee}"
+            details = grpc.aio.Metadata(
+                ("grpc-status-details-bin", to_status(wrong_addressee(text)).SerializeToString())
+            )
+            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), details, text) from error
+
+
+class _AddressedChannel:
+    """A gRPC channel whose calls name their addressee. Has what nodes use of grpc.aio.Channel."""
+
+    def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> None:
+        self._channel = channel
+        self._addressee = addressee
+        self.unary_unary = partial(self._method, "unary_unary")
+        self.unary_stream = partial(self._method, "unary_stream")
+        self.stream_stream = partial(self._method, "stream_stream")
+        self.get_state = channel.get_state
+        self.wait_for_state_change = channel.wait_for_state_change
+        self.channel_ready = channel.channel_ready
+        self.close = channel.close
+
+    def _method(self, kind: str, method: str, *codec: Any, **named_codec: Any) -> Callable[..., Any]:
+        def call(*request: Any, metadata: Iterable[tuple[str, Any]] | None = None, **options: Any) -> Any:
+            addressee = self._addressee()
+            path = path_for(addressee, method)
+            invoke = getattr(self._channel, kind)(path, *codec, **named_codec)
+            made = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
+            return _UnaryCall(made, addressee) if kind == "unary_unary" and path != method else made
+
+        return call
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._channel.close(None)
+
+
+def addressed(channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> grpc.aio.Channel:
+    """Return a channel whose calls name whom `addressee` returns at their time. Closing it closes `channel`."""
+    return cast("grpc.aio.Channel", _AddressedChannel(channel, addressee))

@@ -1,0 +1,33 @@
+"""The random identity of a cluster, which tells it from others of the same name (ADR 40). Pure.
+
+What a node knows of it only grows, from left to right:
+
+- `UNKNOWN`: the node has applied no metadata yet.
+- `UPGRADED`: the cluster was founded by a version that drew none, and has not got one since.
+- complete: one of these two, and behind it a UUID that a controller has drawn.
+
+So a node that is behind knows a beginning of what the others know.
+"""
+
+import uuid
+
+UNKNOWN = ""
+UPGRADED = "upgraded:"
+MAX_LENGTH = 64
+
+
+def is_complete(cluster_uuid: str) -> bool:
+    """Return whether the random part is there."""
+    return cluster_uuid not in {UNKNOWN, UPGRADED}
+
+
+def completed(cluster_uuid: str, random_bytes: bytes) -> str:
+    """Return it with a random part. If it has none, that is made of these 16 bytes."""
+    if is_complete(cluster_uuid):
+        return cluster_uuid
+    return f"{cluster_uuid}{uuid.UUID(bytes=random_bytes, version=4)}"
+
+
+def may_be_same(one: str, other: str) -> bool:
+    """Return whether two nodes that know these can be of one cluster."""
+    return one.startswith(other) or other.startswith(one)

@@ -1,0 +1,115 @@
+"""Which calls between nodes are refused, and what their callers hear. Over real gRPC."""
+
+import contextlib
+
+import grpc
+import pytest
+
+from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
+from penstock.node.services.server import new_server
+from penstock.protocol.calls import answer_of
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Outcome
+from penstock.raft.addressee import CONSENSUS_PATH, HEADER, WRONG_ADDRESSEE, Addressee, addressed, metadata_for, refusal
+
+OLDER = None
+"""A caller of a version before 0.8, which names nobody."""
+OTHER_PATH = "/service/Method"
+
+
+@pytest.mark.parametrize(
+    ("own", "callers", "consensus", "others"),
+    [
+        ("a", "a", True, True),
+        ("a", "b", False, False),
+        ("a", "", True, False),
+        ("", "a", True, False),
+        ("a", "upgraded:", False, False),
+        ("upgraded:", "a", False, False),
+        ("upgraded:a", "upgraded:a", True, True),
+        ("upgraded:a", "upgraded:b", False, False),
+        ("upgraded:a", "upgraded:", True, False),
+        ("upgraded:", "upgraded:a", True, False),
+        ("upgraded:", "upgraded:", True, True),
+        ("upgraded:", OLDER, True, True),
+        ("", OLDER, True, False),
+        ("upgraded:a", OLDER, False, False),
+        ("a", OLDER, False, False),
+    ],
+)
+def test_only_consensus_is_open_to_a_node_that_is_behind(own, callers, consensus, others):
+    metadata = () if callers is OLDER else metadata_for(Addressee("c", callers, 1))
+    admitted = [refusal(Addressee("c", own, 1), path, metadata) is None for path in (CONSENSUS_PATH, OTHER_PATH)]
+    assert admitted == [consensus, others]
+
+
+@pytest.mark.parametrize("path", [CONSENSUS_PATH, OTHER_PATH])
+@pytest.mark.parametrize("cluster_uuid", ["", "upgraded:", "a"])
+def test_a_call_for_another_node_or_name_is_refused(path, cluster_uuid):
+    own = Addressee("c", cluster_uuid, 1)
+    assert "is for node 2 of cluster 'c'" in refusal(own, path, metadata_for(own._replace(node_id=2))).text
+    assert "is for node 1 of cluster 'd'" in refusal(own, path, metadata_for(own._replace(cluster_id="d"))).text
+    assert "cannot read" in refusal(own, path, [(HEADER, b"\xff")]).text
+
+
+def test_a_strangers_name_is_shown_short_and_as_text():
+    text = refusal(Addressee("c", "a", 1), OTHER_PATH, metadata_for(Addressee("\x1b\n" * 2000, "x" * 4000, 1))).text
+    assert text.isprintable()
+    assert len(text) < 1500
+
+
+@contextlib.asynccontextmanager
+async def listener(own):
+    """A peer listener, and the requests that its handler has got. Without `own`, as versions before 0.8 have it."""
+    served = []
+
+    async def serve(request, _):
+        served.append(request)
+        return request
+
+    async def stream(request, _):
+        served.append(request)
+        yield request
+
+    server = new_server([] if own is OLDER else [AddresseeCheck(lambda: own)])
+    methods = {
+        "Method": grpc.unary_unary_rpc_method_handler(serve),
+        "Stream": grpc.unary_stream_rpc_method_handler(stream),
+    }
+    services = server if own is OLDER else at_both_paths(server)
+    services.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("service", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            yield channel, served
+    finally:
+        await server.stop(None)
+
+
+@pytest.mark.parametrize(
+    ("own", "named"),
+    [
+        (Addressee("größe", "a", 1), Addressee("größe", "a", 1)),
+        (Addressee("c", "upgraded:", 1), Addressee("c", "upgraded:", 1)),
+        (OLDER, Addressee("c", "upgraded:", 1)),
+    ],
+)
+async def test_the_node_that_is_meant_serves(own, named):
+    async with listener(own) as (channel, _):
+        channel = addressed(channel, lambda: named)  # noqa: PLW2901  the bare one is of no use here
+        assert await channel.unary_unary(OTHER_PATH)(b"x", timeout=60) == b"x"
+        assert [item async for item in channel.unary_stream("/service/Stream")(b"y", timeout=60)] == [b"y"]
+
+
+@pytest.mark.parametrize("own", [Addressee("c", "b", 1), Addressee("d", "a", 1), Addressee("c", "a", 2), OLDER])
+async def test_a_stranger_serves_nothing_and_the_caller_hears_that_nothing_happened(own):
+    async with listener(own) as (bare, served):
+        channel = addressed(bare, lambda: Addressee("c", "a", 1))
+        with pytest.raises(PenstockError) as refused:
+            await answer_of(channel.unary_unary(OTHER_PATH)(b"x", timeout=60))
+        with pytest.raises(grpc.aio.AioRpcError):
+            await channel.unary_stream("/service/Stream")(b"y", timeout=60).read()
+    assert served == []
+    assert refused.value.outcome is Outcome.RETRIABLE
+    assert WRONG_ADDRESSEE in refused.value.metadata
