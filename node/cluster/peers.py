@@ -10,7 +10,7 @@ import grpc
 
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
-from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
+from penstock.protocol.keepalive import FIXED_WINDOW, RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.raft.addressee import Addressee, addressed
 from penstock.raft.metadata.image import MetadataImage
@@ -25,6 +25,7 @@ KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 CHANNEL_OPTIONS = (
     *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
+    *FIXED_WINDOW,
     ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
