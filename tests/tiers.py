@@ -176,6 +176,8 @@ COMPUTING = (
     "simulation/test_consensus.py",
     "simulation/test_copying.py",
     "simulation/test_frail_and_addresses.py",
+    "simulation/test_publishing.py",
+    "simulation/test_python_twins.py",
     "simulation/test_regressions.py",
     "simulation/test_transactions.py",
     "simulation/test_voters.py",
