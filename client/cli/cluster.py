@@ -21,6 +21,7 @@ from penstock.client.cli.majority import NoController, with_advice, without_cont
 from penstock.client.cli.moving import Wait, carry_out
 from penstock.client.cli.output import EXIT_OK, EXIT_UNHEALTHY, Table, ask, show
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.protocol.printable import printable
 
 app = typer.Typer(help="The cluster as a whole.", no_args_is_help=True, rich_markup_mode=None)
 
@@ -47,6 +48,7 @@ def status(settings: Settings) -> int:
             "partitions": len(partitions),
             "partitions_offline": sum(partition.leader is None for partition in partitions),
             "partitions_under_replicated": sum(len(one.isr) < len(one.replicas) for one in partitions),
+            "cluster_uuid": cluster.cluster_uuid,
             "metadata_version": cluster.metadata_version,
             "feature_level": cluster.feature_level,
             **({} if coordinators is None else coordinators.fields()),
@@ -108,6 +110,7 @@ def describe(settings: Settings) -> int:
         cluster = await admin.describe_cluster()
         coordinators = await Coordinators.of(admin, cluster)
         head = f"cluster {cluster.cluster_id}  feature level {cluster.feature_level}"
+        head += f"  uuid {printable(cluster.cluster_uuid)}" if cluster.cluster_uuid else ""
         document, table = _cluster_document(cluster), brokers_table(cluster.brokers, cluster.controller)
         if coordinators is not None:
             document["coordinators"] = coordinators.documents(cluster)
