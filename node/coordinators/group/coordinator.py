@@ -89,6 +89,7 @@ class Coordinator:
     def __init__(self, partition: Partition, leader_epoch: int, dependencies: CoordinatorDependencies) -> None:
         self.partition = partition
         self.leader_epoch = leader_epoch
+        self.began_ms = monotonic_ms()
         self.state = State.LOADING
         self._dependencies = dependencies
         self._log: OffsetsLog | None = None

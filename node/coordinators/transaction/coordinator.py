@@ -61,6 +61,7 @@ class TransactionCoordinator:
     def __init__(self, partition: Partition, leader_epoch: int, dependencies: TransactionDependencies) -> None:
         self.partition = partition
         self.leader_epoch = leader_epoch
+        self.began_ms = monotonic_ms()
         self.state = State.LOADING
         self._dependencies = dependencies
         self._core: TransactionCore

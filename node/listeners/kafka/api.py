@@ -25,6 +25,7 @@ from penstock.node.partitions.replicas import Replicas
 from penstock.node.parts.access import Access
 from penstock.node.parts.groups import Groups
 from penstock.node.parts.transactions import Transactions
+from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.consumer_service import ConsumerService
 from penstock.node.services.locate import Locator
 from penstock.node.settings.config import NodeConfig
@@ -95,6 +96,7 @@ class Connection:
     is_encrypted: bool = False
     client_id: str = ""
     """How the client has called itself last."""
+    opened_ms: int = field(default_factory=monotonic_ms)
 
 
 class Context(NamedTuple):

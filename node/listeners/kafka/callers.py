@@ -31,6 +31,8 @@ class Call(NamedTuple):
     term: Hashable
     """Changes whenever the caller may have gone on unheard, as with each leader epoch of the coordinator."""
     connection: int
+    is_new: bool = False
+    """The connection was opened in this term. So whatever the caller has said since this request, it has said here."""
 
 
 def may_be_late() -> PenstockError:
@@ -65,7 +67,7 @@ class Callers:
 
         `may_begin`: there is nothing yet that it could be late for, so the caller need not be known.
         """
-        is_in_turn = not self.is_overtaken(call) if self.knows(call) else may_begin
+        is_in_turn = not self.is_overtaken(call) if self.knows(call) else may_begin or call.is_new
         refused = self._refused.pop(call.caller, {})
         if not is_in_turn and (call, request) not in refused.items():
             others = list(refused.items())[1 - REFUSED_CONNECTIONS :]

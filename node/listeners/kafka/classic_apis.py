@@ -11,7 +11,6 @@ from penstock.node.guard.access.call_rules import GROUP
 from penstock.node.listeners.kafka import opaque
 from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.callers import Call
 from penstock.node.listeners.kafka.consumer_protocol import read_subscription, write_assignment
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import join_code, member_code
@@ -57,7 +56,7 @@ from penstock.node.listeners.kafka.messages.sync_group import (
 )
 from penstock.node.listeners.kafka.partition_names import indexes_by_name, partitions_of
 from penstock.node.listeners.kafka.subscriptions import kafka_subscription
-from penstock.node.listeners.kafka.transactional import callers
+from penstock.node.listeners.kafka.transactional import call_at, callers
 from penstock.node.listeners.kafka.wire import MalformedError
 from penstock.protocol.errors import PenstockError
 
@@ -135,10 +134,12 @@ def _check_in_turn(request: JoinGroupRequest, context: Context) -> None:
     holders = opaque.instance_ids(group_id, context) or {
         one.member_id: one.instance_id for one in members.core.group.members.values()
     }
-    known, place = callers(context.services), (coordinator.leader_epoch, context.connection.id)
+    known = callers(context.services)
     if instance_id and member_id not in holders:
-        known.check(Call(("instance", group_id, instance_id), *place), may_begin=instance_id not in holders.values())
-    known.check(Call(("JoinGroup", group_id, member_id), *place), may_begin=member_id not in holders)
+        call = call_at(coordinator, ("instance", group_id, instance_id), context.connection)
+        known.check(call, may_begin=instance_id not in holders.values())
+    call = call_at(coordinator, ("JoinGroup", group_id, member_id), context.connection)
+    known.check(call, may_begin=member_id not in holders)
 
 
 async def _join(

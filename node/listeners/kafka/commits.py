@@ -7,7 +7,7 @@ from penstock.node.guard.access.call_rules import GROUP, TOPIC
 from penstock.node.listeners.kafka import opaque
 from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.callers import Call, may_be_late
+from penstock.node.listeners.kafka.callers import may_be_late
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import GROUP_SUBSCRIBED_TO_TOPIC, group_code, member_code
 from penstock.node.listeners.kafka.join_requests import is_given
@@ -37,7 +37,7 @@ from penstock.node.listeners.kafka.messages.offset_delete import (
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-from penstock.node.listeners.kafka.transactional import callers
+from penstock.node.listeners.kafka.transactional import call_at, callers
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.limits import MAX_MEMBER_ID, MAX_OFFSET_METADATA
 from penstock.raft.metadata.image import GroupInfo, GroupPartition, TopicInfo
@@ -146,7 +146,7 @@ def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetComm
     """
     coordinator, known = coordinator_at(context, request.group_id), callers(context.services)
     caller = "OffsetCommit", request.group_id, request.member_id[:MAX_MEMBER_ID]
-    call = Call(caller, coordinator.leader_epoch, context.connection.id)
+    call = call_at(coordinator, caller, context.connection)
     is_overtaken = known.is_overtaken(call)
     if is_overtaken or not known.knows(call):
         offsets = {GroupPartition(one.topic_id, one.partition): one.offset for one in commits}

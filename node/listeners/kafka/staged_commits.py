@@ -24,7 +24,7 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
-from penstock.node.listeners.kafka.transactional import callers, transaction_code
+from penstock.node.listeners.kafka.transactional import REPEATS_SINCE, callers, transaction_code
 from penstock.node.partitions.transaction_ports import Present, Transaction
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
@@ -156,8 +156,13 @@ def _owner(partitions: Set[GroupPartition], core: GroupCore) -> tuple[str, int]:
 
 
 def _code(error: PenstockError, context: Context) -> int:
+    code = _best_code(error, epochs_rise=context.version >= EPOCHS_RISE_SINCE)
+    is_not_repeated = code == Code.COORDINATOR_LOAD_IN_PROGRESS and context.version < REPEATS_SINCE
+    return Code.UNKNOWN_TOPIC_OR_PARTITION if is_not_repeated else code
+
+
+def _best_code(error: PenstockError, *, epochs_rise: bool) -> int:
     """Producers know the codes of classic members only, whatever the member speaks."""
-    epochs_rise = context.version >= EPOCHS_RISE_SINCE
     if not epochs_rise and error.reason in _THAT_END_PRODUCERS:
         return _THAT_END_PRODUCERS[error.reason]
     if error.reason in _OF_TRANSACTIONS:

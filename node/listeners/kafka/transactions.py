@@ -7,11 +7,10 @@ whether the transaction may go on.
 
 import secrets
 
-from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
 from penstock.node.coordinators.transaction.states import Init
 from penstock.node.guard.access.call_rules import GROUP, TOPIC, TRANSACTIONAL_ID
 from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.callers import Call, Callers
+from penstock.node.listeners.kafka.callers import Call
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.messages.add_offsets_to_txn import (
     ADD_OFFSETS_TO_TXN_REQUEST,
@@ -34,7 +33,7 @@ from penstock.node.listeners.kafka.messages.end_txn import (
     EndTxnResponse,
 )
 from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from penstock.node.listeners.kafka.transactional import callers, transaction_code
+from penstock.node.listeners.kafka.transactional import REPEATS_SINCE, call_at, callers, transaction_code
 from penstock.node.partitions.transaction_ports import Transaction
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TRANSACTION_TIMEOUT_MS
@@ -76,7 +75,7 @@ async def _take_over(transactional_id: str, begin: Init, present: Transaction | 
         try:
             coordinator = coordinators.find(transactional_id)
             if present is None:
-                call = _call(transactional_id, coordinator, context)
+                call = call_at(coordinator, transactional_id, context.connection)
                 may_begin = not coordinator.has(transactional_id)
                 callers(context.services).check(call, begin.timeout_ms, may_begin=may_begin)
             taken = await coordinator.take_over(transactional_id, begin, present)
@@ -84,7 +83,7 @@ async def _take_over(transactional_id: str, begin: Init, present: Transaction | 
             if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not left:
                 raise
         else:
-            callers(context.services).hear(_call(taken, coordinator, context))
+            callers(context.services).hear(call_at(coordinator, taken, context.connection))
             return taken
     raise AssertionError("unreachable")
 
@@ -132,18 +131,15 @@ async def _check(api: str, transactional_id: str, producer: Transaction, context
         await coordinator.find_present(transactional_id, producer)
     except PenstockError as error:
         return transaction_code(api, error, epochs_rise=False)
-    _hear_addition(_call(producer, coordinator, context), callers(context.services))
+    _hear_addition(call_at(coordinator, producer, context.connection), context)
     return Code.NONE
 
 
-def _hear_addition(call: Call, known: Callers) -> None:
-    """An addition may be late itself. So it shows that older connections are given up, not that its own is in use."""
-    if known.knows(call):
+def _hear_addition(call: Call, context: Context) -> None:
+    """An addition from before this term may be late itself, so it does not make its producer known."""
+    known = callers(context.services)
+    if call.is_new or known.knows(call) or context.version < REPEATS_SINCE:
         known.hear(call)
-
-
-def _call(caller: str | Transaction, coordinator: TransactionCoordinator, context: Context) -> Call:
-    return Call(caller, coordinator.leader_epoch, context.connection.id)
 
 
 async def end(request: EndTxnRequest, context: Context) -> EndTxnResponse:
@@ -154,7 +150,7 @@ async def end(request: EndTxnRequest, context: Context) -> EndTxnResponse:
         context.rights.check(TRANSACTIONAL_ID, request.transactional_id)
         coordinator = context.services.transactions.coordinators.find(request.transactional_id)
         if not epochs_rise:
-            callers(context.services).check(_call(producer, coordinator, context), request.committed)
+            callers(context.services).check(call_at(coordinator, producer, context.connection), request.committed)
         ended = await coordinator.finish(
             request.transactional_id, producer, committed=request.committed, is_kept=not epochs_rise
         )

@@ -49,7 +49,9 @@ class Program:
 
     def send(self, api: str, version: int, request: object, connection: int) -> list:
         """Return the list that will have the answer."""
-        context = Context(version, "app", Connection(connection, "127.0.0.1"), self.services, open_rights(api))
+        context = Context(
+            version, "app", Connection(connection, "127.0.0.1", opened_ms=0), self.services, open_rights(api)
+        )
         answers: list = []
         self.world.loop.run(self.world.run, HANDLERS[api](request, context), answers.append)
         return answers
@@ -117,6 +119,11 @@ def test_rule_45_offsets_come_again_once_after_an_abort_and_never_after_a_commit
         assert program.stage(offset, 2) == Code.NONE
         program.end(committed=True)
         assert program.committed == offset
+
+
+def test_kafkajs_is_told_to_send_offsets_again_by_the_only_code_after_which_it_does(program: Program) -> None:
+    program.end(committed=False)
+    assert [program.stage(10, 2, version=1) for _ in range(2)] == [Code.UNKNOWN_TOPIC_OR_PARTITION, Code.NONE]
 
 
 def test_rule_45_late_offsets_of_a_committed_transaction_take_nothing_back_after_a_move(program: Program) -> None:

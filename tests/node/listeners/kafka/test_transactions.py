@@ -23,6 +23,8 @@ from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node, until
 
 ID = "billing-1"
+NEW = 10
+"""Connections from this number on were opened in the coordinator's present term."""
 AGAIN = Code.COORDINATOR_LOAD_IN_PROGRESS
 
 
@@ -40,7 +42,10 @@ class Clients:
         self._services: Any = SimpleNamespace(state={}, transactions=parts, image=node.image)
 
     def _context(self, api: str, version: int, connection: int) -> Context:
-        return Context(version, "app", Connection(connection, "127.0.0.1"), self._services, open_rights(api))
+        opened_ms = self.node.coordinator.began_ms + (1 if connection >= NEW else -1)
+        return Context(
+            version, "app", Connection(connection, "127.0.0.1", opened_ms=opened_ms), self._services, open_rights(api)
+        )
 
     async def init(self, connection: int) -> tuple[int, Transaction]:
         request = InitProducerIdRequest(ID, 60_000, -1, -1)
@@ -52,7 +57,7 @@ class Clients:
         answer = await transactions.init_producer_id(request, self._context("InitProducerId", 4, connection))
         return answer.error_code, Transaction(answer.producer_id, answer.producer_epoch)
 
-    async def add(self, kept: Transaction, connection: int) -> int:
+    async def add(self, kept: Transaction, connection: int, version: int = 3) -> int:
         """Add a partition."""
         request = AddPartitionsToTxnRequest(
             v3_and_below_transactional_id=ID,
@@ -60,7 +65,7 @@ class Clients:
             v3_and_below_producer_epoch=kept.producer_epoch,
             v3_and_below_topics=[AddPartitionsToTxnTopic("orders", [0])],
         )
-        answer = await transactions.add_partitions(request, self._context("AddPartitionsToTxn", 3, connection))
+        answer = await transactions.add_partitions(request, self._context("AddPartitionsToTxn", version, connection))
         return answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
 
     async def write(self, kept: Transaction, connection: int, partition: Any) -> None:
@@ -118,6 +123,31 @@ async def test_rule_45_a_late_addition_does_not_vouch_for_a_late_end() -> None:
     assert await clients.add(kept, 1) == Code.NONE
     assert await clients.end(kept, 2, committed=True) == AGAIN
     assert clients.node.told == []
+
+
+async def _moved() -> tuple[Clients, Transaction]:
+    clients = Clients(await Node().active())
+    _, kept = await clients.init(1)
+    clients.node.partition.leader_epoch += 1
+    clients.node.lead()
+    await clients.node.active()
+    return clients, kept
+
+
+async def test_rule_45_a_producer_starts_at_once_by_a_connection_that_was_opened_in_this_term() -> None:
+    """sarama opens another connection after each refusal, so its request never comes again on the same one."""
+    clients, kept = await _moved()
+    assert await clients.init(NEW + 1) == (Code.NONE, Transaction(kept.producer_id, kept.producer_epoch + 1))
+    assert (await clients.init(NEW))[0] == AGAIN
+
+
+@pytest.mark.parametrize(("connection", "version"), [(NEW, 3), (2, 1)])
+async def test_an_end_is_taken_at_once_after_an_addition_of_this_term_or_of_kafkajs(
+    connection: int, version: int
+) -> None:
+    clients, kept = await _moved()
+    assert await clients.add(kept, connection, version) == Code.NONE
+    assert await clients.end(kept, connection, committed=True) == Code.NONE
 
 
 @pytest.mark.parametrize("committed_before", [0, 1])

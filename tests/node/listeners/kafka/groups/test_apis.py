@@ -69,14 +69,14 @@ class Client:
         self.opaque = OpaqueGroups({}, lambda _, __, ___: None, lambda: stand.now_ms)
         stand.members.opaque_members = self.opaque.count
         coordinator = SimpleNamespace(membership=stand.members, opaque=self.opaque, offsets=lambda *_: {})
-        coordinator.leader_epoch = leadership(stand.world)[1]
+        coordinator.leader_epoch, coordinator.began_ms = leadership(stand.world)[1], 0
         coordinator.check_unused = stand.members.check_unused
         coordinators = SimpleNamespace(find=lambda _: coordinator, ensure_topic=self._ensure_topic)
         groups, config = SimpleNamespace(coordinators=coordinators), SimpleNamespace(limits=Limits())
         locator = SimpleNamespace(owners=SimpleNamespace(check_transaction=self._check_transaction))
         self._services: Any = SimpleNamespace(groups=groups, config=config, image=stand.world.image, locator=locator)
         self._services.state = vars(stand).setdefault("state", {})  # of the node, for all its clients
-        self.connection = Connection(number, "127.0.0.1")
+        self.connection = Connection(number, "127.0.0.1", opened_ms=0)  # it may be older than the term
 
     async def _ensure_topic(self, group_id: str, timeout_s: float) -> None:
         """It exists."""
@@ -310,6 +310,19 @@ async def test_rule_46_a_late_join_gives_nothing_up_after_the_coordinator_has_be
     assert [(await Client(back, 3).ask(join_group, join)).error_code for _ in range(2)] == [AGAIN, Code.NONE]
     assert (await waiting).error_code == Code.NONE
     assert len(back.world.image.groups[GROUP].members["o"].owned) == 2
+    await back.close()
+
+
+async def test_rule_46_a_join_counts_at_once_by_a_connection_that_was_opened_in_this_term(stand: Stand) -> None:
+    """kafka-go opens one for each join. After an error it joins as another member, and leaves the former behind."""
+    join = JOIN._replace(member_id="m")
+    await Client(stand, 1).ask(join_group, join)
+    back = await _away_and_back(stand)
+    client = Client(back, 3)
+    client.connection.opened_ms = 1
+    assert (await client.ask(join_group, join)).error_code == Code.NONE
+    client.connection.id = 2
+    assert (await client.ask(join_group, join)).error_code == AGAIN
     await back.close()
 
 
