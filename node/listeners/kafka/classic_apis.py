@@ -86,8 +86,8 @@ async def join_group(request: JoinGroupRequest, context: Context) -> JoinGroupRe
     is_member = bool(request.member_id)
     if code == Code.NONE and not is_member:
         request = request._replace(member_id=new_member_id(context.client_id, str(uuid.uuid4())))
-        if context.version >= MEMBER_ID_REQUIRED_SINCE and request.group_instance_id is None:
-            code = Code.MEMBER_ID_REQUIRED  # so that a lost answer leaves no member behind (KIP-394)
+    if code == Code.NONE and context.version >= MEMBER_ID_REQUIRED_SINCE:
+        code = _id_refusal(request, context, is_member=is_member)
     if code == Code.NONE:
         try:
             return await _dispatch(request, context, is_member=is_member)
@@ -113,6 +113,35 @@ def _refusal(request: JoinGroupRequest, context: Context) -> Code:
     return Code.NONE
 
 
+def _id_refusal(request: JoinGroupRequest, context: Context, *, is_member: bool) -> Code:
+    """Tell a new member its id before it joins, so that a lost answer leaves no member behind (KIP-394).
+
+    A static one needs that only if it has dropped its id and still reads. Such a member must drop its partitions too,
+    and after UNKNOWN_MEMBER_ID it would ask the same for ever. Java's client and librdkafka drop them when they are
+    told a new id. franz-go does after ILLEGAL_GENERATION, which would end Java's consumer if it came first.
+    """
+    state = context.connection.state
+    if is_member:
+        has_new_id = state.pop(__name__, None) == request.member_id
+        return Code.ILLEGAL_GENERATION if has_new_id and _still_reads(request) else Code.NONE
+    if _still_reads(request):
+        state[__name__] = request.member_id
+    elif request.group_instance_id is not None:
+        return Code.NONE
+    return Code.MEMBER_ID_REQUIRED
+
+
+def _still_reads(request: JoinGroupRequest) -> bool:
+    """Return whether a consumer names partitions as its own."""
+    protocol = known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
+    try:
+        return protocol is not None and any(
+            indexes for _, indexes in read_subscription(protocol.metadata).owned_partitions
+        )
+    except MalformedError:  # the join will say it
+        return False
+
+
 async def _dispatch(request: JoinGroupRequest, context: Context, *, is_member: bool) -> JoinGroupResponse:
     """Let the server assign, unless the member's protocols are not known. `is_member`: it has joined before."""
     check_texts(request.member_id, request.group_instance_id, context.client_id)
@@ -121,7 +150,7 @@ async def _dispatch(request: JoinGroupRequest, context: Context, *, is_member: b
     protocol = known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
     if protocol is None:
         return await opaque.join(request, context, is_member=is_member)
-    return await _join(request, protocol, context, is_member=is_member)
+    return await _join(request, protocol, context)
 
 
 def _check_in_turn(request: JoinGroupRequest, context: Context) -> None:
@@ -142,15 +171,9 @@ def _check_in_turn(request: JoinGroupRequest, context: Context) -> None:
     known.check(call, may_begin=member_id not in holders)
 
 
-async def _join(
-    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: Context, *, is_member: bool
-) -> JoinGroupResponse:
+async def _join(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: Context) -> JoinGroupResponse:
     members = members_at(context, request.group_id)
     joining = _joining(request, protocol, context, members)
-    if joining.reads and not is_member and context.version >= MEMBER_ID_REQUIRED_SINCE:
-        # A static member that has dropped its id must drop its partitions too. librdkafka does for this error only:
-        # after UNKNOWN_MEMBER_ID it goes on reading, and asks the same again.
-        return opaque.refused(Code.MEMBER_ID_REQUIRED, request)
     try:
         generation = await _generation(members, joining, context)
     except PenstockError as error:

@@ -223,16 +223,23 @@ async def test_a_static_member_that_has_given_up_its_id_was_not_replaced(stand: 
     assert (await client.ask(heartbeat, beat, 4)).error_code == Code.UNKNOWN_MEMBER_ID
 
 
-async def test_a_static_member_that_has_given_up_its_id_but_not_its_partitions_is_given_an_id(stand: Stand) -> None:
-    """A cooperative librdkafka joins so after a late poll. UNKNOWN_MEMBER_ID would make it ask the same for ever."""
-    client, static = Client(stand), JOIN._replace(group_instance_id="i")
-    former = await client.ask(join_group, static)
+@pytest.mark.parametrize("insists", [False, True])
+@pytest.mark.parametrize("instance_id", [None, "i"])
+async def test_a_member_that_has_given_up_its_id_is_told_to_give_up_its_partitions(
+    stand: Stand, instance_id: str | None, insists: bool
+) -> None:
+    """Cooperative members join so. librdkafka gives them up after the first answer, franz-go after the second."""
+    client, join = Client(stand), JOIN._replace(group_instance_id=instance_id)
     reading = RANGE._replace(metadata=write_subscription(["t"], {"t": [0, 1]}))
-    told = await client.ask(join_group, static._replace(protocols=[reading]))
+    told = await client.ask(join_group, join._replace(protocols=[reading]))
     assert told.error_code == Code.MEMBER_ID_REQUIRED
-    assert list(stand.world.image.groups[GROUP].members) == [former.member_id]
-    joined = await client.ask(join_group, static._replace(member_id=told.member_id))
-    sync = SyncGroupRequest(GROUP, joined.generation_id, told.member_id, "i")
+    join = join._replace(member_id=told.member_id)
+    if insists:
+        assert (await client.ask(join_group, join._replace(protocols=[reading]))).error_code == Code.ILLEGAL_GENERATION
+    assert not stand.world.image.groups
+    await client.ask(join_group, join)
+    joined = await client.ask(join_group, join._replace(protocols=[reading]))  # now they are its own
+    sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id, instance_id)
     assert read_assignment((await client.ask(sync_group, sync, 5)).assignment) == {"t": [0, 1, 2, 3]}
 
 
