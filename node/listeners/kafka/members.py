@@ -184,9 +184,7 @@ class KafkaMembers:
 
     async def _begin(self, joining: Joining, connection: Connection) -> KafkaMember:
         deadline = loop_s() + INSTANCE_WAIT_S
-        holder = self.holder(joining.member.instance_id) if joining.member.instance_id else ""
-        if holder != joining.member.member_id and self._is_being_removed(holder):
-            self._make_room(holder, connection)
+        self._end_former_selves(joining, connection)
         while True:
             try:
                 return self._try_to_join(joining, connection)
@@ -196,6 +194,16 @@ class KafkaMembers:
                 if self._make_room(error.metadata["member_id"], connection):
                     continue
             await self._shell.wait_for_change(RETRY_S)
+
+    def _end_former_selves(self, joining: Joining, connection: Connection) -> None:
+        """The removal of a member need not wait for its session if its process joins anew."""
+        wanted = joining.member
+        holder = self.holder(wanted.instance_id) if wanted.instance_id else ""
+        if holder != wanted.member_id and self._is_being_removed(holder):
+            self._make_room(holder, connection)
+        for member in () if joining.reads else list(_members_of(connection)):
+            if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
+                self._leave(member.member_id, "", returning=False)
 
     def _try_to_join(self, joining: Joining, connection: Connection) -> KafkaMember:
         member_id = joining.member.member_id
@@ -288,9 +296,19 @@ class KafkaMembers:
         return member is None or member.speaks_classic
 
     def held_back(self, member_id: str) -> frozenset[GroupPartition]:
-        """Return the partitions that a member has and does not know yet."""
+        """Return the partitions whose commits by this member would mean a deleted topic of the same name.
+
+        Those of other members count too: Java's consumer repeats a commit that is refused as stale until its rebalance
+        timeout, and gives nothing up meanwhile.
+        """
         member = self._known(member_id)
-        return frozenset() if member is None else member.consumer.held_back | member.classic.held_back
+        if member is None:
+            return frozenset()
+        held_back = member.consumer.held_back | member.classic.held_back
+        if all(one.topic_id in self.catalog.counts for one in member.consumer.named):
+            return held_back
+        targets = frozenset().union(*(one.target for one in self.core.group.members.values()))
+        return held_back | (targets - member.consumer.named)
 
     def holder(self, instance_id: str) -> str:
         """Return the member of an instance_id, or ""."""

@@ -7,6 +7,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.listeners.kafka.api import DisconnectError
 from penstock.node.listeners.kafka.classic_apis import join_group
+from penstock.node.listeners.kafka.commits import offset_commit
 from penstock.node.listeners.kafka.consumer_apis import consumer_group_heartbeat
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.heartbeat848 import BUSY_INTERVAL_MS, CALM_INTERVAL_MS, PATIENCE, TURN
@@ -15,6 +16,11 @@ from penstock.node.listeners.kafka.members import KafkaMembers
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
+)
+from penstock.node.listeners.kafka.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
 )
 from tests.node.coordinators.group.membership.metadata import GROUP, create, metadata, move_leadership
 from tests.node.coordinators.group.membership.stand import Stand, turns
@@ -221,6 +227,16 @@ async def test_the_new_topic_is_told_and_takes_commits_when_the_member_has_given
     assert not KafkaMembers(group.stand.members, GROUP).held_back("member")
 
 
+async def test_a_commit_for_the_deleted_topic_is_not_called_stale_if_another_member_gets_the_new_one(group):
+    member, other = await group.settled("member", "ab"), await group.joined("other", "b")
+    await group.make_b_again()
+    assert (await member.beat(), await other.beat()) == ("a", "B")
+    offset = OffsetCommitRequestTopic("b", partitions=[OffsetCommitRequestPartition(0, 100)])
+    commit = OffsetCommitRequest(GROUP, member.epoch, member.id, topics=[offset])
+    (topic,) = (await member.client.ask(offset_commit, commit, 9)).topics
+    assert [one.error_code for one in topic.partitions] == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+
+
 async def test_a_member_that_never_found_the_deleted_topic_gets_the_new_one_in_the_end(group):
     member = await group.joined("member", "b")
     epoch = member.epoch
@@ -252,16 +268,17 @@ async def test_a_static_member_whose_first_request_at_a_new_coordinator_is_its_l
     assert await static.join() == Code.FENCED_INSTANCE_ID
 
 
-@pytest.mark.parametrize("says", ["join", "leave"])
+@pytest.mark.parametrize("says", ["join", "join with a new id", "leave"])
 async def test_a_member_that_is_being_removed_ends_the_wait_for_its_session_by_saying_that_it_has_nothing(group, says):
     slow, heir = await group.settled("slow", "ab"), await group.joined("heir", "b")
     await slow.beat()
     await group.stand.pass_time(REBALANCE_MS)
     assert (await slow.beat(), await heir.beat()) == (Code.UNKNOWN_MEMBER_ID, "")
-    if says == "join":
-        assert await slow.join() == "a"
-    else:
+    if says == "leave":
         await slow.leave()
+    else:
+        slow.id, slow.client = ("slow", group.connect()) if says == "join" else ("anew", slow.client)
+        assert await slow.join() == "a"
     assert await heir.beat() == "b"
 
 

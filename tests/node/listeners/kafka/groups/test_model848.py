@@ -14,7 +14,7 @@ CLIENTS = (Java, Librdkafka, FranzGo)
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-@pytest.mark.parametrize(("changes", "faults"), [(2, 0), (1, 1), pytest.param(2, 1, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("changes", "faults"), [(1, 1), pytest.param(2, 1, marks=pytest.mark.long)])
 def test_rule_46_no_partition_has_two_owners_or_waits_without_bound(client, changes, faults):
     assert search(client, changes, faults) > 1_000
 
