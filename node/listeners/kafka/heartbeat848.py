@@ -20,15 +20,14 @@ soon. `pending` is `may_read - named`; `wanted` is what the group has for it. Th
 Invariants:
 
 - A revoked partition is released when it is not in `may_read`, which only an acknowledgement narrows (rule 46).
-- A member gives up before it gets more. So it drops its position in a deleted topic before it is told the next topic of
-  that name. While it may read a deleted topic, it keeps its epoch (see member_view).
+- Clients keep their positions by the topic's name. So a member that has named a deleted topic is told nothing new, and
+  one that may read such a topic keeps its epoch (see member_view).
 
 Nothing of this is stored: a new coordinator takes all that the member owns for `may_read` (ADR 43).
 """
 
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.membership.readable_pattern import ReadablePattern
@@ -44,17 +43,6 @@ PATIENCE = 40
 """Heartbeats for which new partitions wait behind pending ones. A client never names a topic that it cannot find."""
 TURN = 4
 """Heartbeats for which WITHDRAWING tells each of its two assignments."""
-
-
-class State(Enum):
-    """A row of the module's table."""
-
-    UNKNOWN = auto()
-    REVOKING = auto()
-    OUTDATED = auto()
-    WITHDRAWING = auto()
-    ASSIGNING = auto()
-    STABLE = auto()
 
 
 class Heartbeat(NamedTuple):
@@ -130,7 +118,9 @@ class ConsumerMember:
             return Answer(released, beat.epoch, BUSY_INTERVAL_MS, asks_for_all=self.waited % 2 == 0)
         if beat.named is not None:
             may_read = self._narrowed(may_read, beat, beat.named, owned)
-        told = self._assignment(may_read - self.named, wanted, owned, topics)
+        told = self._assignment(may_read - self.named, wanted, owned)
+        if self.named - owned:  # of a deleted topic
+            told &= self.named
         is_news = told != self.told or beat.is_full
         is_busy = told != wanted or not view.is_whole
         self.waited = self.waited + 1 if is_busy and told <= may_read else 0
@@ -167,26 +157,16 @@ class ConsumerMember:
         deleted = may_read - owned if named & self.held_back else former - owned  # those that it is done with
         return named | self.told | (may_read - deleted)
 
-    def _state(self, pending: Partitions, wanted: Partitions) -> State:
-        if self.named - self.told:
-            return State.REVOKING
-        if self.named - wanted:
-            return State.OUTDATED
-        if pending - wanted:
-            return State.WITHDRAWING
-        return State.ASSIGNING if pending else State.STABLE
-
-    def _assignment(
-        self, pending: Partitions, wanted: Partitions, owned: Partitions, topics: Container[bytes]
-    ) -> Partitions:
+    def _assignment(self, pending: Partitions, wanted: Partitions, owned: Partitions) -> Partitions:
+        """Return what the module's table tells."""
+        named, told = self.named, self.told
+        if named - told:  # REVOKING
+            return told
+        if named - wanted:  # OUTDATED
+            return told & wanted
         rest = wanted if self.waited >= PATIENCE else frozenset()
-        match self._state(pending, wanted):
-            case State.REVOKING | State.OUTDATED as state:
-                told = self.told if state is State.REVOKING else self.told & wanted
-                return told if all(one.topic_id in topics for one in self.named) else told & self.named
-            case State.WITHDRAWING:
-                return self.named | (pending & (wanted if self.waited // TURN % 2 else owned)) | rest
-            case State.ASSIGNING:
-                return self.named | pending | rest
-            case _:
-                return wanted
+        if pending - wanted:  # WITHDRAWING
+            return named | (pending & (wanted if self.waited // TURN % 2 else owned)) | rest
+        if pending:  # ASSIGNING
+            return named | pending | rest
+        return wanted  # STABLE

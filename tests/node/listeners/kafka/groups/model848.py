@@ -287,12 +287,18 @@ def _check_safety(world):
         raise Violation("skips: it takes the new topic for the deleted one")
 
 
+def _is_settled(world):
+    """The member has its target, is told no other, and its epoch commits for it."""
+    can_commit = NEW_B not in world.target or generation_of(world.epoch) > 1
+    return can_commit and world.client.has == world.owned == world.target == ConsumerMember(*world.member).told
+
+
 def _check_progress(world, costs):
     """Run it fairly until it is at rest. `costs`: the heartbeats and callbacks that this takes, by world."""
     path = []
     while world not in costs:
         after = _work(_talk(world))
-        if world.client.has == world.owned == world.target and after.client.has == world.target:
+        if _is_settled(world) and _is_settled(after):
             costs[world] = 0, 0
         elif len(path) > 3 * MAX_ROUNDS:
             raise Violation(f"waits: it has {_names(world.client.has)}, owns {_names(world.owned)}")
