@@ -29,7 +29,11 @@ class Action(StrEnum):
     REPLACE = "replace"
     """Stop the node, delete its data and run `penstockd format --join`. Does not start the node again."""
     MOVE = "move"
-    """Give a stopped node another peer address, in the configuration files of all nodes."""
+    """Give a stopped node another peer address, in the configuration files of all nodes or behind its name."""
+    POWER_OFF = "power_off"
+    """Switch the node's machine off: no connection is closed, and no packet answered. Returns when the node is gone."""
+    POWER_ON = "power_on"
+    """Switch the machine on. Does not start the node again."""
 
 
 class Cluster(Protocol):

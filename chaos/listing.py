@@ -21,7 +21,7 @@ async def _listed(folder: Path, cluster_file: Path | None) -> list[dict[str, Any
     if cluster_file is not None:
         async with testbeds.external(cluster_file) as testbed:
             return _rows(testbed.site)
-    async with testbeds.planned(folder, LocalOptions(spare=1, direct=True), DiskKind.EXT4) as testbed:
+    async with testbeds.planned(folder, LocalOptions(spare=1, direct=True, machines=True), DiskKind.EXT4) as testbed:
         return _rows(testbed.site)
 
 

@@ -4,6 +4,7 @@ Owns the run's folder `cluster/` and everything in it. Every connection goes thr
 directed pair of nodes (`peer_override`), one for the client address that each node advertises, and one for each client
 host and node (by the host's address map). Kafka's clients have no such map: all of them use the links of one host,
 which the nodes advertise to them. Only observers connect directly, and nodes whose addresses are to change.
+Where nodes have machines (see `machines`), there are no proxies at all.
 
 Invariant: `start` and `do` finish what they have begun even if they are cancelled, so `end` finds all nodes.
 """
@@ -14,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from penstock.chaos import machines
 from penstock.chaos.cluster import Action, ClusterError
 from penstock.chaos.disks import Disks
 from penstock.chaos.ending import to_the_end
@@ -48,6 +50,8 @@ class LocalOptions:
     """Whether the nodes have ports for Kafka's clients."""
     direct: bool = False
     """Whether nodes reach each other at their own addresses. Then no fault of links between them has an effect."""
+    machines: bool = False
+    """Whether each node has a machine of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +74,7 @@ class LocalCluster:
         self._options = options
         self._plans = {node.node_id: node for node in cluster.plan.nodes}
         self._lock = asyncio.Lock()
+        self._machines = machines.Machines(cluster.home / "machines", self._plans)
 
     @classmethod
     def plan(cls, folder: Path, options: LocalOptions, disks: Disks) -> "tuple[LocalCluster, LinkPlan]":
@@ -92,9 +97,18 @@ class LocalCluster:
             for node, port in zip(plan.nodes, ports[2 * nodes :], strict=False)
         ]
         cluster = cls(DevCluster.create(folder, replace(plan, nodes=tuple(on_disks)), options.program), options)
+        if options.machines:
+            cluster._put_on_machines()
         upstreams = cluster._upstreams()
         listen = {link: f"{HOST}:{port}" for link, port in zip(upstreams, ports[3 * nodes :], strict=True)}
         return cluster, LinkPlan(upstreams, listen)
+
+    def _put_on_machines(self) -> None:
+        for node_id, node in self._plans.items():
+            wrapper = (*self._machines.wrapper(node_id), *node.wrapper)
+            self._plans[node_id] = replace(node, host=machines.name_of(node_id), wrapper=wrapper)
+        security = {"allow_insecure_listen": True}  # the network has nobody else, and no way out
+        self._cluster.save_plan(replace(self._cluster.plan, nodes=tuple(self._plans.values()), security=security))
 
     def _upstreams(self) -> dict[Link, str]:
         nodes = tuple(self._plans.values())
@@ -158,6 +172,10 @@ class LocalCluster:
         """Return why an action is not possible."""
         if action is Action.MOVE and not self._options.direct:
             return "proxies hide the nodes' addresses from each other, except in the scenarios `addresses`"
+        if action in (Action.POWER_OFF, Action.POWER_ON):
+            return (
+                machines.missing() if self._options.machines else "nodes have machines only in the scenarios `silence`"
+            )
         return None
 
     async def do(self, action: Action, node_id: int) -> None:
@@ -169,10 +187,18 @@ class LocalCluster:
             Action.PAUSE: lambda node: self._signal(node, signal.SIGSTOP),
             Action.RESUME: lambda node: self._signal(node, signal.SIGCONT),
             Action.REPLACE: self._cluster.replace_disk,
-            Action.MOVE: self._move,
+            Action.MOVE: self._machines.move if self._options.machines else self._move,
+            Action.POWER_OFF: self._power_off,
+            Action.POWER_ON: self._machines.power_on,
         }
+        if action in (Action.POWER_OFF, Action.POWER_ON) and (reason := self.missing(action)):
+            raise ClusterError(reason)
         async with self._lock:
             await self._to_the_end(actions[action], node_id)
+
+    def _power_off(self, node_id: int) -> None:
+        self._machines.power_off(node_id)
+        self._cluster.kill(node_id)
 
     def _move(self, node_id: int) -> None:
         taken = {port for node in self._plans.values() for port in node.ports}
@@ -200,6 +226,8 @@ class LocalCluster:
 
     async def start(self) -> None:
         """Start the voters and wait until they are ready. Raises ClusterError."""
+        if self._options.machines:
+            await self._to_the_end(self._machines.open)
         await self._to_the_end(self._cluster.start, self.voters)
         await self._blocking(self._cluster.wait_serving, self.voters)
 
@@ -210,7 +238,7 @@ class LocalCluster:
             for node_id in self.node_ids:
                 self._cluster.signal(node_id, signal.SIGKILL)
             for node_id in self.node_ids:
-                self._cluster.kill(node_id)
+                self._power_off(node_id)
 
         await self._to_the_end(kill_all)
 

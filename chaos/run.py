@@ -8,9 +8,12 @@ the end if the run is valid.
 import asyncio
 import contextlib
 import json
+import pickle
 import platform
 import secrets
 import shutil
+import signal
+import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -21,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from penstock import __version__
+from penstock.chaos import machines
 from penstock.chaos import plan as plans
 from penstock.chaos import testbed as testbeds
 from penstock.chaos.checker import Verdict, check
@@ -50,6 +54,8 @@ STOP_PATIENCE_S = 60.0
 """How long unfinished operations may take to end."""
 FINAL_PATIENCE_S = 300.0
 PROGRESS_INTERVAL_S = 5.0
+NOT_STARTED = "not started: "
+"""Begins the line in which `isolated` prints a RunError."""
 _HEALTH_TIMEOUT_MS = 2_000
 _POLL_S = 0.2
 
@@ -61,6 +67,10 @@ Document = dict[str, Any]
 
 class RunError(Exception):
     """The run could not start; the message says why. No cluster was changed."""
+
+
+def _say_nothing(_: str) -> None:
+    """Drop a progress message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +87,7 @@ class RunOptions:
     schedule: plans.Plan | None = None
     """The plan of faults, instead of one drawn from the seed."""
     program: Sequence[str] = PENSTOCKD
-    say: Callable[[str], None] = field(default=lambda _: None)
+    say: Callable[[str], None] = field(default=_say_nothing)
     """Called with progress messages."""
 
 
@@ -98,10 +108,13 @@ class Run:
         self._folder.mkdir(parents=True, exist_ok=True)
         if (self._folder / HISTORY).exists():
             raise RunError(f"{self._folder} has a run already")
-        if self._scenario.missing is not None:
+        needs_machines = self._scenario.machines and self._options.cluster_file is None
+        if self._scenario.missing is not None and (needs_machines or not self._scenario.machines):
             raise RunError(f"{self._scenario.name} is not possible here: {self._scenario.missing}")
         if self._scenario.kafka and self._options.cluster_file is not None:
             raise RunError(f"{self._scenario.name} needs a cluster of its own: a cluster file has no ports for Kafka")
+        if needs_machines and not machines.is_isolated():
+            return self._perform_isolated()
         try:
             for client in self._scenario.clients:
                 prepare.command(client)
@@ -114,6 +127,32 @@ class Run:
                 raise RunError(str(error)) from error
             self._trouble.append(f"the run was aborted: {error}")
         return self._judge()
+
+    def _perform_isolated(self) -> Document:
+        """Let a process in new namespaces perform the run. When this one is interrupted, that one heals and ends."""
+        command, environment = machines.isolated((sys.executable, "-P", "-m", "penstock.chaos.isolated"))
+        options, line = replace(self._options, folder=self._folder, say=_say_nothing), ""
+        with subprocess.Popen(  # noqa: S603  this program's own module
+            command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+        ) as process:
+            try:
+                if process.stdin is not None:
+                    pickle.dump(options, process.stdin)
+                    process.stdin.flush()
+                for printed in process.stdout or ():
+                    line = printed.decode(errors="replace").rstrip()
+                    if not line.startswith(NOT_STARTED):
+                        self._options.say(line)
+            except BaseException:
+                process.send_signal(signal.SIGINT)
+                process.communicate()
+                raise
+        if line.startswith(NOT_STARTED):
+            raise RunError(line.removeprefix(NOT_STARTED))
+        if process.returncode:
+            raise RunError(f"the process of the run has ended with exit code {process.returncode}")
+        document: Document = json.loads((self._folder / VERDICT).read_text())
+        return document
 
     # ---- the steps
 
@@ -136,9 +175,12 @@ class Run:
             scenario = self._scenario
             options = LocalOptions(
                 scenario.nodes, scenario.spare, scenario.hosts, scenario.limits, program=self._options.program,
-                kafka=scenario.kafka, direct=scenario.direct,
+                kafka=scenario.kafka, direct=scenario.direct, machines=scenario.machines,
             )  # fmt: skip
-            context = testbeds.local(self._folder, options, scenario.disk, scenario.disk_bytes)
+            if scenario.machines:
+                context = testbeds.on_machines(self._folder, options)
+            else:
+                context = testbeds.local(self._folder, options, scenario.disk, scenario.disk_bytes)
         async with context as testbed:
             for note in testbed.notes:
                 self._options.say(note)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from penstock.chaos import machines
 from penstock.chaos.disks import DEFAULT_BYTES, DiskKind
 from penstock.chaos.faults import registry
 from penstock.chaos.plan import Profile, Range
@@ -56,6 +57,8 @@ class Scenario:
     """Whether it has Kafka's clients."""
     direct: bool = False
     """Whether nodes reach each other without proxies."""
+    machines: bool = False
+    """Whether each node has a machine of its own, which can go silent. Then clients have no proxies either."""
 
     @property
     def clients(self) -> list[str]:
@@ -70,6 +73,8 @@ class Scenario:
     @property
     def missing(self) -> str | None:
         """Why the scenario is not possible here. None: it is."""
+        if self.machines and (reason := machines.missing()):
+            return reason
         return next((reason for client in self.clients if (reason := prepare.missing(client))), None)
 
     def with_faults(self, names: Sequence[str]) -> "Scenario":
@@ -238,7 +243,7 @@ GROUP_LIMITS = {"offsets_topic_partitions": 4}
 GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
-_APART = ("change", "address")
+_APART = ("change", "address", "machine")
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
@@ -288,6 +293,7 @@ _ALL: tuple[Scenario, ...] = (
     _long("clocks", "clocks jump", ["clock"]),
     _long("membership", "nodes are added, drained, removed; leaderships move", ["membership"], spare=1),
     _long("addresses", "nodes come back at other addresses, one or all", ["address"], direct=True),
+    _long("silence", "machines lose power or are replaced, and come back", ["machine"], direct=True, machines=True),
     Scenario(
         "changes",
         "each change that operators make, under 5 MB/s, with the controller killed in the middle: no client may notice",
@@ -485,6 +491,18 @@ _ALL: tuple[Scenario, ...] = (
         16.0,
         profile=Profile({"new-address": 1.0, "new-addresses": 1.0}, (2.0, 2.0), quiet_s=(7.0, 7.0), warm_up_s=2.0),
         direct=True,
+    ),
+    _quick(
+        "quick-silence",
+        "a machine loses power, and comes back at another address",
+        (),
+        7.0,
+        profile=Profile({"lost-machine": 1.0}, (4.0, 4.0), quiet_s=(12.0, 12.0), warm_up_s=2.0),
+        workload=WorkloadOptions(senders=(Senders(count=2, rate=50.0),)),
+        limits={"preferred_leader_delay_ms": 1_000},
+        tail_s=12.0,
+        direct=True,
+        machines=True,
     ),
     _quick("quick-membership", "a node is added, replicas move", ["add-node", "move-replicas"], 20.0, spare=1),
 )

@@ -74,6 +74,22 @@ async def local(
 
 
 @asynccontextmanager
+async def on_machines(folder: Path, options: LocalOptions) -> AsyncIterator[Testbed]:
+    """Start a new cluster with a machine for each node and no proxies, and kill it afterwards. Raises ClusterError."""
+    disks, notes = await asyncio.to_thread(_disks, folder / "disks", options, DiskKind.PLAIN, DEFAULT_BYTES)
+    try:
+        cluster, _ = LocalCluster.plan(folder / "cluster", options, disks)
+        try:
+            await cluster.start()
+            access = dict.fromkeys(options.hosts, Access(cluster.bootstrap))
+            yield Testbed(Site(cluster, Roles(cluster), None, disks, folder), access, notes)
+        finally:
+            await cluster.end()
+    finally:
+        await asyncio.to_thread(disks.close)
+
+
+@asynccontextmanager
 async def planned(folder: Path, options: LocalOptions, disk: DiskKind = DiskKind.PLAIN) -> AsyncIterator[Testbed]:
     """Plan a new cluster and start only its links, to find out which faults are possible."""
     disks, notes = await asyncio.to_thread(_disks, folder / "disks", options, disk, DEFAULT_BYTES)

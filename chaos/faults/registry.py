@@ -2,13 +2,14 @@
 
 from collections.abc import Mapping
 
-from penstock.chaos.faults import addresses, changes, clock, disks, groups, links, membership, process
+from penstock.chaos.faults import addresses, changes, clock, disks, groups, links, membership, process, silence
 from penstock.chaos.faults.base import Fault
 
 GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "process": process.FAULTS,
     "membership": membership.FAULTS,
     "address": addresses.FAULTS,
+    "machine": silence.FAULTS,
     "link": links.FAULTS,
     "disk": disks.FAULTS,
     "clock": clock.FAULTS,

@@ -12,6 +12,8 @@ import grpc
 
 from penstock.chaos.workload.options import Access
 from penstock.chaos.workload.process import Common, Process
+from penstock.client.network.connection import KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS
+from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
 from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import cluster_service_pb2_grpc, topic_service_pb2
 
@@ -19,6 +21,8 @@ RETRY_S = 0.25
 SILENT_S = 30.0
 """A stream without messages for this long is opened again: the node may have been frozen or replaced."""
 CHANNEL_OPTIONS = (
+    *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
+    ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),

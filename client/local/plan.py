@@ -42,6 +42,8 @@ class NodePlan:
     """Port for metrics and health by HTTP. 0: there is none."""
     console_port: int = 0
     """Port for the web console. 0: there is none."""
+    host: str = HOST
+    """Where it listens. The chaos suite may give each node a machine with a name."""
 
     @property
     def ports(self) -> tuple[Port, ...]:
@@ -52,17 +54,17 @@ class NodePlan:
     @property
     def bootstrap(self) -> str:
         """Address for the first contact, by clients of either kind where there is a port for both."""
-        return f"{HOST}:{self.kafka_port or self.client_port}"
+        return f"{self.host}:{self.kafka_port or self.client_port}"
 
     @property
     def client(self) -> str:
         """Address of the client listener."""
-        return f"{HOST}:{self.client_port}"
+        return f"{self.host}:{self.client_port}"
 
     @property
     def peer(self) -> str:
         """Address of the peer listener."""
-        return f"{HOST}:{self.peer_port}"
+        return f"{self.host}:{self.peer_port}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +129,11 @@ class ClusterPlan:
 
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
-        return json.dumps(asdict(self), indent=2)
+        fields = asdict(self)
+        for node in fields["nodes"]:
+            if node["host"] == HOST:
+                del node["host"]  # so that earlier versions can read it
+        return json.dumps(fields, indent=2)
 
     @classmethod
     def from_json(cls, text: str) -> Self:
@@ -161,9 +167,9 @@ def node_config(plan: ClusterPlan, node: NodePlan, data_dir: Path) -> str:
         f"client = {_quoted(node.client)}",
         f"peer = {_quoted(node.peer)}",
         *((f"kafka = {_quoted(node.bootstrap)}",) if node.kafka_port else ()),
-        *((f"schemas = {_quoted(f'{HOST}:{node.schemas_port}')}",) if node.schemas_port else ()),
-        *((f"metrics = {_quoted(f'{HOST}:{node.metrics_port}')}",) if node.metrics_port else ()),
-        *((f"console = {_quoted(f'{HOST}:{node.console_port}')}",) if node.console_port else ()),
+        *((f"schemas = {_quoted(f'{node.host}:{node.schemas_port}')}",) if node.schemas_port else ()),
+        *((f"metrics = {_quoted(f'{node.host}:{node.metrics_port}')}",) if node.metrics_port else ()),
+        *((f"console = {_quoted(f'{node.host}:{node.console_port}')}",) if node.console_port else ()),
         *(("[advertise]",) if node.client_advertise or node.kafka_advertise else ()),
         *((f"client = {_quoted(node.client_advertise)}",) if node.client_advertise else ()),
         *((f"kafka = {_quoted(node.kafka_advertise)}",) if node.kafka_advertise else ()),

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from penstock.chaos.run import VALID, Run, RunOptions
+from penstock.chaos.run import HISTORY, VALID, Run, RunOptions
 from penstock.chaos.scenario import CHANGES, SCENARIOS
 from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
+from tests.chaos.waits import leads_again, longest_wait_after_return_s
 
 SEED = int(os.environ.get("CHAOS_SEED", "1"))
 
@@ -35,6 +36,9 @@ def test_valid(name: str, tmp_path: Path) -> None:
     if name == "quick-dropping":
         assert document["allowed"]["dropped"] > 0
         assert any(": compacted up to offset" in log.read_text() for log in (tmp_path / "logs").iterdir())
+    if name == "quick-silence":
+        assert leads_again(tmp_path / HISTORY)
+        assert longest_wait_after_return_s(tmp_path / HISTORY) < 5.0
     if name == "quick-groups":
         counts = document["counts"]
         assert all(counts[f]["ok"] for f in ("group_commit", "handed", "group_released", "group_offset")), counts
