@@ -224,6 +224,8 @@ class Run:
         problem = await _until_healthy(testbed, HEALTH_PATIENCE_S)
         if problem is not None:
             self._trouble.append(f"the cluster is not healthy {HEALTH_PATIENCE_S:.0f} s after the last heal: {problem}")
+        if self._scenario.machines:  # a stale connection shows only when the node leads again, however late it starts
+            since = recorder.now()
         await asyncio.sleep(max(0.0, self._scenario.tail_s - (recorder.now() - since)))
 
     async def _read_all(self, testbed: Testbed, recorder: Recorder, workload: Workload) -> None:

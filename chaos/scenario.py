@@ -500,7 +500,7 @@ _ALL: tuple[Scenario, ...] = (
         profile=Profile({"lost-machine": 1.0}, (4.0, 4.0), quiet_s=(12.0, 12.0), warm_up_s=2.0),
         workload=WorkloadOptions(senders=(Senders(count=2, rate=50.0),)),
         limits={"preferred_leader_delay_ms": 1_000},
-        tail_s=12.0,
+        tail_s=9.0,
         direct=True,
         machines=True,
     ),

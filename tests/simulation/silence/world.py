@@ -97,6 +97,7 @@ class SilentWorld(World):
 
     def silence_ends(self) -> None:
         ended = self.scheduler.now
+        self.later(GO_ON_S, self._judge_replicas)
         self.later(WATCHED_S + GO_ON_S, lambda: self._judge(ended))
 
     def _judge(self, ended: float) -> None:
@@ -109,10 +110,13 @@ class SilentWorld(World):
             if began < ended + WATCHED_S and (done is None or done > max(began, ended) + GO_ON_S):
                 text = f"{what}, begun at {began:.2f}, ends at {done}; the silence ended at {ended:.2f}"
                 self.fail(Violation(f"late: {text}"))
+        self._judge_replicas()
+
+    def _judge_replicas(self) -> None:
         for key in self.checks.partitions():
             info = self.checks.partition(key)
             if info is not None and set(info.isr) != set(info.replicas):
-                self.fail(Violation(f"late: not in sync {WATCHED_S + GO_ON_S} s after the silence: {info}"))
+                self.fail(Violation(f"late: not in sync {GO_ON_S} s and more after the silence: {info}"))
 
 
 class SilentFaults(Faults):
