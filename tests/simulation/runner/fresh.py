@@ -25,6 +25,7 @@ SHARES = {
     "frail": 10,
     "copying": 12,
     "transactions": 8,
+    "members": 6,
     "consensus": 5,
     "replication": 5,
     "moving": 5,

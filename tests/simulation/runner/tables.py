@@ -63,6 +63,7 @@ TABLES = {
     "cluster": "tests.simulation.cluster.mutants",
     "frail": "tests.simulation.frail.mutants",
     "addresses": "tests.simulation.addresses.mutants",
+    "members": "tests.simulation.members.mutants",
     "groups": "tests.simulation.cluster.group_mutants",
     "publishing": "tests.simulation.cluster.publishing_mutants",
     "transactions": "tests.simulation.transactions.mutants",

@@ -84,6 +84,7 @@ KINDS = {
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),
         Kind("moving", "tests.simulation.moving", seeds=2000, chunk=100),
+        Kind("members", "tests.simulation.members", seeds=2000, chunk=100),
         Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100),
     )
 }

@@ -1,0 +1,124 @@
+"""Deliberate bugs in how the coordinator treats Kafka's members. The worlds of members must show each."""
+
+import inspect
+import textwrap
+
+from penstock.node.coordinators.group.membership.core import GroupCore
+from penstock.node.listeners.kafka import classic_apis, members
+from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
+from penstock.node.listeners.kafka.members import KafkaMembers
+from tests.simulation.members import run
+from tests.simulation.transactions.mutants import Mutant
+
+BUDGET = 3_000
+
+
+def caught(mutant, seeds):
+    """Return the first of these seeds whose world violates an invariant. A mere exception does not count."""
+    with mutant.apply():
+        for seed in seeds:
+            failure = run(seed).failure
+            if failure is not None and not failure.startswith("Traceback"):
+                return seed
+    return None
+
+
+def _rewritten(owner, name, text, substitute):
+    """Return the patch that changes a piece of the source of a function, where its callers look for it."""
+    function = getattr(owner, name)
+    source, scope = textwrap.dedent(inspect.getsource(function)), {}
+    assert source.count(text) == 1, f"{function.__qualname__} does not have {text!r} once"
+    exec(source.replace(text, substitute), function.__globals__, scope)
+    return owner, name, scope[name]
+
+
+def _mutant(name, rule, what, change, *, first_seed):
+    return Mutant(name, rule, what, (_rewritten(*change),), BUDGET, first_seed)
+
+
+MUTANTS = [
+    _mutant(
+        "told is not read",
+        "46",
+        "a partition is released although its member was told it and may be taking it",
+        (ConsumerMember, "on_heartbeat", "view.revoked - self.may_read", "view.revoked - self.named"),
+        first_seed=5,
+    ),
+    _mutant(
+        "a repeat acknowledges",
+        "46",
+        "what a member repeats during a callback counts as finished",
+        (ConsumerMember, "_narrowed", "has_got_answer and (named != former or not beat.is_full)", "True"),
+        first_seed=56,
+    ),
+    _mutant(
+        "no doubt after a move",
+        "46",
+        "a new coordinator takes it that a member was told nothing of what is revoked",
+        (ConsumerMember, "on_heartbeat", "owned if self.may_read is None", "wanted if self.may_read is None"),
+        first_seed=41,
+    ),
+    _mutant(
+        "the silent are not asked",
+        "members",
+        "a new coordinator waits for a member that names nothing",
+        (ConsumerMember, "on_heartbeat", "asks_for_all=self.waited % 2 == 0", "asks_for_all=False"),
+        first_seed=2,
+    ),
+    _mutant(
+        "no answer is lost",
+        "members",
+        "a member that comes by a new connection is taken to know what it was told",
+        (ConsumerMember, "is_unknown", "beat.connection != self.connection", "self.connection is None"),
+        first_seed=67,
+    ),
+    _mutant(
+        "withdrawn in silence",
+        "members",
+        "a partition that a member never took is only left out, which is no news to it",
+        (ConsumerMember, "_assignment", "wanted if self.waited // TURN % 2 else owned", "wanted"),
+        first_seed=26,
+    ),
+    _mutant(
+        "no return with the same id",
+        "members",
+        "a static member that has left and joins again is refused",
+        (members, "begin_join", "core.sessions[wanted.member_id].returning and not joining.reads", "False"),
+        first_seed=10,
+    ),
+    _mutant(
+        "who has left is awaited",
+        "members",
+        "a static member's successor waits although the first word of its predecessor here was its leave",
+        (GroupCore, "on_leave", "True, False", "True, session.is_awaited"),
+        first_seed=596,
+    ),
+    _mutant(
+        "a late leave counts",
+        "46",
+        "a stuck leave removes a member that has joined again by another connection",
+        (KafkaMembers, "check_present", "not member.order.admits(connection.id)", "False"),
+        first_seed=406,
+    ),
+    _mutant(
+        "a late JoinGroup counts",
+        "46",
+        "a stuck JoinGroup is taken after the coordinator has been away",
+        (classic_apis, "_dispatch", "_check_in_turn(request, context)", "pass"),
+        first_seed=401,
+    ),
+    _mutant(
+        "no way to drop partitions",
+        "members",
+        "a member that has dropped its id and kept its partitions is refused for ever",
+        (classic_apis, "_still_reads", "protocol is not None", "False"),
+        first_seed=212,
+    ),
+    _mutant(
+        "both kinds",
+        "members",
+        "a member that assigns the work itself joins while the change that adds a consumer is on its way",
+        (GroupCore, "on_opaque_join", "not self._opaque_members()", "self.group.members or self._joins"),
+        first_seed=162,
+    ),
+]
