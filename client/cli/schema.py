@@ -91,10 +91,10 @@ def show_(
 
     async def once(admin: Admin) -> int:
         found = await admin.get_schema(wanted, version, include_deleted=schema_id is not None or version is not None)
-        if settings.format is Format.TABLE:
-            print(_readable(found.text).rstrip("\n"))
-        else:
+        if settings.format in {Format.JSON, Format.TSV}:
             show(settings, _document(found))
+        else:
+            print(_readable(found.text).rstrip("\n"))
         return EXIT_OK
 
     return ask(settings, once)
