@@ -23,6 +23,14 @@ HEADER = "penstock-addressee-bin"
 PATH_PREFIX = "/addressed."
 """Replaces the slash with which the path of a method begins."""
 CONSENSUS_PATH = "/penstock.internal.v1.RaftService/Exchange"
+CATCHING_UP_PATHS = frozenset(
+    {
+        CONSENSUS_PATH,
+        "/penstock.internal.v1.ControllerService/Register",
+        "/penstock.internal.v1.ControllerService/Heartbeat",
+    }
+)
+"""What a node needs to learn the UUID. A voter with a new journal gets the log only after it has registered."""
 WRONG_ADDRESSEE = "wrong_addressee"
 """A key in the metadata of the error with which a call is refused."""
 SHOWN_CHARACTERS = 255
@@ -90,7 +98,7 @@ def _mismatch(own: Addressee, named: Addressee, method: str) -> Refusal | None:
         return Refusal(f"this is {own}, but the call is for {named}")
     if not may_be_same(named.cluster_uuid, own.cluster_uuid):
         return Refusal(f"this is {own}, but the call is for {named}, another cluster of the same name")
-    if named.cluster_uuid != own.cluster_uuid and method != CONSENSUS_PATH:  # which is how a node learns the UUID
+    if named.cluster_uuid != own.cluster_uuid and method not in CATCHING_UP_PATHS:
         return Refusal(f"this is {own}, and it or the caller does not know the cluster's UUID yet", is_stranger=False)
     return None
 
@@ -135,7 +143,7 @@ class _AddressedChannel:
         self.get_state = channel.get_state
         self.wait_for_state_change = channel.wait_for_state_change
         self.channel_ready = channel.channel_ready
-        self.close = channel.close
+        self._streams: dict[Any, None] = {}
 
     def _method(self, kind: str, method: str, *codec: Any, **named_codec: Any) -> Callable[..., Any]:
         def call(*request: Any, metadata: Iterable[tuple[str, Any]] | None = None, **options: Any) -> Any:
@@ -143,15 +151,28 @@ class _AddressedChannel:
             path = path_for(addressee, method)
             invoke = getattr(self._channel, kind)(path, *codec, **named_codec)
             made = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
-            return _UnaryCall(made, addressee) if kind == "unary_unary" and path != method else made
+            if kind == "unary_unary":
+                return made if path == method else _UnaryCall(made, addressee)
+            self._streams[made] = None
+            made.add_done_callback(lambda _: self._streams.pop(made, None))
+            return made
 
         return call
+
+    async def close(self, grace: float | None = None) -> None:
+        """Cancel the streams at once, and the other calls after `grace` seconds.
+
+        A stream does not end by itself, and before 1.83 gRPC may leave it open when its channel closes.
+        """
+        for stream in list(self._streams):
+            stream.cancel()
+        await self._channel.close(grace)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._channel.close(None)
+        await self.close()
 
 
 def addressed(channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> grpc.aio.Channel:

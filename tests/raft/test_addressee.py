@@ -37,10 +37,11 @@ OTHER_PATH = "/service/Method"
         ("a", OLDER, False, False),
     ],
 )
-def test_only_consensus_is_open_to_a_node_that_is_behind(own, callers, consensus, others):
+def test_a_node_that_is_behind_may_only_catch_up(own, callers, consensus, others):
     metadata = () if callers is OLDER else metadata_for(Addressee("c", callers, 1))
-    admitted = [refusal(Addressee("c", own, 1), path, metadata) is None for path in (CONSENSUS_PATH, OTHER_PATH)]
-    assert admitted == [consensus, others]
+    paths = (CONSENSUS_PATH, "/penstock.internal.v1.ControllerService/Register", OTHER_PATH)
+    admitted = [refusal(Addressee("c", own, 1), path, metadata) is None for path in paths]
+    assert admitted == [consensus, consensus, others]
 
 
 @pytest.mark.parametrize("path", [CONSENSUS_PATH, OTHER_PATH])
