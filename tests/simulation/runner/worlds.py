@@ -80,6 +80,7 @@ KINDS = {
         Kind("threads", "tests.simulation.threads", seeds=200, chunk=10),
         Kind("frail", "tests.simulation.frail", seeds=200, chunk=10),
         Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10),
+        Kind("silence", "tests.simulation.silence", seeds=80, chunk=8),
         Kind("copying", "tests.simulation.copying", seeds=200, chunk=10),
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),
