@@ -143,6 +143,7 @@ ANSWERS: dict[str, Answers] = {
         (
             _C.COORDINATOR_LOAD_IN_PROGRESS,
             _C.NOT_COORDINATOR,
+            _C.COORDINATOR_NOT_AVAILABLE,  # asks for a full request; KafkaJS does not have this API
             _C.UNKNOWN_MEMBER_ID,
             _C.FENCED_MEMBER_EPOCH,
         ),
