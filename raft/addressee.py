@@ -6,16 +6,17 @@ UUID, none of its nodes runs such a version: from then on it refuses calls witho
 that those versions do not serve.
 """
 
+import asyncio
 from collections.abc import Callable, Generator, Iterable
 from functools import lru_cache, partial
 from typing import Any, NamedTuple, Self, cast
 
 import grpc
 from google.protobuf.message import DecodeError
-from grpc_status import rpc_status
+from google.rpc.status_pb2 import Status
 
 from penstock.internal.v1 import raft_pb2
-from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.cluster_uuid import UPGRADED, is_complete, may_be_same
 
@@ -31,6 +32,8 @@ CATCHING_UP_PATHS = frozenset(
     }
 )
 """What a node needs to learn the UUID. A voter with a new journal gets the log only after it has registered."""
+DETAILS_KEY = "grpc-status-details-bin"
+"""Trailing metadata with google.rpc.Status."""
 WRONG_ADDRESSEE = "wrong_addressee"
 """A key in the metadata of the error with which a call is refused."""
 SHOWN_CHARACTERS = 255
@@ -108,12 +111,23 @@ def wrong_addressee(text: str) -> PenstockError:
     return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: "true"})
 
 
-class _UnaryCall:
-    """A call at a path with PATH_PREFIX. Who does not serve that path is a stranger, not a node that lacks a method."""
+def _is_unserved(code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> bool:
+    """Return whether a call has ended at a server that does not serve its path."""
+    return code is grpc.StatusCode.UNIMPLEMENTED and DETAILS_KEY not in dict(iter(trailing or ()))
 
-    def __init__(self, call: Any, addressee: Addressee) -> None:
+
+def _is_refused(trailing: grpc.aio.Metadata | None) -> bool:
+    """Return whether a call has ended with the error of `wrong_addressee`."""
+    details = dict(iter(trailing or ())).get(DETAILS_KEY)
+    return isinstance(details, bytes) and WRONG_ADDRESSEE in from_status(Status.FromString(details)).metadata
+
+
+class _UnaryCall:
+    """A unary call of gRPC, whose errors pass `on_error` on their way to the caller."""
+
+    def __init__(self, call: Any, on_error: Callable[[grpc.aio.AioRpcError], None]) -> None:
         self._call = call
-        self._addressee = addressee
+        self._on_error = on_error
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._call, name)
@@ -122,42 +136,63 @@ class _UnaryCall:
         try:
             return (yield from self._call.__await__())
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED or rpc_status.from_call(error) is not None:
-                raise
-            text = f"another program has the address of {self._addressee}"
-            details = grpc.aio.Metadata(
-                ("grpc-status-details-bin", to_status(wrong_addressee(text)).SerializeToString())
-            )
-            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), details, text) from error
+            self._on_error(error)
+            raise
 
 
-class _AddressedChannel:
-    """A gRPC channel whose calls name their addressee. Has what nodes use of grpc.aio.Channel."""
+class AddressedChannel:
+    """A gRPC channel whose calls name whom `addressee` returns at their time. Has what nodes use of grpc.aio.Channel.
+
+    Who does not serve a path with PATH_PREFIX is a stranger, not a node that lacks a method.
+    """
 
     def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> None:
+        self.has_met_stranger = False
+        """It is connected to somebody else. gRPC stays there: it looks a name up only when it cannot connect."""
         self._channel = channel
         self._addressee = addressee
+        self._streams: dict[Any, None] = {}
+        self._reading_ends: set[asyncio.Task[None]] = set()
         self.unary_unary = partial(self._method, "unary_unary")
         self.unary_stream = partial(self._method, "unary_stream")
         self.stream_stream = partial(self._method, "stream_stream")
         self.get_state = channel.get_state
         self.wait_for_state_change = channel.wait_for_state_change
         self.channel_ready = channel.channel_ready
-        self._streams: dict[Any, None] = {}
 
     def _method(self, kind: str, method: str, *codec: Any, **named_codec: Any) -> Callable[..., Any]:
         def call(*request: Any, metadata: Iterable[tuple[str, Any]] | None = None, **options: Any) -> Any:
             addressee = self._addressee()
-            path = path_for(addressee, method)
-            invoke = getattr(self._channel, kind)(path, *codec, **named_codec)
+            invoke = getattr(self._channel, kind)(path_for(addressee, method), *codec, **named_codec)
             made = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
             if kind == "unary_unary":
-                return made if path == method else _UnaryCall(made, addressee)
+                return _UnaryCall(made, partial(self._on_error, addressee))
             self._streams[made] = None
-            made.add_done_callback(lambda _: self._streams.pop(made, None))
+            made.add_done_callback(partial(self._on_stream_end, addressee))
             return made
 
         return call
+
+    def _on_error(self, addressee: Addressee, error: grpc.aio.AioRpcError) -> None:
+        self._note_end(addressee, error.code(), error.trailing_metadata())
+        if is_complete(addressee.cluster_uuid) and _is_unserved(error.code(), error.trailing_metadata()):
+            text = f"another program has the address of {addressee}"
+            details = grpc.aio.Metadata((DETAILS_KEY, to_status(wrong_addressee(text)).SerializeToString()))
+            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), details, text) from error
+
+    def _on_stream_end(self, addressee: Addressee, stream: Any) -> None:
+        async def read_end() -> None:
+            self._note_end(addressee, await stream.code(), await stream.trailing_metadata())
+
+        self._streams.pop(stream, None)
+        if not stream.cancelled():
+            task = asyncio.get_running_loop().create_task(read_end())
+            self._reading_ends.add(task)
+            task.add_done_callback(self._reading_ends.discard)
+
+    def _note_end(self, addressee: Addressee, code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> None:
+        if _is_refused(trailing) or (is_complete(addressee.cluster_uuid) and _is_unserved(code, trailing)):
+            self.has_met_stranger = True
 
     async def close(self, grace: float | None = None) -> None:
         """Cancel the streams at once, and the other calls after `grace` seconds.
@@ -176,5 +211,5 @@ class _AddressedChannel:
 
 
 def addressed(channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> grpc.aio.Channel:
-    """Return a channel whose calls name whom `addressee` returns at their time. Closing it closes `channel`."""
-    return cast("grpc.aio.Channel", _AddressedChannel(channel, addressee))
+    """Return an AddressedChannel, as the type that stubs take. Closing it closes `channel`."""
+    return cast("grpc.aio.Channel", AddressedChannel(channel, addressee))

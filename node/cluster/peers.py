@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import grpc
 
@@ -12,12 +12,15 @@ from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.keepalive import FIXED_WINDOW, RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
-from penstock.raft.addressee import Addressee, addressed
+from penstock.raft.addressee import AddressedChannel, Addressee, addressed
 from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
 FAILING_S = 2.0
-"""A channel that cannot connect is replaced at this age: gRPC pauses up to 2 minutes over a name that is unknown."""
+"""A channel that cannot connect, or has reached a stranger, is replaced at this age, so that its name is looked up.
+
+gRPC pauses up to 2 minutes over a name that is unknown, and never asks for one to which it is connected.
+"""
 GREETING_S = 0.1
 CONNECT_MS = 500
 """How long one attempt to connect may take: more than a busy node needs until it greets."""
@@ -119,7 +122,11 @@ class _Open(NamedTuple):
         if peer != self.peer:
             return False
         state = self.channel.get_state()
-        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and loop_s() - self.opened_s > FAILING_S:
+        is_failing = (
+            state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+            or cast("AddressedChannel", self.channel).has_met_stranger
+        )
+        if is_failing and loop_s() - self.opened_s > FAILING_S:
             return False
         return state is grpc.ChannelConnectivity.READY or credentials is self.credentials
 

@@ -1,12 +1,15 @@
 """Which calls between nodes are refused, and what their callers hear. Over real gRPC."""
 
+import asyncio
 import contextlib
 
 import grpc
 import pytest
 
+from penstock.node.cluster import peers
 from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
 from penstock.node.services.server import new_server
+from penstock.node.settings.config import Endpoint
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome
@@ -114,3 +117,24 @@ async def test_a_stranger_serves_nothing_and_the_caller_hears_that_nothing_happe
     assert served == []
     assert refused.value.outcome is Outcome.RETRIABLE
     assert WRONG_ADDRESSEE in refused.value.metadata
+
+
+@pytest.mark.parametrize("kind", ["unary", "stream"])
+@pytest.mark.parametrize(("own", "cluster_uuid"), [(Addressee("c", "upgraded:", 2), "upgraded:"), (OLDER, "a")])
+async def test_a_channel_that_has_reached_a_stranger_is_replaced(own, cluster_uuid, kind, monkeypatch):
+    """gRPC looks a name up again only when it cannot connect, and a stranger lets it connect."""
+    monkeypatch.setattr(peers, "FAILING_S", -1.0)
+    meant = Addressee("c", cluster_uuid, 1)
+    async with listener(own) as (to_stranger, _), listener(meant) as (to_meant, served):
+        opened, peer = iter((to_stranger, to_meant)), peers.Peer(Endpoint("name", 1))
+        channels = peers.PeerChannels(lambda _: peer, lambda _: meant, lambda *_: next(opened))
+        async with asyncio.timeout(60):
+            while not served:
+                channel = channels.present(1)
+                with contextlib.suppress(grpc.aio.AioRpcError):
+                    if kind == "unary":
+                        await channel.unary_unary(OTHER_PATH)(b"x")
+                    else:
+                        await channel.unary_stream("/service/Stream")(b"x").read()
+        assert channels.present(1) is channel
+        await channels.close()
