@@ -14,7 +14,7 @@ from penstock.chaos.cluster import Action
 from penstock.chaos.faults.base import FaultError, Site
 from penstock.chaos.faults.targets import POLL_S, running
 from penstock.client import ClusterDescription, PartitionDescription
-from penstock.internal.v1 import controller_pb2, controller_pb2_grpc, metadata_pb2
+from penstock.internal.v1 import controller_pb2, controller_pb2_grpc, metadata_pb2, raft_pb2
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -29,7 +29,7 @@ JOINED_TIMEOUT_S = 60.0
 """How long a node may take to register after its start."""
 DRAINED_TIMEOUT_S = 120.0
 """How long draining a node may take."""
-_AGAIN = {Reason.NO_CONTROLLER, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED}
+_AGAIN = {Reason.NO_CONTROLLER, Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED}
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,10 +172,11 @@ async def _accepted(
     try:
         async with asyncio.timeout(ACCEPTED_TIMEOUT_S):
             while True:
-                controller = await site.roles.controller()
+                described = await site.roles.describe()
+                controller = None if described is None else described.controller
                 address = None if controller is None else site.cluster.peer_address(controller)
-                if address is not None:
-                    answer = await _ask(address, request)
+                if described is not None and address is not None:
+                    answer = await _ask(address, _for_controller(described), request)
                     if not isinstance(answer, PenstockError):
                         return answer
                     last = str(answer)
@@ -184,14 +185,24 @@ async def _accepted(
         raise FaultError(f"no controller accepted within {ACCEPTED_TIMEOUT_S:g} s: {last}") from error
 
 
+def _for_controller(cluster: ClusterDescription) -> tuple[tuple[str, bytes], ...]:
+    """Return the metadata that says whom a call is for. A cluster without a UUID needs none."""
+    if not cluster.cluster_uuid:
+        return ()
+    addressee = raft_pb2.Addressee(
+        cluster_id=cluster.cluster_id, cluster_uuid=cluster.cluster_uuid, node_id=cluster.controller or 0
+    )
+    return (("penstock-addressee-bin", addressee.SerializeToString()),)
+
+
 async def _ask(
-    address: str, request: controller_pb2.ReassignPartitionsRequest
+    address: str, metadata: tuple[tuple[str, bytes], ...], request: controller_pb2.ReassignPartitionsRequest
 ) -> controller_pb2.ReassignPartitionsResponse | PenstockError:
     """Ask one node. Errors after which a retry may help are returned; others are raised as FaultError."""
     async with grpc.aio.insecure_channel(address) as channel:
         stub = controller_pb2_grpc.ControllerServiceStub(channel)
         try:
-            return await stub.ReassignPartitions(request, timeout=ASK_TIMEOUT_S)
+            return await stub.ReassignPartitions(request, timeout=ASK_TIMEOUT_S, metadata=metadata)
         except grpc.aio.AioRpcError as error:
             told = from_call(error)
             if told.reason in _AGAIN:
