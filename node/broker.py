@@ -18,7 +18,7 @@ from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.applied import OtherNodes
 from penstock.node.cluster.clock_trust import ClockTrust
 from penstock.node.cluster.controller import Controller, ControllerClient
-from penstock.node.cluster.peers import Peer, PeerChannels, lost_nodes
+from penstock.node.cluster.peers import FOR_RECORDS, Peer, PeerChannels, lost_nodes
 from penstock.node.cluster.producer_ids import ProducerIds
 from penstock.node.cluster.session import Session
 from penstock.node.cluster.session.registration import registration
@@ -49,6 +49,7 @@ from penstock.node.services.server import Health, ListenError
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.machine import MetadataMachine
@@ -219,7 +220,7 @@ class Broker:
 
     def _compose(self, stack: contextlib.AsyncExitStack) -> None:
         config, limits, platform = self.config, self.config.limits, self._platform
-        self._peers, writing, reading = (self._new_channels(stack) for _ in range(3))
+        self._peers, writing, reading = (self._new_channels(stack, options) for options in ((), FOR_RECORDS, ()))
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
         self._client = ControllerClient(
             config.node_id,
@@ -310,12 +311,13 @@ class Broker:
         )
         stack.callback(self._transactions.close)
 
-    def _new_channels(self, stack: contextlib.AsyncExitStack) -> PeerChannels:
+    def _new_channels(self, stack: contextlib.AsyncExitStack, overrides: ChannelOptions) -> PeerChannels:
         """Return new connections to the other nodes.
 
         Records of clients have connections of their own: on a slow network, heartbeats would wait behind them.
         """
-        channels = PeerChannels(self._find_peer, self._raft.addressee, self._platform.channel, self._peer_credentials)
+        open_channel = partial(self._platform.channel, overrides=overrides)
+        channels = PeerChannels(self._find_peer, self._raft.addressee, open_channel, self._peer_credentials)
         stack.push_async_callback(channels.close)
         return channels
 

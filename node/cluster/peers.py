@@ -10,7 +10,14 @@ import grpc
 
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
-from penstock.protocol.keepalive import FIXED_WINDOW, RESOLVE_AGAIN_MS, keepalive_options
+from penstock.protocol.keepalive import (
+    BETWEEN_NODES,
+    FIXED_WINDOW,
+    RESOLVE_AGAIN_MS,
+    ChannelOptions,
+    keepalive_options,
+    overridden,
+)
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.raft.addressee import AddressedChannel, Addressee, addressed
 from penstock.raft.metadata.image import MetadataImage
@@ -27,7 +34,7 @@ CONNECT_MS = 500
 KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 CHANNEL_OPTIONS = (
-    *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
+    *overridden(keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS), BETWEEN_NODES),
     *FIXED_WINDOW,
     ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
@@ -39,14 +46,20 @@ CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # a proxy's refusal would pass for a dead node
 )
 
+FOR_RECORDS: ChannelOptions = (("grpc.keepalive_timeout_ms", 30_000),)
+"""For channels that send megabytes. The timeout also ends a connection whose window a slow proxy keeps shut so long."""
+
 OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
 
 
-def channel_to(endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None) -> grpc.aio.Channel:
+def channel_to(
+    endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None, overrides: ChannelOptions = ()
+) -> grpc.aio.Channel:
     """Open a new channel, with TLS if there are credentials. The caller closes it."""
+    options = overridden(CHANNEL_OPTIONS, overrides)
     if credentials is None:
-        return grpc.aio.insecure_channel(str(endpoint), CHANNEL_OPTIONS)
-    return grpc.aio.secure_channel(str(endpoint), credentials, CHANNEL_OPTIONS)
+        return grpc.aio.insecure_channel(str(endpoint), options)
+    return grpc.aio.secure_channel(str(endpoint), credentials, options)
 
 
 async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:

@@ -29,6 +29,7 @@ from penstock.node.services.subscriptions.relayed import reading_of_metadata, re
 from penstock.node.services.topic_service import TopicService
 from penstock.node.services.undraining import Undraining
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.keepalive import BETWEEN_NODES
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2_grpc, schema_service_pb2_grpc, topic_service_pb2_grpc
 
@@ -45,7 +46,7 @@ class GrpcServers:
             QuotaInterceptor(parts.quotas),
         )
         addressee = AddresseeCheck(lambda: parts.raft.addressee(parts.config.node_id))
-        self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee))
+        self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), BETWEEN_NODES)
         self._peer_services = at_both_paths(self.peer)
         self.client = parts.platform.server(interceptors)
         reader = MetadataReader(parts.view, parts.has_served)

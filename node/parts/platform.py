@@ -25,6 +25,7 @@ from penstock.node.process.usage import open_files
 from penstock.node.schemas.checker import Checker, CheckerProcess
 from penstock.node.services.server import new_server
 from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
 from penstock.storage import Committer, Log, Outcome, Store, StoreOptions, Write, Writer
 from penstock.storage.compaction_run import Task
@@ -117,13 +118,17 @@ class Platform:
 
     # ---- network
 
-    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = ()) -> grpc.aio.Server:
-        """Return a gRPC server that does not listen yet."""
-        return new_server(interceptors)
+    def server(
+        self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = ()
+    ) -> grpc.aio.Server:
+        """Return a gRPC server that does not listen yet. `overrides`: options in which it differs from others."""
+        return new_server(interceptors, overrides)
 
-    def channel(self, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None) -> grpc.aio.Channel:
+    def channel(
+        self, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None, overrides: ChannelOptions = ()
+    ) -> grpc.aio.Channel:
         """Open a channel to another node's peer listener, with TLS if there are credentials. The caller closes it."""
-        return channel_to(endpoint, credentials)
+        return channel_to(endpoint, credentials, overrides)
 
     async def refuses(self, endpoint: Endpoint | None) -> bool:
         """Whether the address refuses connections right now."""

@@ -13,7 +13,7 @@ from grpc_reflection.v1alpha import reflection
 from penstock.node.services.interceptors import AskedOnce
 from penstock.node.services.status import StatusInterceptor
 from penstock.node.settings.config import Endpoint
-from penstock.protocol.keepalive import FIXED_WINDOW, keepalive_options
+from penstock.protocol.keepalive import FIXED_WINDOW, ChannelOptions, keepalive_options, overridden
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.v1 import (
     access_service_pb2,
@@ -72,9 +72,12 @@ class ListenError(Exception):
     """The node cannot listen on an address."""
 
 
-def new_server(interceptors: Sequence[grpc.aio.ServerInterceptor] = ()) -> grpc.aio.Server:
+def new_server(
+    interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = ()
+) -> grpc.aio.Server:
     """Return a server with the node's limits, which maps errors to statuses, also those of further interceptors."""
-    return grpc.aio.server(interceptors=(AskedOnce((StatusInterceptor(), *interceptors)),), options=SERVER_OPTIONS)
+    options = overridden(SERVER_OPTIONS, overrides)
+    return grpc.aio.server(interceptors=(AskedOnce((StatusInterceptor(), *interceptors)),), options=options)
 
 
 def listen(

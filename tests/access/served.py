@@ -23,9 +23,9 @@ class _Recording(Platform):
     def catch_signals(self, stop: Any) -> None:
         """Leave the signals to the tests."""
 
-    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = ()) -> grpc.aio.Server:
+    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
         """Return a server that does not listen yet."""
-        server, methods = super().server(interceptors), set[str]()
+        server, methods = super().server(interceptors, overrides), set[str]()
         add, start = server.add_generic_rpc_handlers, server.start
         self.served.append(methods)
 

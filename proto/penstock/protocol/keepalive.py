@@ -12,6 +12,8 @@ RESOLVE_AGAIN_MS = 1_000
 PING_TIMEOUT_MS = 12_000
 """A connection ends when a ping has no answer for so long, whatever else arrives. On a slow link the ping or its
 answer waits behind all data that was written before, so this is also the longest queue that a healthy link may have."""
+BETWEEN_NODES: ChannelOptions = (("grpc.http2.ping_timeout_ms", 60_000),)
+"""In place of PING_TIMEOUT_MS. Sessions notice a frozen node, and nobody can shorten the queues between nodes."""
 WINDOW_BYTES = 4 * 1024 * 1024
 """The flow-control window that gRPC chooses by itself, unless more than half of it is under way at a time."""
 FIXED_WINDOW: ChannelOptions = (
@@ -35,3 +37,8 @@ def keepalive_options(time_ms: int, timeout_ms: int) -> ChannelOptions:
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     )
+
+
+def overridden(options: ChannelOptions, overrides: ChannelOptions) -> ChannelOptions:
+    """Return the options, with the values of `overrides` where both have one."""
+    return tuple((dict(options) | dict(overrides)).items())

@@ -26,6 +26,7 @@ from penstock.node.services.status import StatusInterceptor
 from penstock.node.settings.config import Endpoint, Limits, NodeConfig
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.protocol.kafka_batch import header_of_kafka, with_append_time
+from penstock.protocol.keepalive import overridden
 from penstock.protocol.payload import to_kafka
 from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
 from penstock.raft.journal import RaftJournal
@@ -241,13 +242,19 @@ class SimPlatform(Platform):
         raft.has_real_transport = self._machine.world.options.real_transport
         return self._machine.watch_raft(raft)
 
-    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = ()) -> grpc.aio.Server:
+    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
         guards = (StatusInterceptor(), *interceptors)
-        server = SimServer(self._machine.world.network, self._machine.host, guards, servers.SERVER_OPTIONS)
+        server = SimServer(
+            self._machine.world.network, self._machine.host, guards, overridden(servers.SERVER_OPTIONS, overrides)
+        )
         return cast("grpc.aio.Server", server)
 
-    def channel(self, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None) -> grpc.aio.Channel:
-        channel = SimChannel(self._machine.world.network, self._machine.host, str(endpoint), peers.CHANNEL_OPTIONS)
+    def channel(
+        self, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None, overrides: Any = ()
+    ) -> grpc.aio.Channel:
+        channel = SimChannel(
+            self._machine.world.network, self._machine.host, str(endpoint), overridden(peers.CHANNEL_OPTIONS, overrides)
+        )
         return cast("grpc.aio.Channel", channel)
 
     async def refuses(self, endpoint: Endpoint | None) -> bool:

@@ -87,10 +87,10 @@ class _Witness(grpc.aio.ServerInterceptor):
 
 
 class _StrangerPlatform(SimPlatform):
-    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = ()) -> grpc.aio.Server:
+    def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
         machine: Any = self._machine
         witness = _Witness(machine.world, () if machine.is_namesake else GREETING_STREAMS)
-        return super().server((*interceptors, witness))
+        return super().server((*interceptors, witness), overrides)
 
 
 class Stranger(Machine):
