@@ -8,8 +8,8 @@ The coordinator keeps three sets: what the member has `named`, what it was `told
 soon. `pending` is `may_read - named`; `wanted` is what the group has for it. The first row that applies counts:
 
     state        when                     the answer tells          the wait ends, if the member says nothing
-    UNKNOWN      no full request came     nothing                   every other answer is an error, to which clients
-                 by this connection                                 reply with a full request
+    UNKNOWN      a new connection, and    nothing                   every other answer is an error, to which clients
+                 it may have missed news                            reply with a full request
     REVOKING     named - told             the same again            by the rebalance timeout: it must speak
     OUTDATED     named - wanted           told & wanted             at once: it is REVOKING
     WITHDRAWING  pending - wanted         pending, with and         one of the two is news to it, so it speaks; else
@@ -97,15 +97,19 @@ class ConsumerMember:
     named: Partitions = frozenset()
     told: Partitions = frozenset()
     connection: int | None = None
-    """That of the latest full request."""
+    """That of the latest heartbeat that was not UNKNOWN."""
     waited: int = 0
     """Heartbeats since the member has last named something else or got more, while there was something to wait for."""
     held_back: Partitions = frozenset()
     """Those granted after the epoch that it keeps: a commit may mean a deleted topic of the same name."""
 
     def is_unknown(self, beat: Heartbeat) -> bool:
-        """Return whether requests or answers may have been lost since the member last said everything."""
-        return not beat.is_full and beat.connection != self.connection
+        """Return whether requests or answers may have been lost since the member last said everything.
+
+        One that has named all that it was told has missed nothing. It is not asked: franz-go 1.20 would start afresh.
+        """
+        is_settled = self.connection is not None and self.named == self.told == self.may_read
+        return not beat.is_full and not is_settled and beat.connection != self.connection
 
     def on_heartbeat(self, beat: Heartbeat, view: MemberView, topics: Container[bytes]) -> Answer:
         """Take a heartbeat. `topics`: the ids of those that exist."""
@@ -116,15 +120,17 @@ class ConsumerMember:
             self.may_read, self.waited = may_read, self.waited + 1
             released = sorted(view.revoked - may_read)
             return Answer(released, beat.epoch, BUSY_INTERVAL_MS, asks_for_all=self.waited % 2 == 0)
+        former = self.named
         if beat.named is not None:
             may_read = self._narrowed(may_read, beat, beat.named, owned)
+        self.connection = beat.connection
         told = self._assignment(may_read - self.named, wanted, owned)
         if self.named - owned:  # of a deleted topic
             told &= self.named
         is_news = told != self.told or beat.is_full
         is_busy = told != wanted or not view.is_whole
         self.waited = self.waited + 1 if is_busy and told <= may_read else 0
-        revokes = (self.told & self.named) - told
+        revokes = ((self.told & self.named) | (self.named - former)) - told
         self.told, self.may_read = told, may_read | told
         keeps_epoch = beat.epoch > 0 and any(one.topic_id not in topics for one in may_read)
         epoch = beat.epoch if keeps_epoch else view.number
@@ -149,7 +155,6 @@ class ConsumerMember:
             self.told = named
         elif beat.resubscribes and beat.is_full and has_got_answer:
             self.told -= former - named  # franz-go drops a topic by itself, and says no more about it
-        self.connection = beat.connection
         if named != former:
             self.waited = 0
         if has_got_answer and (named != former or not beat.is_full):

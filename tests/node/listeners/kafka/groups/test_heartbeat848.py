@@ -1,6 +1,7 @@
 """Members of KIP-848, heartbeat by heartbeat, at the real handler. test_model848.py tries all orders."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +11,14 @@ from penstock.node.listeners.kafka.classic_apis import join_group
 from penstock.node.listeners.kafka.commits import offset_commit
 from penstock.node.listeners.kafka.consumer_apis import consumer_group_heartbeat
 from penstock.node.listeners.kafka.errors import Code
-from penstock.node.listeners.kafka.heartbeat848 import BUSY_INTERVAL_MS, CALM_INTERVAL_MS, PATIENCE, TURN
+from penstock.node.listeners.kafka.heartbeat848 import (
+    BUSY_INTERVAL_MS,
+    CALM_INTERVAL_MS,
+    PATIENCE,
+    TURN,
+    ConsumerMember,
+    Heartbeat,
+)
 from penstock.node.listeners.kafka.member_view import generation_of
 from penstock.node.listeners.kafka.members import KafkaMembers
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
@@ -22,6 +30,7 @@ from penstock.node.listeners.kafka.messages.offset_commit import (
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
+from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.metadata import GROUP, create, metadata, move_leadership
 from tests.node.coordinators.group.membership.stand import Stand, turns
 from tests.node.listeners.kafka.groups.test_apis import BEAT, JOIN, RANGE, Client
@@ -342,3 +351,24 @@ async def test_a_consumer_that_a_late_change_has_added_beside_them_gets_nothing_
     group.stand.members.opaque_members = lambda _: 1
     assert await member.join() == Code.INCONSISTENT_GROUP_PROTOCOL
     assert group.stand.members.serving_core(GROUP).on_opaque_join() == []
+
+
+async def test_a_settled_member_gets_no_error_for_a_new_connection(group):
+    """franz-go 1.20 gives up all its partitions at that error."""
+    member = await group.settled("member", "ab")
+    member.client = group.connect()
+    assert [await member.beat() for _ in range(4)] == ["ab"] * 4
+    heir = await group.joined("heir", "b")
+    assert (await member.beat(), await member.beat("a"), await heir.beat()) == ("a", "a", "b")
+
+
+@pytest.mark.parametrize("beats", [1, TURN + 1])
+def test_who_names_a_withdrawn_partition_in_either_turn_gets_its_whole_rebalance_timeout(beats):
+    a, b = GroupPartition(b"a", 0), GroupPartition(b"b", 0)
+    member = ConsumerMember(frozenset({a, b}), frozenset({a}), frozenset({a, b}), connection=1)
+    view = SimpleNamespace(partitions={a: 1}, revoked=frozenset({b}), is_whole=True, number=2)
+    for _ in range(beats):
+        member.on_heartbeat(Heartbeat(1, 2), view, {b"a", b"b"})
+    naming = Heartbeat(1, 2, frozenset({a, b}))
+    assert member.on_heartbeat(naming, view, {b"a", b"b"}).revokes == {b}
+    assert member.on_heartbeat(naming, view, {b"a", b"b"}).revokes == set()
