@@ -7,7 +7,9 @@ from importlib import resources
 from pathlib import Path
 
 ROOT = Path(__file__).parent
-RELEASED = ROOT.parent / "tests" / "released" / "recorded" / "messages.binpb"
+RECORDED = ROOT.parent / "tests" / "released" / "recorded"
+RELEASED = RECORDED / (RECORDED / "releases.txt").read_text().split()[-1] / "messages.binpb"
+"""The messages of the latest release, which has all that the earlier ones had."""
 GENERATED = ("*_pb2.py", "*_pb2.pyi", "*_pb2_grpc.py", "*_pb2_grpc.pyi")
 
 
@@ -26,7 +28,7 @@ def generate(out: Path) -> None:
 
 
 def lint() -> int:
-    """Run buf's rules over our files, and compare them with those of the first release. Return the exit code."""
+    """Run buf's rules over our files, and compare them with those of the latest release. Return the exit code."""
     buf = str(Path(sys.executable).parent / "buf")
     commands = ([buf, "lint"], [buf, "breaking", "--against", str(RELEASED)])
     return max(subprocess.run(command, check=False, cwd=ROOT).returncode for command in commands)  # noqa: S603
