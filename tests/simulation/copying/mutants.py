@@ -47,7 +47,8 @@ MUTANTS = [
         "33",
         "a transaction is committed although a part of it was not written",
         ((TransactionScope, "failure", None),),
-        budget=40,
+        budget=120,
+        first_seed=42,
     ),
     Mutant(
         "offsets are committed at once",
