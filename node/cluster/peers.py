@@ -34,7 +34,7 @@ CONNECT_MS = 500
 KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 CHANNEL_OPTIONS = (
-    *overridden(keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS), BETWEEN_NODES),
+    *keepalive_options(KEEPALIVE_TIME_MS, KEEPALIVE_TIMEOUT_MS),
     *FIXED_WINDOW,
     ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
@@ -46,8 +46,8 @@ CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # a proxy's refusal would pass for a dead node
 )
 
-FOR_RECORDS: ChannelOptions = (("grpc.keepalive_timeout_ms", 30_000),)
-"""For channels that send megabytes. The timeout also ends a connection whose window a slow proxy keeps shut so long."""
+FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 30_000))
+"""For channels that send megabytes. The socket's timeout also counts while a slow proxy keeps the window shut."""
 
 OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
 

@@ -13,7 +13,7 @@ PING_TIMEOUT_MS = 12_000
 """A connection ends when a ping has no answer for so long, whatever else arrives. On a slow link the ping or its
 answer waits behind all data that was written before, so this is also the longest queue that a healthy link may have."""
 BETWEEN_NODES: ChannelOptions = (("grpc.http2.ping_timeout_ms", 60_000),)
-"""In place of PING_TIMEOUT_MS. Sessions notice a frozen node, and nobody can shorten the queues between nodes."""
+"""In place of PING_TIMEOUT_MS, for the side that sends records to another node: nobody can shorten that queue."""
 WINDOW_BYTES = 4 * 1024 * 1024
 """The flow-control window that gRPC chooses by itself, unless more than half of it is under way at a time."""
 FIXED_WINDOW: ChannelOptions = (
