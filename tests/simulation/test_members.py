@@ -1,4 +1,4 @@
-"""Groups of Java's, librdkafka's and franz-go's consumers: they come to rest, and show their deliberate bugs."""
+"""Groups of the consumers of Kafka's libraries: they come to rest, and show their deliberate bugs."""
 
 from collections import Counter
 
@@ -6,6 +6,7 @@ import pytest
 
 from tests.simulation import members
 from tests.simulation.members import mutants
+from tests.simulation.members.kafka_python import KafkaPython
 from tests.simulation.members.world import CLASSICS, CONSUMERS
 
 SEEDS = 60
@@ -19,7 +20,7 @@ def test_no_partition_has_two_owners_or_stays_unread_and_no_healthy_member_is_re
         result = members.run(seed)
         assert result.failure is None, f"replay: make replay WORLD=members SEED={seed}"
         facts.update(result.facts)
-    libraries = [library.__name__ for library in CONSUMERS + CLASSICS]
+    libraries = [library.__name__ for library in (*CONSUMERS, *CLASSICS, KafkaPython)]
     assert all(facts[what] for what in (*libraries, "moves", "late arrivals", "mute", "stalls", "removals")), facts
 
 

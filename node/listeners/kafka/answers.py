@@ -115,7 +115,6 @@ ANSWERS: dict[str, Answers] = {
             _C.REBALANCE_IN_PROGRESS,
             _C.UNKNOWN_MEMBER_ID,
             _C.MEMBER_ID_REQUIRED,
-            _C.ILLEGAL_GENERATION,  # only for one that keeps its partitions with a new id, as Java's client does not
         ),
         (
             _C.INVALID_REQUEST,

@@ -11,7 +11,7 @@ from penstock.node.guard.access.call_rules import GROUP
 from penstock.node.listeners.kafka import opaque
 from penstock.node.listeners.kafka.answers import expected
 from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.consumer_protocol import read_subscription, write_assignment
+from penstock.node.listeners.kafka.consumer_protocol import Partitions, read_subscription, write_assignment
 from penstock.node.listeners.kafka.errors import Code
 from penstock.node.listeners.kafka.group_errors import join_code, member_code
 from penstock.node.listeners.kafka.join_requests import (
@@ -64,13 +64,22 @@ MEMBER_ID_REQUIRED_SINCE = 4
 NO_GENERATION = 0
 """Tells a member that the coordinator has changed while it joined. The group may have it already, so it must keep its
 id, which some clients forget after an error (KafkaJS): then nobody would read its partitions for a session timeout. Its
-SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS, so that it joins again."""
+SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS, so that it joins again. See also `_before_admission`."""
+_GIVEN, _UNASSIGNED = f"{__name__}.given", f"{__name__}.unassigned"
+"""In a connection's state: the id of a process that names partitions without being a member, when it has been told
+that id, and when its SyncGroup is due."""
 MEMBERS_SINCE = 3
 """From this version on, LeaveGroup names several members."""
 
 
 def _code(api: str, error: PenstockError) -> Code:
     return expected(api, error, member_code(error, is_classic=True))
+
+
+def _code_in(generation: int, api: str, error: PenstockError) -> Code:
+    """Who was told NO_GENERATION may be no member yet. It must join again, with the same id."""
+    code = _code(api, error)
+    return Code.REBALANCE_IN_PROGRESS if code == Code.UNKNOWN_MEMBER_ID and generation == NO_GENERATION else code
 
 
 def _join_code(error: PenstockError) -> Code:
@@ -86,8 +95,8 @@ async def join_group(request: JoinGroupRequest, context: Context) -> JoinGroupRe
     is_member = bool(request.member_id)
     if code == Code.NONE and not is_member:
         request = request._replace(member_id=new_member_id(context.client_id, str(uuid.uuid4())))
-    if code == Code.NONE and context.version >= MEMBER_ID_REQUIRED_SINCE:
-        code = _id_refusal(request, context, is_member=is_member)
+    if code == Code.NONE and (answer := _before_admission(request, context, is_member=is_member)) is not None:
+        return answer
     if code == Code.NONE:
         try:
             return await _dispatch(request, context, is_member=is_member)
@@ -113,31 +122,39 @@ def _refusal(request: JoinGroupRequest, context: Context) -> Code:
     return Code.NONE
 
 
-def _id_refusal(request: JoinGroupRequest, context: Context, *, is_member: bool) -> Code:
-    """Tell a new member its id before it joins, so that a lost answer leaves no member behind (KIP-394).
+def _before_admission(request: JoinGroupRequest, context: Context, *, is_member: bool) -> JoinGroupResponse | None:
+    """Return the answer to a process that may not join yet, or None.
 
-    A static one needs that only if it has dropped its id and still reads. Such a member must drop its partitions too,
-    and after UNKNOWN_MEMBER_ID it would ask the same for ever. Java's client and librdkafka drop them when they are
-    told a new id. franz-go does after ILLEGAL_GENERATION, which would end Java's consumer if it came first.
+    A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static one needs that
+    only if it has dropped its id and still names partitions.
+
+    Nobody is admitted with partitions: others may have read on, or have them now. After UNKNOWN_MEMBER_ID it would ask
+    the same for ever. Java's client and librdkafka drop them when they are told a new id. Whoever names them even then
+    (franz-go, kafka-python) gets a rebalance of its own, outside the group, that assigns it nothing (KIP-429). It joins
+    again when it has revoked them, or after its next heartbeat. Its commits are refused meanwhile.
     """
-    state = context.connection.state
-    if is_member:
-        has_new_id = state.pop(__name__, None) == request.member_id
-        return Code.ILLEGAL_GENERATION if has_new_id and _still_reads(request) else Code.NONE
-    if _still_reads(request):
-        state[__name__] = request.member_id
-    elif request.group_instance_id is not None:
-        return Code.NONE
-    return Code.MEMBER_ID_REQUIRED
+    state, protocol = context.connection.state, _consumer_protocol(request)
+    if is_member and state.pop(_GIVEN, None) != request.member_id:
+        return None
+    needs_id = not is_member and context.version >= MEMBER_ID_REQUIRED_SINCE
+    if protocol is not None and _names_partitions(protocol):
+        state[_GIVEN if needs_id else _UNASSIGNED] = request.member_id
+        if not needs_id:
+            return _joined(request, protocol, NO_GENERATION)
+    elif not needs_id or request.group_instance_id is not None:
+        return None
+    return opaque.refused(Code.MEMBER_ID_REQUIRED, request)
 
 
-def _still_reads(request: JoinGroupRequest) -> bool:
+def _consumer_protocol(request: JoinGroupRequest) -> JoinGroupRequestProtocol | None:
+    """Return the protocol by which the server assigns; None: the members do."""
+    return known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
+
+
+def _names_partitions(protocol: JoinGroupRequestProtocol) -> bool:
     """Return whether a consumer names partitions as its own."""
-    protocol = known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
     try:
-        return protocol is not None and any(
-            indexes for _, indexes in read_subscription(protocol.metadata).owned_partitions
-        )
+        return any(indexes for _, indexes in read_subscription(protocol.metadata).owned_partitions)
     except MalformedError:  # the join will say it
         return False
 
@@ -147,7 +164,7 @@ async def _dispatch(request: JoinGroupRequest, context: Context, *, is_member: b
     check_texts(request.member_id, request.group_instance_id, context.client_id)
     await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
     _check_in_turn(request, context)
-    protocol = known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
+    protocol = _consumer_protocol(request)
     if protocol is None:
         return await opaque.join(request, context, is_member=is_member)
     return await _join(request, protocol, context)
@@ -180,6 +197,10 @@ async def _join(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, c
         if _join_code(error) != Code.NOT_COORDINATOR:
             raise
         generation = NO_GENERATION
+    return _joined(request, protocol, generation)
+
+
+def _joined(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, generation: int) -> JoinGroupResponse:
     return JoinGroupResponse(
         generation_id=generation, protocol_type=CONSUMER, protocol_name=protocol.name, member_id=request.member_id
     )
@@ -218,6 +239,8 @@ def _check_instance(request: SyncGroupRequest | HeartbeatRequest, context: Conte
 
 async def sync_group(request: SyncGroupRequest, context: Context) -> SyncGroupResponse:
     """Tell a member its partitions."""
+    if context.connection.state.pop(_UNASSIGNED, None) == request.member_id and request.generation_id == NO_GENERATION:
+        return _synced(request, {})
     try:
         _check_instance(request, context)
         if opaque.is_opaque(request.group_id, context):
@@ -227,16 +250,15 @@ async def sync_group(request: SyncGroupRequest, context: Context) -> SyncGroupRe
         member = members.heard(request.member_id, context.connection)
         told = member.classic.on_sync(request.generation_id, members.view(member))
     except PenstockError as error:
-        code = _code("SyncGroup", error)
-        if code != Code.UNKNOWN_MEMBER_ID or request.generation_id != NO_GENERATION:
-            return SyncGroupResponse(error_code=code)
-        told = None
+        return SyncGroupResponse(error_code=_code_in(request.generation_id, "SyncGroup", error))
     if told is None:
         return SyncGroupResponse(error_code=Code.REBALANCE_IN_PROGRESS)
+    return _synced(request, indexes_by_name(told, context.services.image))
+
+
+def _synced(request: SyncGroupRequest, told: Partitions) -> SyncGroupResponse:
     return SyncGroupResponse(
-        protocol_type=request.protocol_type,
-        protocol_name=request.protocol_name,
-        assignment=write_assignment(indexes_by_name(told, context.services.image)),
+        protocol_type=request.protocol_type, protocol_name=request.protocol_name, assignment=write_assignment(told)
     )
 
 
@@ -257,7 +279,7 @@ def _heartbeat_code(request: HeartbeatRequest, context: Context) -> Code:
         member = members.heard(request.member_id, context.connection)
         is_settled = member.classic.is_settled(request.generation_id, members.view(member))
     except PenstockError as error:
-        return _code("Heartbeat", error)
+        return _code_in(request.generation_id, "Heartbeat", error)
     return Code.NONE if is_settled else Code.REBALANCE_IN_PROGRESS
 
 

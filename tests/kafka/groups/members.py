@@ -189,6 +189,13 @@ class Aiokafka(Member):
 class KafkaPython(Member):
     """kafka-python, cooperative."""
 
+    def __init__(self, *arguments: Any, **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        self.member_id = ""
+        """In its latest assignment of partitions."""
+        self.before_poll: Callable[[Any], None] = lambda _: None
+        """Is called with the consumer, in the member's thread."""
+
     def run(self) -> None:
         member = self
 
@@ -198,6 +205,7 @@ class KafkaPython(Member):
 
             def on_partitions_assigned(self, assigned: set[kafka.TopicPartition]) -> None:
                 member.share.add(member.name, {partition.partition for partition in assigned})
+                member.member_id = consumer.group_metadata().member_id
 
         consumer = kafka.KafkaConsumer(
             bootstrap_servers=self.bootstrap,
@@ -210,6 +218,7 @@ class KafkaPython(Member):
         )
         consumer.subscribe([self.share.topic], listener=Listener())
         while not self.must_stop:
+            self.before_poll(consumer)
             for records in consumer.poll(int(POLL_S * 1000)).values():
                 self.read += [record.value for record in records]
             if consumer._coordinator.rejoining:  # else it may forget a join of the leader that outlasts a poll

@@ -3,7 +3,7 @@
 import asyncio
 import gc
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import Any
 
 import pytest
@@ -12,6 +12,7 @@ from penstock.client import Admin, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.reading import POLL_S, create_topic, until
 from tests.kafka.groups.members import KINDS, KafkaPython, Librdkafka, Member, SelfAssigning, Share, confluent_kafka
+from tests.kafka.groups.members import kafka as kafka_python
 
 PARTITIONS = 8
 MOVING = {"NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"}
@@ -129,6 +130,37 @@ async def test_a_restarted_static_member_takes_its_partitions_back_and_moves_no_
                 share.settles(second, other)
                 assert share.of("a2") == had
                 assert "b1" not in share.changes
+
+
+@pytest.mark.parametrize("in_rebalance", [False, True])
+async def test_a_cooperative_kafka_python_member_that_was_removed_joins_again(
+    kafka: DevCluster, in_rebalance: bool
+) -> None:
+    """It goes on naming its former partitions. In a rebalance it also keeps them."""
+    topic = f"removed-{in_rebalance}"
+    share = await shared(kafka, topic)
+    produce(kafka, topic, range(80))
+    admin = kafka_python.KafkaAdminClient(bootstrap_servers=kafka.bootstrap)
+    with closing(admin), KafkaPython("a", f"g-{topic}", share, kafka.bootstrap) as member:
+        await reads([member], 80)
+        former = member.member_id
+
+        def remove(consumer: Any) -> None:
+            member.before_poll = lambda _: None
+            if in_rebalance:
+                consumer._coordinator._disable_heartbeat()  # so that its JoinGroup is the first to hear of it
+                consumer._coordinator.request_rejoin()
+            admin.remove_group_members(member.group, [kafka_python.admin.MemberToRemove(member_id=former)])
+
+        async def is_back() -> bool:
+            member.check()
+            return member.member_id != former
+
+        member.before_poll = remove
+        await until(is_back)
+        share.settles(member)
+        produce(kafka, topic, range(80, 160))
+        await reads([member], 160)
 
 
 async def test_commits_are_the_same_for_clients_of_both_kinds(kafka: DevCluster) -> None:

@@ -1,4 +1,4 @@
-"""Seeded, deterministic lives of a consumer group: the real coordinator, and members of three of Kafka's libraries."""
+"""Seeded, deterministic lives of a consumer group: the real coordinator, and members of four of Kafka's libraries."""
 
 import traceback
 from unittest import mock

@@ -111,7 +111,7 @@ MUTANTS = [
         "no way to drop partitions",
         "members",
         "a member that has dropped its id and kept its partitions is refused for ever",
-        (classic_apis, "_still_reads", "protocol is not None", "False"),
+        (classic_apis, "_before_admission", "_names_partitions(protocol)", "False"),
         first_seed=212,
     ),
     _mutant(

@@ -1,6 +1,6 @@
 """What a consumer's process has whichever library it uses: its program, its connections, and the protocol's messages.
 
-When to send what is the library's part: see java.py, librdkafka.py and franz_go.py. A partition is a topic's name and
+When to send what is the library's part: each has a module, such as java.py. A partition is a topic's name and
 an index. The program has it from the beginning of the callback that gives it to the end of the one that takes it.
 """
 
@@ -31,7 +31,7 @@ from tests.simulation.members.nodes import DisconnectedError, Socket, Violation,
 
 SESSION_S = 45.0
 HEARTBEAT_S = 3.0
-"""Of the classic protocol: the default of all three libraries."""
+"""Of the classic protocol: the default of all these libraries."""
 MAX_POLL_S = 90.0
 """`max.poll.interval.ms`, which is the rebalance timeout."""
 BACKOFF_S = 0.1

@@ -23,6 +23,7 @@ from tests.node.coordinators.group.membership.metadata import GROUP, grow
 from tests.simulation.kernel.scheduler import Scheduler
 from tests.simulation.members.franz_go import FranzGoClassic, FranzGoConsumer
 from tests.simulation.members.java import JavaClassic, JavaConsumer, StreamsMember
+from tests.simulation.members.kafka_python import KafkaPython
 from tests.simulation.members.librdkafka import LibrdkafkaClassic, LibrdkafkaConsumer
 from tests.simulation.members.nodes import LATENCY_S, Cluster, Socket, Violation
 from tests.simulation.members.plan import PLACES
@@ -78,7 +79,10 @@ class World:
             instance_id = f"instance-{name}" if rng.random() < static else None
             settings = Settings(instance_id, rng.random() < 0.4, self._callback_s, self._work_s)
             topics = rng.choice(SUBSCRIPTIONS) if varied else SUBSCRIPTIONS[0]
-            self.places.append(Place(name, rng.choice(libraries), settings, topics))
+            library = rng.choice(libraries)
+            if library is JavaClassic and not settings.is_eager and self.scheduler.rng(f"{name} ported").random() < 0.4:
+                library = KafkaPython
+            self.places.append(Place(name, library, settings, topics))
             self.scheduler.trace(name, self.places[-1].library.__name__, *vars(settings).values())
         self.cluster = Cluster(self.scheduler, self._controller_s)
         self._troubled_until = 0.0

@@ -10,7 +10,7 @@ import pytest
 from penstock.node.coordinators.group.opaque.shell import OpaqueGroups
 from penstock.node.coordinators.group.opaque.state import SavedGroup, SavedMember
 from penstock.node.listeners.kafka.api import Connection, Context, DisconnectError
-from penstock.node.listeners.kafka.classic_apis import heartbeat, join_group, leave_group, sync_group
+from penstock.node.listeners.kafka.classic_apis import NO_GENERATION, heartbeat, join_group, leave_group, sync_group
 from penstock.node.listeners.kafka.commits import offset_commit, offset_delete
 from penstock.node.listeners.kafka.committed import offset_fetch
 from penstock.node.listeners.kafka.consumer_apis import consumer_group_heartbeat
@@ -223,24 +223,43 @@ async def test_a_static_member_that_has_given_up_its_id_was_not_replaced(stand: 
     assert (await client.ask(heartbeat, beat, 4)).error_code == Code.UNKNOWN_MEMBER_ID
 
 
+READING = RANGE._replace(metadata=write_subscription(["t"], {"t": [0, 1]}))
+
+
 @pytest.mark.parametrize("insists", [False, True])
 @pytest.mark.parametrize("instance_id", [None, "i"])
 async def test_a_member_that_has_given_up_its_id_is_told_to_give_up_its_partitions(
     stand: Stand, instance_id: str | None, insists: bool
 ) -> None:
-    """Cooperative members join so. librdkafka gives them up after the first answer, franz-go after the second."""
+    """librdkafka gives them up when it is told a new id, franz-go and kafka-python when it is assigned none."""
     client, join = Client(stand), JOIN._replace(group_instance_id=instance_id)
-    reading = RANGE._replace(metadata=write_subscription(["t"], {"t": [0, 1]}))
-    told = await client.ask(join_group, join._replace(protocols=[reading]))
+    told = await client.ask(join_group, join._replace(protocols=[READING]))
     assert told.error_code == Code.MEMBER_ID_REQUIRED
     join = join._replace(member_id=told.member_id)
     if insists:
-        assert (await client.ask(join_group, join._replace(protocols=[reading]))).error_code == Code.ILLEGAL_GENERATION
+        assert await assigned(client, join._replace(protocols=[READING])) == {}
+        beat = HeartbeatRequest(GROUP, NO_GENERATION, told.member_id, instance_id)
+        assert (await client.ask(heartbeat, beat, 4)).error_code == Code.REBALANCE_IN_PROGRESS
     assert not stand.world.image.groups
     await client.ask(join_group, join)
-    joined = await client.ask(join_group, join._replace(protocols=[reading]))  # now they are its own
-    sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id, instance_id)
-    assert read_assignment((await client.ask(sync_group, sync, 5)).assignment) == {"t": [0, 1, 2, 3]}
+    assert await assigned(client, join._replace(protocols=[READING])) == {"t": [0, 1, 2, 3]}  # now they are its own
+
+
+async def assigned(client: Client, join: JoinGroupRequest, *version: int) -> dict[str, list[int]]:
+    """Join, and return what SyncGroup tells."""
+    joined = await client.ask(join_group, join, *version)
+    assert joined.error_code == Code.NONE
+    sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id, join.group_instance_id)
+    synced = await client.ask(sync_group, sync, 5)
+    assert synced.error_code == Code.NONE
+    return read_assignment(synced.assignment)
+
+
+async def test_a_member_that_is_too_old_to_be_told_an_id_is_told_to_give_up_its_partitions(stand: Stand) -> None:
+    client = Client(stand)
+    assert await assigned(client, JOIN._replace(protocols=[READING]), 3) == {}
+    assert not stand.world.image.groups
+    assert await assigned(client, JOIN, 3) == {"t": [0, 1, 2, 3]}
 
 
 async def test_a_static_member_that_was_replaced_learns_it_from_the_next_coordinator(stand: Stand) -> None:
