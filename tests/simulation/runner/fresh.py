@@ -21,6 +21,7 @@ SHARES = {
     "busy": 18,
     "cluster": 20,
     "addresses": 5,
+    "silence": 4,
     "threads": 12,
     "frail": 10,
     "copying": 12,
