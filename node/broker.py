@@ -51,6 +51,7 @@ from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig
+from penstock.raft.metadata.command import uuid_given_by
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.machine import MetadataMachine
 from penstock.raft.metadata.view import View
@@ -194,6 +195,8 @@ class Broker:
             heartbeat_s=min(HEARTBEAT_MAX_S, limits.election_timeout_min_ms / 1000 / HEARTBEATS),
             registered=self._registered_address,
             applied_uuid=lambda: machine.image.known_uuid,
+            registered_journals=lambda: machine.image.journal_ids,
+            uuid_given_by=uuid_given_by,
             credentials=self._peer_credentials,
         )
         self._raft = self._platform.consensus(raft_config, machine)

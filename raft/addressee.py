@@ -18,7 +18,7 @@ from google.rpc.status_pb2 import Status
 from penstock.internal.v1 import raft_pb2
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
-from penstock.raft.cluster_uuid import UPGRADED, is_complete, may_be_same
+from penstock.raft.cluster_uuid import UPGRADED, is_complete, is_late, may_be_same, shown_journals
 
 HEADER = "penstock-addressee-bin"
 PATH_PREFIX = "/addressed."
@@ -48,6 +48,8 @@ class Addressee(NamedTuple):
     cluster_id: str
     cluster_uuid: str
     node_id: int
+    journal_ids: frozenset[bytes] = frozenset()
+    """Of the cluster's nodes, if it was founded without a UUID: see `raft.cluster_uuid`."""
 
     def __str__(self) -> str:
         known = f" ({self.cluster_uuid[:SHOWN_CHARACTERS]!r})" if is_complete(self.cluster_uuid) else ""
@@ -65,7 +67,10 @@ class Refusal(NamedTuple):
 @lru_cache(maxsize=1024)
 def metadata_for(addressee: Addressee) -> Metadata:
     """Return the metadata of a call to this node."""
-    return ((HEADER, raft_pb2.Addressee(**addressee._asdict()).SerializeToString()),)
+    cluster_id, cluster_uuid, node_id, journal_ids = addressee
+    shown = shown_journals(journal_ids) if cluster_uuid == UPGRADED else []
+    named = raft_pb2.Addressee(cluster_id=cluster_id, cluster_uuid=cluster_uuid, node_id=node_id, journal_ids=shown)
+    return ((HEADER, named.SerializeToString()),)
 
 
 def path_for(addressee: Addressee, method: str) -> str:
@@ -92,18 +97,30 @@ def refusal(own: Addressee, method: str, metadata: Iterable[tuple[str, str | byt
             message = raft_pb2.Addressee.FromString(header)
         except DecodeError:
             return Refusal(f"this is {own}, and it cannot read whom the call is for")
-        named = Addressee(message.cluster_id, message.cluster_uuid, message.node_id)
+        named = Addressee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
     return _mismatch(own, named, method)
 
 
 def _mismatch(own: Addressee, named: Addressee, method: str) -> Refusal | None:
     if (named.cluster_id, named.node_id) != (own.cluster_id, own.node_id):
         return Refusal(f"this is {own}, but the call is for {named}")
-    if not may_be_same(named.cluster_uuid, own.cluster_uuid):
+    if _is_namesake(own, named, method):
         return Refusal(f"this is {own}, but the call is for {named}, another cluster of the same name")
-    if named.cluster_uuid != own.cluster_uuid and method not in CATCHING_UP_PATHS:
+    if named.cluster_uuid != own.cluster_uuid and not _is_catching_up(named, method):
         return Refusal(f"this is {own}, and it or the caller does not know the cluster's UUID yet", is_stranger=False)
     return None
+
+
+def _is_namesake(own: Addressee, named: Addressee, method: str) -> bool:
+    """Consensus compares the journals in its greetings, because it must do that in both directions."""
+    if is_late(own.cluster_uuid) and named.cluster_uuid == UPGRADED and method != CONSENSUS_PATH:
+        return own.journal_ids.isdisjoint(named.journal_ids)
+    return not may_be_same(named.cluster_uuid, own.cluster_uuid)
+
+
+def _is_catching_up(named: Addressee, method: str) -> bool:
+    """A controller has applied all that is committed. If it lacks the caller's UUID, it is deposed or a namesake's."""
+    return method == CONSENSUS_PATH or (method in CATCHING_UP_PATHS and not is_complete(named.cluster_uuid))
 
 
 def wrong_addressee(text: str) -> PenstockError:

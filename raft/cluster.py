@@ -24,7 +24,7 @@ from typing import NamedTuple
 from pysyncobj import FAIL_REASON
 
 from penstock.raft.addressee import Addressee
-from penstock.raft.cluster_uuid import UNKNOWN
+from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
 from penstock.raft.core import COMMAND, MAX_COMMAND_BYTES, MEMBERSHIP, Settings, StateMachine
 from penstock.raft.errors import OutcomeUnknown, RaftError, SubmitRefused
 from penstock.raft.journal import RaftJournal
@@ -77,6 +77,10 @@ class RaftConfig:
     """Returns what the state machine knows of the cluster's UUID. Called on the consensus thread."""
     credentials: Credentials = None
     seed: int | None = None  # of the random numbers for timeouts; None: random
+    registered_journals: Callable[[], frozenset[bytes]] = frozenset
+    """Returns the ids of the nodes' journals that the state machine has. Called on the event loop."""
+    uuid_given_by: Callable[[bytes], str] = lambda _: UNKNOWN
+    """Returns the UUID that a command gives to a cluster without one, if any. Called on the consensus thread."""
 
 
 class _Status(NamedTuple):
@@ -107,6 +111,7 @@ class RaftNode:
         self.on_fatal = []
         self._status = _Status()
         self._cluster_uuid = UNKNOWN
+        self._logged_uuid = UNKNOWN  # what the log says of it, applied or not; may be truncated
         self._announced: tuple[int | None, int] = (None, 0)
         self._servicer = RaftServicer()
         self._rng = random.Random(config.seed)  # noqa: S311  jitter, not secrets
@@ -152,7 +157,13 @@ class RaftNode:
 
     def addressee(self, node_id: int) -> Addressee:
         """Return how calls name a node of this cluster. Known after the start."""
-        return Addressee(self.cluster_id, self._cluster_uuid, node_id)
+        return Addressee(self.cluster_id, self._cluster_uuid, node_id, self._journal_ids())
+
+    def _journal_ids(self) -> frozenset[bytes]:
+        """Return the ids of this node's journal and the registered ones, if the cluster was founded without a UUID."""
+        if not self._cluster_uuid.startswith(UPGRADED):
+            return frozenset()
+        return self.config.registered_journals() | {self.journal_id}
 
     @property
     def journal_id(self) -> bytes:
@@ -213,6 +224,8 @@ class RaftNode:
         self._transport.on_gone = self._tell_gone
         self._transport.newer_addresses = self._newer_addresses
         self._transport.cluster_uuid = lambda: self._cluster_uuid
+        self._transport.logged_uuid = lambda: self._logged_uuid
+        self._transport.journal_ids = self._journal_ids
         started = self._loop.create_future()
         self._thread = threading.Thread(target=self._run, args=(journal, started), name="raft", daemon=True)
         self._thread.start()
@@ -295,6 +308,8 @@ class RaftNode:
     def _publish(self, machine: RaftMachine, journal: RaftJournal) -> None:
         journal.learn_uuid(self.config.applied_uuid())
         self._cluster_uuid = journal.cluster_uuid
+        pending = machine.unapplied_commands() if journal.cluster_uuid == UPGRADED else ()
+        self._logged_uuid = next(filter(None, map(self.config.uuid_given_by, pending)), journal.cluster_uuid)
         leading = machine._isLeader()  # noqa: SLF001  the library's public name for it
         status = _Status(
             machine.leader,

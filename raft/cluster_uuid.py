@@ -6,19 +6,27 @@ What a node knows of it only grows, from left to right:
 - `UPGRADED`: the cluster was founded by a version that drew none, and has not got one since.
 - complete: one of these two, and behind it a UUID that a controller has drawn.
 
-So a node that is behind knows a beginning of what the others know.
+So a node that is behind knows a beginning of what the others know. But all older clusters begin with `UPGRADED`. A node
+that knows only that shows the ids of its cluster's journals instead, which are random in every version.
 """
 
 import uuid
+from collections.abc import Iterable
 
 UNKNOWN = ""
 UPGRADED = "upgraded:"
 MAX_LENGTH = 64
+MAX_SHOWN_JOURNALS = 64
 
 
 def is_complete(cluster_uuid: str) -> bool:
     """Return whether the random part is there."""
     return cluster_uuid not in {UNKNOWN, UPGRADED}
+
+
+def is_late(cluster_uuid: str) -> bool:
+    """Return whether it is complete, and of a cluster that was founded without one."""
+    return cluster_uuid != UPGRADED and cluster_uuid.startswith(UPGRADED)
 
 
 def completed(cluster_uuid: str, random_bytes: bytes) -> str:
@@ -31,3 +39,8 @@ def completed(cluster_uuid: str, random_bytes: bytes) -> str:
 def may_be_same(one: str, other: str) -> bool:
     """Return whether two nodes that know these can be of one cluster."""
     return one.startswith(other) or other.startswith(one)
+
+
+def shown_journals(journal_ids: Iterable[bytes]) -> list[bytes]:
+    """Return those that a node shows of the ones that it knows."""
+    return sorted(journal_ids)[:MAX_SHOWN_JOURNALS]

@@ -196,6 +196,11 @@ class SyncObj(appending.SyncObj):
         """The node that is believed to lead."""
         return None if self.__raftLeader is None else int(self.__raftLeader)
 
+    def unapplied_commands(self) -> list[bytes]:
+        """Return the commands in the log that the state machine has not got yet, committed or not."""
+        entries = self.__raftLog[self.__raftLastApplied + 1 - self.__raftLog[0].index :]
+        return [entry.command[1:] for entry in entries if entry.command[:1] == COMMAND]
+
     def _take(self, event: Event) -> None:
         match event:
             case Received(peer, message):

@@ -3,7 +3,7 @@
 Runs on the event loop. Invariants: messages to a peer are sent in order, each at most once. Messages that are queued
 when a stream ends are lost, and the machine is told: it gets Disconnected before the next Connected. A new stream of a
 peer ends its previous one before any message of the new one is processed. Both sides first name cluster, node and
-journal; a wrong name ends the stream, and so does a cluster UUID that differs from the one that a node learns later.
+journal; a wrong name ends the stream, and so does a greeting that does not fit the UUID that a node learns later.
 Idle streams send keepalives, so that the first request for votes finds a working
 one. All queues have limits: a full send queue refuses the message, and a full inbox pauses reading.
 
@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import grpc
 import grpc.aio
@@ -31,7 +31,7 @@ from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.raft import messages
 from penstock.raft.addressee import Addressee, addressed
-from penstock.raft.cluster_uuid import UNKNOWN, may_be_same
+from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
 from penstock.raft.journal_records import Identity
 from penstock.raft.machine import Connected, Disconnected, Event, Received
 from penstock.raft.outbox import Message
@@ -45,6 +45,7 @@ NEVER_S = float("inf")
 HANDSHAKE_S = 1.0
 MISSES = 3  # so many attempts to connect to a peer that has a stream to this node, then that one is used
 BACKOFF_S = (0.02, 0.2)  # pause between two attempts to connect: first, longest; with jitter
+_OF_LEADERS_AND_CANDIDATES = frozenset({"request_vote", "timeout_now", "append_entries", "snapshot_chunk"})
 _OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # connect at once each time, without gRPC's own backoff of seconds
     ("grpc.enable_retries", 0),
@@ -54,6 +55,7 @@ _OPTIONS = (
 
 Credentials = Callable[[], grpc.ChannelCredentials | None] | None
 """Asked for each new channel, because certificates are renewed. None, or None as an answer: no TLS."""
+Batch = raft_pb2.ExchangeRequest | raft_pb2.ExchangeResponse
 
 log = logging.getLogger(__name__)
 
@@ -156,11 +158,20 @@ class Inbox:
 
 
 @dataclass(eq=False)
+class Greeting:
+    """What was said at the beginning of a stream."""
+
+    hello: raft_pb2.RaftHello  # the peer's
+    own_uuid: str  # as far as this node knew it when the stream was opened
+    is_member: bool = False  # the peer has shown that, which holds for as long as the stream lasts
+
+
+@dataclass(eq=False)
 class Inbound:
     """A stream that a peer opened."""
 
     peer: int
-    cluster_uuid: str  # as far as the peer knew it when it greeted
+    greeting: Greeting
     queue: SendQueue = field(default_factory=SendQueue)
     ending: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the stream
     ended: asyncio.Event = field(default_factory=asyncio.Event)  # set when no more messages of it are processed
@@ -228,18 +239,20 @@ class Link:
         async with addressed(
             self._transport.channel(address), partial(self._transport.addressee, self.peer)
         ) as channel:
+            own_uuid = self._transport.cluster_uuid()
             call = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
             try:
-                cluster_uuid = await self._greet(call)
+                greeting = Greeting(await self._greet(call), own_uuid)
+                self._transport.check_greeting(greeting, self.peer)
                 self._misses = 0
                 if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
                     log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
-                await self._exchange(call, cluster_uuid)
+                await self._exchange(call, greeting)
             finally:
                 call.cancel()
 
-    async def _greet(self, call: Any) -> str:
-        """Return what the peer knows of its cluster's UUID."""
+    async def _greet(self, call: Any) -> raft_pb2.RaftHello:
+        """Return the peer's answer."""
         hello = self._transport.hello(self.peer)
         async with asyncio.timeout(HANDSHAKE_S):
             with contextlib.suppress(asyncio.InvalidStateError):  # it has refused already, and the read says why
@@ -247,12 +260,11 @@ class Link:
             answer = await call.read()
             if answer is grpc.aio.EOF:
                 raise HandshakeError(await call.details() or "the peer closed the stream")
-        self._transport.check_hello(answer.hello, self.peer)
-        return str(answer.hello.cluster_uuid)
+        return cast("raft_pb2.RaftHello", answer.hello)
 
-    async def _exchange(self, call: Any, cluster_uuid: str) -> None:
+    async def _exchange(self, call: Any, greeting: Greeting) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
-            await call.write(raft_pb2.ExchangeRequest(messages=batch))
+            await call.write(raft_pb2.ExchangeRequest(messages=batch, logged_uuid=self._transport.shown_uuid(greeting)))
 
         async def read() -> None:
             while True:
@@ -261,7 +273,7 @@ class Link:
                 silence.end()
                 if answer is grpc.aio.EOF:
                     return
-                await self._transport.take(self.peer, cluster_uuid, answer.messages)
+                await self._transport.take(self.peer, greeting, answer)
 
         queue, silence = SendQueue(), Silence()
         self._transport.opened(self.peer, queue)
@@ -302,6 +314,8 @@ class PeerTransport:
         self.on_gone: Callable[[int], None] = lambda _: None  # called when no stream with a peer is left
         self.newer_addresses: Callable[[int], Iterable[str]] = lambda _: ()  # tried before the remembered one
         self.cluster_uuid: Callable[[], str] = lambda: UNKNOWN  # as far as this node knows it
+        self.logged_uuid: Callable[[], str] = lambda: UNKNOWN  # as its log has it, applied or not
+        self.journal_ids: Callable[[], frozenset[bytes]] = frozenset  # of its cluster, as far as this node knows them
 
     # --- called by the machine, on the consensus thread --------------------------------------------------------------
 
@@ -389,12 +403,13 @@ class PeerTransport:
             from_node=node,
             to_node=peer,
             journal_id=journal,
+            journal_ids=shown_journals(self.journal_ids()),
         )
 
-    def check_hello(self, hello: raft_pb2.RaftHello, peer: int | None) -> None:
+    def check_greeting(self, greeting: Greeting, peer: int | None) -> None:
         """Raise HandshakeError unless the other side is the expected node, of this cluster, and wants to reach this
         node."""
-        cluster, node, _ = self.identity
+        hello, (cluster, node, _) = greeting.hello, self.identity
         if hello.protocol != PROTOCOL:
             text = f"the peer uses consensus protocol {hello.protocol}, but this node uses {PROTOCOL}"
             raise HandshakeError(f"{text}: run the same version of Penstock on both")
@@ -404,11 +419,43 @@ class PeerTransport:
             raise HandshakeError(f"the peer wants to reach node {hello.to_node}, but this is node {node}")
         if hello.from_node in (0, node) or hello.from_node != (peer or hello.from_node):
             raise HandshakeError(f"the peer is node {hello.from_node}, which is not expected here")
-        self._check_uuid(hello.cluster_uuid)
+        self._check_cluster(greeting)
 
-    def _check_uuid(self, cluster_uuid: str) -> None:
-        if not may_be_same(cluster_uuid, self.cluster_uuid()):
-            raise HandshakeError(f"the peer belongs to another cluster with the name {self.identity.cluster_id!r}")
+    def _check_cluster(self, greeting: Greeting) -> None:
+        """Raise HandshakeError if the peer may be a namesake's node, by what this node knows now.
+
+        If the UUID came late and only one of the two knows it, they must know a journal in common, unless the other has
+        an empty disk. A version before 0.8 greets like that too, but only on a stream from before the UUID.
+        """
+        hello, own, name = greeting.hello, self.cluster_uuid(), self.identity.cluster_id
+        if not may_be_same(hello.cluster_uuid, own):
+            raise HandshakeError(f"the peer belongs to another cluster with the name {name!r}")
+        must_show = is_late(own) or (greeting.own_uuid == UPGRADED and is_late(hello.cluster_uuid))
+        if greeting.is_member or not must_show:
+            return
+        if hello.cluster_uuid == own or not self.journal_ids().isdisjoint((hello.journal_id, *hello.journal_ids)):
+            greeting.is_member = True
+        elif hello.cluster_uuid != UNKNOWN:
+            raise HandshakeError(f"the peer knows no node that this one knows: it is of another cluster named {name!r}")
+        elif greeting.own_uuid != own:
+            raise HandshakeError("the cluster has got its UUID, so the peer must greet again")
+
+    def _check_right_to_lead(self, greeting: Greeting, batch: Batch) -> None:
+        """Raise HandshakeError if the peer leads or stands without the UUID in its log.
+
+        That entry is committed, so every later leader has it (Raft's election restriction). A log without it is
+        outdated, or a namesake has written it.
+        """
+        own = self.cluster_uuid()
+        if not is_late(own) or own in (greeting.hello.cluster_uuid, batch.logged_uuid):
+            return
+        if any(record.WhichOneof("kind") in _OF_LEADERS_AND_CANDIDATES for record in batch.messages):
+            raise HandshakeError("the peer wants to lead, but its log lacks the cluster's UUID")
+
+    def shown_uuid(self, greeting: Greeting) -> str:
+        """Return the `logged_uuid` to send on a stream now."""
+        logged = self.logged_uuid()
+        return logged if logged != greeting.own_uuid and is_late(logged) else UNKNOWN
 
     def opened(self, peer: int, queue: SendQueue) -> None:
         """Send messages to the peer through this queue from now on."""
@@ -436,30 +483,33 @@ class PeerTransport:
         """Whether there is a stream with the peer, whoever opened it."""
         return peer in self._queues or peer in self._inbound
 
-    async def take(self, peer: int, cluster_uuid: str, records: Sequence[raft_pb2.RaftMessage]) -> None:
+    async def take(self, peer: int, greeting: Greeting, batch: Batch) -> None:
         """Pass a peer's messages to the machine. Returns when there is room for more.
 
-        Raises HandshakeError if this node has learned since the greeting that `cluster_uuid` is another cluster's.
+        Raises HandshakeError if what the peer shows is not enough for them, by what this node knows now.
         """
-        self._check_uuid(cluster_uuid)
-        if records:
+        self._check_cluster(greeting)
+        self._check_right_to_lead(greeting, batch)
+        if records := batch.messages:
             self._inbox.deliver([Received(peer, messages.decode(record)) for record in records])
             await self._inbox.room.wait()
 
     async def serve(self, context: Any) -> None:
         """Serve a stream that a peer opened."""
+        own_uuid = self.cluster_uuid()
         async with asyncio.timeout(HANDSHAKE_S):
             first = await context.read()
         if first is grpc.aio.EOF:
             return
+        greeting = Greeting(first.hello, own_uuid)
         try:
-            self.check_hello(first.hello, None)
+            self.check_greeting(greeting, None)
         except HandshakeError as error:
             if str(error) != self._refused:  # who looks for another node here tries it again and again
                 log.warning("refused a consensus stream: %s", error)
                 self._refused = str(error)
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
-        inbound = Inbound(first.hello.from_node, first.hello.cluster_uuid)
+        inbound = Inbound(first.hello.from_node, greeting)
         former = self._inbound.get(inbound.peer)
         self._inbound[inbound.peer] = inbound
         try:
@@ -479,7 +529,8 @@ class PeerTransport:
 
     async def _serve_messages(self, inbound: Inbound, context: Any) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
-            await context.write(raft_pb2.ExchangeResponse(messages=batch))
+            shown = self.shown_uuid(inbound.greeting)
+            await context.write(raft_pb2.ExchangeResponse(messages=batch, logged_uuid=shown))
 
         async def read() -> None:
             while True:
@@ -488,7 +539,7 @@ class PeerTransport:
                 silence.end()
                 if request is grpc.aio.EOF or self._inbound.get(inbound.peer) is not inbound:
                     return
-                await self.take(inbound.peer, inbound.cluster_uuid, request.messages)
+                await self.take(inbound.peer, inbound.greeting, request)
 
         silence = Silence()
         await _first_of(inbound.queue.run(write, KEEPALIVE_S), read(), silence.watch(), inbound.ending.wait())

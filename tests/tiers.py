@@ -76,6 +76,7 @@ LONG = (
     "node/test_main.py",
     "quotas/test_calls.py",
     "raft/test_cluster.py",
+    "raft/test_namesakes.py",
     "testing/test_broker.py",
     # They wait for real timeouts.
     "client/network/test_refused.py",

@@ -96,6 +96,12 @@ def decode(data: bytes) -> pb.MetadataCommand | None:
         return None
 
 
+def uuid_given_by(data: bytes) -> str:
+    """Return the UUID that a command gives to a cluster that was founded without one. Empty: it is another command."""
+    command = decode(data)
+    return "" if command is None else command.identify_cluster.cluster_uuid
+
+
 def level_of(command: pb.MetadataCommand) -> int:
     """Return the lowest feature level at which a cluster may apply the command."""
     kind = command.WhichOneof("kind")

@@ -245,6 +245,11 @@ class MetadataImage:
         """What a node with this image knows of its cluster's UUID: see `raft.cluster_uuid`."""
         return self.cluster_uuid or (UPGRADED if self.feature_level else UNKNOWN)
 
+    @property
+    def journal_ids(self) -> frozenset[bytes]:
+        """The ids of the journals with which the nodes have registered last."""
+        return frozenset(node.journal_id for node in self.nodes.values() if node.journal_id)
+
     def partition(self, topic_id: bytes, index: int) -> PartitionInfo | None:
         """Return a partition by its topic's id and its index, or None."""
         topic = self.topics.get(topic_id)

@@ -18,33 +18,49 @@ from penstock.raft.addressee import CONSENSUS_PATH, HEADER, WRONG_ADDRESSEE, Add
 OLDER = None
 """A caller of a version before 0.8, which names nobody."""
 OTHER_PATH = "/service/Method"
+SESSION_PATHS = [f"/penstock.internal.v1.ControllerService/{method}" for method in ("Register", "Heartbeat")]
 
 
 @pytest.mark.parametrize(
-    ("own", "callers", "consensus", "others"),
+    ("own", "callers", "consensus", "sessions", "others"),
     [
-        ("a", "a", True, True),
-        ("a", "b", False, False),
-        ("a", "", True, False),
-        ("", "a", True, False),
-        ("a", "upgraded:", False, False),
-        ("upgraded:", "a", False, False),
-        ("upgraded:a", "upgraded:a", True, True),
-        ("upgraded:a", "upgraded:b", False, False),
-        ("upgraded:a", "upgraded:", True, False),
-        ("upgraded:", "upgraded:a", True, False),
-        ("upgraded:", "upgraded:", True, True),
-        ("upgraded:", OLDER, True, True),
-        ("", OLDER, True, False),
-        ("upgraded:a", OLDER, False, False),
-        ("a", OLDER, False, False),
+        ("a", "a", True, True, True),
+        ("a", "b", False, False, False),
+        ("a", "", True, True, False),
+        ("", "a", True, False, False),
+        ("a", "upgraded:", False, False, False),
+        ("upgraded:", "a", False, False, False),
+        ("upgraded:a", "upgraded:a", True, True, True),
+        ("upgraded:a", "upgraded:b", False, False, False),
+        ("upgraded:a", "upgraded:", True, True, False),
+        ("upgraded:", "upgraded:a", True, False, False),
+        ("upgraded:", "upgraded:", True, True, True),
+        ("upgraded:", OLDER, True, True, True),
+        ("", OLDER, True, True, False),
+        ("upgraded:a", OLDER, False, False, False),
+        ("a", OLDER, False, False, False),
     ],
 )
-def test_a_node_that_is_behind_may_only_catch_up(own, callers, consensus, others):
-    metadata = () if callers is OLDER else metadata_for(Addressee("c", callers, 1))
-    paths = (CONSENSUS_PATH, "/penstock.internal.v1.ControllerService/Register", OTHER_PATH)
-    admitted = [refusal(Addressee("c", own, 1), path, metadata) is None for path in paths]
-    assert admitted == [consensus, consensus, others]
+def test_a_node_that_is_behind_may_only_catch_up(own, callers, consensus, sessions, others):
+    metadata = () if callers is OLDER else metadata_for(Addressee("c", callers, 1, frozenset({b"former", b"kept"})))
+    paths = (CONSENSUS_PATH, *SESSION_PATHS, OTHER_PATH)
+    admitted = [refusal(Addressee("c", own, 1, frozenset({b"kept", b"new"})), path, metadata) is None for path in paths]
+    assert admitted == [consensus, sessions, sessions, others]
+
+
+@pytest.mark.parametrize("path", SESSION_PATHS)
+def test_a_namesake_without_a_uuid_gets_no_session(path):
+    metadata = metadata_for(Addressee("c", "upgraded:", 1, frozenset({b"theirs"})))
+    refused = refusal(Addressee("c", "upgraded:a", 1, frozenset({b"ours"})), path, metadata)
+    assert refused.is_stranger
+    assert "another cluster of the same name" in refused.text
+
+
+def test_the_journals_of_a_large_cluster_fit_into_the_metadata_of_a_call():
+    journal_ids = frozenset(number.to_bytes(16) for number in range(1000))
+    metadata = metadata_for(Addressee("c", "upgraded:", 1, journal_ids))
+    assert len(metadata[0][1]) < 2000
+    assert refusal(Addressee("c", "upgraded:a", 1, journal_ids), SESSION_PATHS[0], metadata) is None
 
 
 @pytest.mark.parametrize("path", [CONSENSUS_PATH, OTHER_PATH])

@@ -34,6 +34,8 @@ class End:
         self.transport = PeerTransport(identity, {}, None, self.inbox, random.Random(node_id))
         self.cluster_uuid = cluster_uuid
         self.transport.cluster_uuid = lambda: self.cluster_uuid
+        self.journal_ids = frozenset({identity.journal_id})
+        self.transport.journal_ids = lambda: self.journal_ids
         self.servicer = RaftServicer()
         self.servicer.transport = self.transport
         self.server = grpc.aio.server()
@@ -271,6 +273,7 @@ async def test_who_looks_for_another_node_again_and_again_is_logged_once(caplog:
 async def test_a_namesake_is_a_stranger_and_a_node_that_is_behind_is_none() -> None:
     async with ends(End(1, "c", "upgraded:a"), End(2, "c", "upgraded:b"), End(2, "c", "upgraded:")) as nodes:
         one, namesake, behind = nodes
+        behind.journal_ids |= one.journal_ids
         one.transport.newer_addresses = lambda _: [namesake.address]
         one.transport.set_voters({2: behind.address})
         await until(lambda: Connected(1) in behind.events)
@@ -289,6 +292,44 @@ async def test_a_new_node_that_learns_its_cluster_leaves_the_namesake_that_it_ha
         namesake.transport.post([(1, numbered(5))])
         await until(lambda: Disconnected(2) in new.events)
         assert new.numbers() == []
+
+
+@pytest.mark.parametrize("known", ["", "upgraded:"])
+@pytest.mark.parametrize("is_registered", [True, False])
+async def test_with_its_uuid_an_older_cluster_ends_the_streams_of_all_but_its_members(
+    known: str, is_registered: bool
+) -> None:
+    async with ends(End(1, "c", "upgraded:"), End(2, "c", known)) as (one, peer):
+        if is_registered:
+            one.journal_ids |= peer.journal_ids
+        one.transport.set_voters({2: peer.address})
+        await until(lambda: Connected(2) in one.events and Connected(1) in peer.events)
+        one.cluster_uuid = "upgraded:a"
+        peer.transport.post([(1, numbered(5))])
+        await until(lambda: one.numbers() or Disconnected(2) in one.events)
+        assert one.numbers() == ([5] if is_registered else [])
+
+
+@pytest.mark.parametrize("peer_dials", [True, False])
+@pytest.mark.parametrize("known", ["", "upgraded:"])
+@pytest.mark.parametrize("logged", ["upgraded:a", "upgraded:b", "upgraded:"])
+async def test_who_is_behind_may_answer_but_leads_only_with_the_uuid_in_its_log(
+    peer_dials: bool, known: str, logged: str
+) -> None:
+    order = {"type": "timeout_now", "term": 9}
+    async with ends(End(1, "c", "upgraded:a"), End(2, "c", known)) as (one, peer):
+        peer.journal_ids |= one.journal_ids
+        if peer_dials:
+            peer.transport.set_voters({1: one.address})
+        else:
+            one.transport.set_voters({2: peer.address})
+        await until(lambda: Connected(1) in peer.events)
+        peer.transport.post([(1, numbered(5))])
+        await until(lambda: one.numbers() == [5])
+        peer.transport.logged_uuid = lambda: logged
+        peer.transport.post([(1, order)])
+        await until(lambda: Disconnected(2) in one.events or Received(2, order) in one.events)
+        assert (Received(2, order) in one.events) == (logged == "upgraded:a")
 
 
 async def test_a_message_of_no_known_kind_ends_the_stream() -> None:
@@ -344,9 +385,9 @@ async def test_idle_streams_carry_keepalives_and_dead_ones_are_given_up(monkeypa
     heard: Counter[int] = Counter()
     take = PeerTransport.take
 
-    async def counted(self: PeerTransport, peer: int, uuid: str, received: Any) -> None:
+    async def counted(self: PeerTransport, peer: int, greeting: Any, received: Any) -> None:
         heard[peer] += 1
-        await take(self, peer, uuid, received)
+        await take(self, peer, greeting, received)
 
     monkeypatch.setattr(PeerTransport, "take", counted)
     async with ends(End(1), End(2)) as (one, two):

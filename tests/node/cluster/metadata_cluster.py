@@ -13,7 +13,7 @@ from penstock.node.services.server import new_server
 from penstock.node.settings.config import Endpoint, Limits
 from penstock.raft.cluster import RaftConfig, RaftNode
 from penstock.raft.journal import RaftJournal
-from penstock.raft.metadata.command import SUPPORTED_LEVEL
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, uuid_given_by
 from penstock.raft.metadata.image import PartitionInfo
 from penstock.raft.metadata.machine import MetadataMachine
 from penstock.raft.metadata.view import View
@@ -43,7 +43,14 @@ class MetadataNode:
         self.view = View()
         voters = {node_id: f"127.0.0.1:{port}" for node_id, port in self.ports.items()}
         machine = MetadataMachine(self.view.publish)
-        config = RaftConfig(self.node_id, self.data_dir, voters, applied_uuid=lambda: machine.image.known_uuid)
+        config = RaftConfig(
+            self.node_id,
+            self.data_dir,
+            voters,
+            applied_uuid=lambda: machine.image.known_uuid,
+            registered_journals=lambda: machine.image.journal_ids,
+            uuid_given_by=uuid_given_by,
+        )
         self.raft = RaftNode(config, machine)
         await self.raft.start()
         self.peers = PeerChannels(lambda node_id: Peer(self._address(node_id)), self.raft.addressee)

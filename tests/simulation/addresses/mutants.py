@@ -5,6 +5,7 @@ from typing import Any
 
 from penstock.internal.v1 import raft_pb2
 from penstock.node.services import addressee_check
+from penstock.raft import transport
 from penstock.raft.addressee import HEADER, Addressee, Refusal
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import PeerTransport
@@ -43,6 +44,14 @@ MUTANTS = [
         budget=60,
     ),
     Mutant(
+        "older namesakes",
+        "addresses",
+        "a namesake that has no UUID yet is taken for a member that is behind",
+        ((transport, "is_late", lambda _: False),),
+        budget=60,
+        first_seed=9,
+    ),
+    Mutant(
         "addresses remembered",
         "addresses",
         "a voter is looked for only at the address from which it was made one",
@@ -55,7 +64,7 @@ MUTANTS = [
         "a node without a vote that runs on while the controller moves is not looked for",
         ((RaftNode, "look_for", lambda self, observers: None),),
         budget=60,
-        first_seed=10,
+        first_seed=24,
     ),
     Mutant(
         "not answered over its stream",

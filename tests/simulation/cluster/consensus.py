@@ -283,6 +283,8 @@ class SimTransport(PeerTransport):
         self._network = network
         self.newer_addresses = raft._newer_addresses
         self.cluster_uuid = lambda: raft.cluster_uuid
+        self.logged_uuid = lambda: raft._logged_uuid
+        self.journal_ids = raft._journal_ids
 
     def post(self, batch: Sequence[tuple[int, Message]]) -> None:
         for peer, message in batch:

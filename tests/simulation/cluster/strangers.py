@@ -1,7 +1,8 @@
 """Other clusters, which get the peer addresses that a world's nodes have left.
 
 Each is one real node and its own controller, with the id of the node whose addresses it gets. In half of the worlds
-its cluster has the same name too. It must never serve a call of the world's nodes.
+its cluster has the same name too, and if the world's was founded without a UUID, it still has none. It must never serve
+a call of the world's nodes, or exchange consensus messages with them.
 """
 
 import asyncio
@@ -59,7 +60,8 @@ class _Surroundings:
         self.cluster_id = cluster_id
         self.checks = _Unwatched()
         self.folder = None
-        self.options = dataclasses.replace(world.options, upgrading=False, slow_threads=False, durability="commit")
+        upgrading = world.options.upgrading and cluster_id == world.cluster_id
+        self.options = dataclasses.replace(world.options, upgrading=upgrading, slow_threads=False, durability="commit")
         self.voters = {node_id: Endpoint(f"s{node_id}", PEER_PORT)}
 
     def __getattr__(self, name: str) -> Any:
@@ -89,7 +91,8 @@ class _Witness(grpc.aio.ServerInterceptor):
 class _StrangerPlatform(SimPlatform):
     def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
         machine: Any = self._machine
-        witness = _Witness(machine.world, () if machine.is_namesake else GREETING_STREAMS)
+        of_namesakes = (CONSENSUS_PATH,) if machine.world.options.upgrading else ()  # its greetings compare journals
+        witness = _Witness(machine.world, of_namesakes if machine.is_namesake else GREETING_STREAMS)
         return super().server((*interceptors, witness), overrides)
 
 
@@ -110,6 +113,7 @@ class Stranger(Machine):
         return dataclasses.replace(config, limits=dataclasses.replace(config.limits, session_timeout_ms=60_000))
 
     def watch_raft(self, raft: SimRaft) -> SimRaft:
+        raft.on_send = lambda *_: self.world.fail(Violation("strangers: another cluster takes part in consensus"))
         return raft
 
     def takes_calls_of(self, machine: Machine) -> bool:
@@ -132,7 +136,7 @@ class Strangers:
         stranger, caller = self.all.get(host), self._machines.get(dialing)
         if stranger is None or caller is None or not PEER_PORT <= port < self._machines[host].peer_address.port:
             return None
-        if not is_complete(stranger.journal_disk.cluster_uuid or "") or not stranger.takes_calls_of(caller):
+        if not stranger.journal_disk.cluster_uuid or not stranger.takes_calls_of(caller):
             return None
         self._world.checks.count("connections to strangers")
         return stranger.host

@@ -52,6 +52,9 @@ class ExchangeRequest(_message.Message):
 
     HELLO_FIELD_NUMBER: _builtins.int
     MESSAGES_FIELD_NUMBER: _builtins.int
+    LOGGED_UUID_FIELD_NUMBER: _builtins.int
+    logged_uuid: _builtins.str
+    """The UUID that an IdentifyCluster in the sender's log gives, applied or not, unless its hello has said it."""
     @_builtins.property
     def hello(self) -> Global___RaftHello:
         """in the first request, and only there"""
@@ -65,10 +68,11 @@ class ExchangeRequest(_message.Message):
         *,
         hello: Global___RaftHello | None = ...,
         messages: _abc.Iterable[Global___RaftMessage] | None = ...,
+        logged_uuid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "messages", b"messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "logged_uuid", b"logged_uuid", "messages", b"messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -80,6 +84,9 @@ class ExchangeResponse(_message.Message):
 
     HELLO_FIELD_NUMBER: _builtins.int
     MESSAGES_FIELD_NUMBER: _builtins.int
+    LOGGED_UUID_FIELD_NUMBER: _builtins.int
+    logged_uuid: _builtins.str
+    """as in ExchangeRequest"""
     @_builtins.property
     def hello(self) -> Global___RaftHello:
         """in the first response, and only there"""
@@ -93,10 +100,11 @@ class ExchangeResponse(_message.Message):
         *,
         hello: Global___RaftHello | None = ...,
         messages: _abc.Iterable[Global___RaftMessage] | None = ...,
+        logged_uuid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "messages", b"messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "logged_uuid", b"logged_uuid", "messages", b"messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -112,6 +120,7 @@ class RaftHello(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     JOURNAL_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    JOURNAL_IDS_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     """1"""
     cluster_id: _builtins.str
@@ -120,6 +129,10 @@ class RaftHello(_message.Message):
     journal_id: _builtins.bytes
     cluster_uuid: _builtins.str
     """as far as the sender knows it"""
+    @_builtins.property
+    def journal_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """as in Addressee, but whenever cluster_uuid begins with "upgraded:" """
+
     def __init__(
         self,
         *,
@@ -129,10 +142,11 @@ class RaftHello(_message.Message):
         to_node: _builtins.int = ...,
         journal_id: _builtins.bytes = ...,
         cluster_uuid: _builtins.str = ...,
+        journal_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "protocol", b"protocol", "to_node", b"to_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "journal_ids", b"journal_ids", "protocol", b"protocol", "to_node", b"to_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -147,20 +161,26 @@ class Addressee(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
+    JOURNAL_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     cluster_uuid: _builtins.str
     """as far as the caller knows it"""
     node_id: _builtins.int
+    @_builtins.property
+    def journal_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """While cluster_uuid is "upgraded:": of the journals of the cluster's nodes that the caller knows, at most 64."""
+
     def __init__(
         self,
         *,
         cluster_id: _builtins.str = ...,
         cluster_uuid: _builtins.str = ...,
         node_id: _builtins.int = ...,
+        journal_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "journal_ids", b"journal_ids", "node_id", b"node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
