@@ -37,7 +37,6 @@ from penstock.client.admin.topic_config import ConfigValue, config_message, conf
 from penstock.client.admin.trimming import TrimPoint, points_of, trim
 from penstock.client.admin.voters import VoterAdmin, change_of
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
-from penstock.client.network.addressee import for_node
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.find_places import find_places
 from penstock.client.places import FoundPlace, named
@@ -369,7 +368,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         )
         try:
             answer = await self._open_session().caller.once(
-                for_node(node_id, lambda c: c.cluster.UndrainBroker),
+                lambda c: c.cluster.UndrainBroker,
                 request,
                 cluster_service_pb2.UndrainBrokerResponse,
                 address,
@@ -417,7 +416,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         """
         address = await self._address_of(node_id)
         answer = await self._open_session().caller.once(
-            for_node(node_id, lambda c: c.cluster.CompactStore),
+            lambda c: c.cluster.CompactStore,
             cluster_service_pb2.CompactStoreRequest(validate_only=validate_only),
             cluster_service_pb2.CompactStoreResponse,
             address,
@@ -441,7 +440,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
     async def _usage(self, broker: BrokerDescription) -> BrokerUsage:
         try:
             answer = await self._open_session().caller.once(
-                for_node(broker.node_id, lambda c: c.cluster.GetBrokerUsage),
+                lambda c: c.cluster.GetBrokerUsage,
                 cluster_service_pb2.GetBrokerUsageRequest(),
                 cluster_service_pb2.GetBrokerUsageResponse,
                 f"{broker.host}:{broker.port}",

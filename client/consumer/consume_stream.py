@@ -123,7 +123,7 @@ class ConsumeStream:
             else:
                 session = _Session(_open_call(connection.channel))
                 hit = await self._serve(session)
-                fault = self._explained(session) or (None if session.received else connections.cluster.gone())
+                fault = self._explained(session)
                 if session.received and fault is None:
                     backoff.reset()
             self._reader.broken(self.address, hit, fault)

@@ -114,12 +114,6 @@ class Catalog:
             return None
         return next((node_id for node_id, advertised in self.brokers.items() if advertised == address), None)
 
-    def addressee_at(self, address: str) -> int | None:
-        """Return the node that has this address. None: no node, or several. Fenced ones yield it to others."""
-        nodes = [node_id for node_id, advertised in self.brokers.items() if advertised == address]
-        nodes = [node_id for node_id in nodes if node_id not in self._fenced] or nodes
-        return nodes[0] if len(nodes) == 1 else None
-
     def advertiser(self, address: str) -> Advertiser | None:
         """Return the node that advertises this address. A live one comes before a fenced one that had it."""
         live = self.node_at(address)

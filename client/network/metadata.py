@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
 from typing import Any
 
 import grpc
@@ -39,12 +38,6 @@ async def user_of(caller: Caller, timeout_ms: int) -> str:
 
 def _identity(connection: Connection) -> object:
     return connection.access.GetIdentity
-
-
-async def _get_metadata(connection: Connection, request: pb.GetMetadataRequest, **options: Any) -> object:
-    answer = await connection.cluster.GetMetadata(request, **options)
-    connection.addressed.check_cluster(answer.metadata.cluster_id, answer.metadata.cluster_uuid)
-    return answer
 
 
 class Metadata:
@@ -164,7 +157,7 @@ class Metadata:
         )
         policy = CallPolicy(timeout_ms, attempt_timeout_ms=REFRESH_TIMEOUT_MS)
         caller = self._controller_caller if at_controller else self._caller
-        answer = await caller.call(lambda c: partial(_get_metadata, c), request, pb.GetMetadataResponse, policy)
+        answer = await caller.call(lambda c: c.cluster.GetMetadata, request, pb.GetMetadataResponse, policy)
         await self._learn(answer.metadata, names)
 
     async def _learn(self, metadata: pb.ClusterMetadata, names: Sequence[str]) -> None:
@@ -228,7 +221,6 @@ class Metadata:
         self._watch_call = call
         try:
             async for answer in call:
-                connection.addressed.check_cluster(answer.metadata.cluster_id, answer.metadata.cluster_uuid)
                 backoff.reset()
                 await self._learn(answer.metadata, names)
         except asyncio.CancelledError:

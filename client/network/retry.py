@@ -24,7 +24,6 @@ from penstock.client.errors import (
     is_retriable,
     is_unknown,
 )
-from penstock.client.network.addressee import is_wrong_addressee
 from penstock.client.network.connection import Connection, Connections
 from penstock.client.network.failures import UnknownCallError, error_of_call
 from penstock.client.network.refusals import is_explained, refused
@@ -122,7 +121,7 @@ class Caller:
                     last = errors[address] = error
                     refusing += isinstance(error, RefusedError) and self._connections.gives_up(error)
                 except grpc.aio.AioRpcError as failure:
-                    last = errors[address] = self._error_of(failure, write=policy.write)
+                    last = errors[address] = error_of_call(failure, write=policy.write)
                     unknown = unknown or is_unknown(last)
                     if not _is_worth_another(last, policy):
                         raise _final(last, unknown=unknown and policy.write) from None
@@ -145,24 +144,13 @@ class Caller:
         *,
         write: bool = False,
     ) -> T:
-        """Make a call to one broker. Raises PenstockError.
-
-        It is repeated only if it has reached somebody else, and once: the name may give the right address by now.
-        """
-        for _ in range(2):
-            try:
-                return await self._attempt(rpc, request, returns, address, timeout_ms)
-            except ClientClosedError as closed:
-                raise _final(closed, unknown=write) from None
-            except grpc.aio.AioRpcError as failure:
-                error = self._error_of(failure, write=write)
-            if not is_wrong_addressee(error):
-                break
-        raise error
-
-    def _error_of(self, failure: grpc.aio.AioRpcError, *, write: bool) -> PenstockError:
-        error = error_of_call(failure, write=write)
-        return (self._connections.cluster.gone() or error) if is_wrong_addressee(error) else error
+        """Make a call to one broker, without retries. Raises PenstockError."""
+        try:
+            return await self._attempt(rpc, request, returns, address, timeout_ms)
+        except ClientClosedError as closed:
+            raise _final(closed, unknown=write) from None
+        except grpc.aio.AioRpcError as failure:
+            raise error_of_call(failure, write=write) from None
 
     async def _attempt(
         self, rpc: Callable[[Connection], Any], request: object, returns: type[T], address: str, timeout_ms: int

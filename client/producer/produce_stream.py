@@ -18,7 +18,6 @@ from penstock.client.errors import (
     OutcomeUnknownError,
     UnavailableError,
 )
-from penstock.client.network.addressee import is_wrong_addressee
 from penstock.client.network.connection import Connections
 from penstock.client.network.failures import error_of_call
 from penstock.client.network.final_status import FinalStatus
@@ -189,8 +188,6 @@ class LeaderStream:
             backoff.reset()
             self.trouble = None
             error = await self._serve(open_call(connection.channel))
-            if is_wrong_addressee(error):
-                error = connections.cluster.gone() or error
             self._owner.lost(self._take_all(), error, last_read(error, was_served=self._served))
             await self._clock.sleep_ms(backoff.next_ms())
 
