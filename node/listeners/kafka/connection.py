@@ -36,8 +36,6 @@ MAX_WAITING = 100
 MAX_UNSENT_BYTES = 1 << 20
 """Of responses. Above this size no further request begins until the client has taken them."""
 PIECE_BYTES = 256 << 10
-LITTLE_SHARE = 1 / 64
-"""Of the node's memory for requests. A client that holds no more may be slow to take responses, as consumers are."""
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its responses."""
 
@@ -54,7 +52,7 @@ class Shared:
         self.room = memoryview(bytearray(frames.ROOM_BYTES))
         self.connections: dict[int, KafkaConnection] = {}
         self.opened = 0
-        self.memory: RequestMemory[KafkaConnection] = RequestMemory(services.config.limits.produce_node_bytes)
+        self.memory = RequestMemory(services.config.limits.produce_node_bytes)
         self.stopping = False
         self._complaints = Complaints(_log)
 
@@ -109,7 +107,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.info: Connection
         self.used_s = 0.0
         """When something arrived last, by the loop's clock."""
-        self._resumed_s = 0.0  # when reading went on after a stop
         self._blocked_s = 0.0  # when the client stopped to take its responses
 
     # ---- of asyncio
@@ -354,27 +351,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         may_go_on = self._pause is None and not self._frames.is_behind and len(self._waiting) < MAX_WAITING
         has_room = may_go_on and self._has_memory()
         if has_room and not self._may_read:
-            self._may_read, self._resumed_s = True, self._loop.time()
+            self._may_read = True
             self._transport.resume_reading()
         elif not has_room and self._may_read:
             self._may_read = False
             self._transport.pause_reading()
-
-    @property
-    def held_bytes(self) -> int:
-        """The memory of the request that is arriving."""
-        return self._held
-
-    @property
-    def needed_bytes(self) -> int:
-        """What that request will take beyond this."""
-        return self._frames.needed_bytes
-
-    def stalled_s(self, now_s: float) -> float:
-        """Return for how long the client has held memory and done nothing that would free it."""
-        if not self._may_write and self._bytes > LITTLE_SHARE * self._shared.memory.limit:
-            return now_s - self._blocked_s
-        return now_s - max(self.used_s, self._resumed_s) if self._held and self._may_read else 0.0
 
     def _has_memory(self) -> bool:
         """Whether more may be received. A request that has begun to arrive must be able to do so completely."""
