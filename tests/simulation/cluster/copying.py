@@ -1,6 +1,7 @@
 """Programs that copy a topic in transactions, and who counts the copies in the end: each record has exactly one."""
 
 from collections import Counter
+from collections.abc import Mapping
 
 from penstock.client import (
     Admin,
@@ -15,7 +16,7 @@ from penstock.client.consumer.options import ConsumerOptions
 from penstock.client.producer.options import ProducerOptions
 from penstock.protocol.reasons import Reason
 from tests.simulation.cluster.checks import Violation
-from tests.simulation.cluster.history import Content
+from tests.simulation.cluster.history import Content, Spot
 from tests.simulation.cluster.process import ALLOWED, ClientProcess, Site
 
 SOURCE = "orders"
@@ -148,8 +149,11 @@ class CountingClient(ClientProcess):
         return found
 
 
-def check(copies: Counter[bytes], content: Content) -> None:
-    """Compare the copies with the source. Probes write to every topic, after the faults."""
+def check(copies: Counter[bytes], content: Content, ends: Mapping[Spot, int]) -> None:
+    """Compare the copies with the source. Probes write to every topic, after the faults.
+
+    What was written from `ends` on came when the copiers were told to end: it has one copy or none.
+    """
     source = content.names[SOURCE]
     copies = Counter({value: count for value, count in copies.items() if not value.startswith(PROBE)})
     wanted = Counter(
@@ -157,6 +161,7 @@ def check(copies: Counter[bytes], content: Content) -> None:
         for spot, rows in content.rows.items()
         if spot.topic_id == source
         for row in rows
+        if row.offset < ends[spot] or b"%d@%d" % (spot.partition, row.offset) in copies
     )
     if copies != wanted:
         text = f"without a copy: {sorted(wanted - copies)[:5]}, copied too often: {sorted(copies - wanted)[:5]}"

@@ -3,7 +3,7 @@
 Members report to it as they go. It is part of the oracle: `group_invariants` and the members compare with it.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -188,9 +188,10 @@ class Group:
             offsets = (known.offset for batch in held.batches for known in records_of(batch))
             yield from (offset for offset in offsets if offset >= held.log_start_offset)
 
-    def check(self, content: Content) -> None:
-        """In the end: all that is there was given to the group, and committed up to there."""
-        for spot, rows in content.rows.items():
+    def check(self, content: Content, ends: Mapping[Spot, int]) -> None:
+        """In the end: all that is there below `ends` was given to the group, and committed up to there."""
+        for spot, read in content.rows.items():
+            rows = [row for row in read if row.offset < ends[spot]]
             given = self._not_owed(spot)
             missing = [row.offset for row in rows if row.offset not in given]
             if missing:

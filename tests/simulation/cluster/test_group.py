@@ -251,13 +251,13 @@ def test_after_a_break_an_owner_may_begin_below_a_late_commit_of_its_own(shown: 
 
 @pytest.mark.parametrize(("given", "committed", "error"), [(1, 2, "GroupIsGivenAll"), (2, 1, "AllIsCommitted")])
 def test_the_end(shown: Shown, given: int, committed: int, error: str) -> None:
-    content = Content({"orders": TOPIC}, {SPOT: [Row(0, 0, b"x"), Row(1, 0, b"y")]})
+    content = Content({"orders": TOPIC}, {SPOT: [Row(0, 0, b"x"), Row(1, 0, b"y"), Row(2, 0, b"too late")]})
     shown.owned(1, {"a": 1})
     for offset in range(2):
         shown.given("a", offset)
     shown.committed(2, "a", 1)
-    shown.group.check(content)
+    shown.group.check(content, {SPOT: 2})
     shown.group.handed[SPOT] = set(range(given))
     shown.group.commits[SPOT] = shown.group.commits[SPOT]._replace(offset=committed)
     with pytest.raises(Violation, match=error):
-        shown.group.check(content)
+        shown.group.check(content, {SPOT: 2})

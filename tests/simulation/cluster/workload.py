@@ -24,7 +24,7 @@ from tests.simulation.cluster.clients import (
 from tests.simulation.cluster.copying import CopyingClient, CountingClient
 from tests.simulation.cluster.group import group_of
 from tests.simulation.cluster.grouping import TWIN, MemberClient
-from tests.simulation.cluster.history import Appended, Content, History, Outcome
+from tests.simulation.cluster.history import Appended, Content, History, Outcome, Spot
 from tests.simulation.cluster.maintenance import Maintenance
 from tests.simulation.cluster.outage import Outage
 from tests.simulation.cluster.publishing import PublishingClient, watched
@@ -100,6 +100,9 @@ class Workload:
         self.outage, self.maintenance = Outage(world), Maintenance(world)
         self.reader = FinalReader(self._site("reader"), finds_times=options.cleanup)
         self._step = 0
+        self._ends: dict[Spot, int] = {}
+        """Where the logs ended when members and copiers were told to end. A write whose outcome nobody was told may
+        come even later: a node goes on with a call of Publish whose caller has given up."""
         self._in_place = contextlib.ExitStack()
         """What is replaced in the product from `start` to `close`."""
         self._draw_cleanup = cleaning.draw_restless_config if options.restless else cleaning.draw_config
@@ -202,7 +205,8 @@ class Workload:
         """
         self._step = 3
         group = self._world.checks.group
-        if self._world.checks.converged() is None and (group is None or group.is_drained()):
+        if self._world.checks.converged() is None and (self._ends or group is None or group.is_drained()):
+            self._ends = self._ends or self._log_ends()
             for member in (*self.members, *self.copiers):
                 member.finish()
             if all(member.done for member in (*self.members, *self.copiers)):
@@ -211,6 +215,14 @@ class Workload:
                     self.counter.start()
                 return
         self._world.scheduler.after(0.05, self._read)
+
+    def _log_ends(self) -> dict[Spot, int]:
+        """Of a cluster that has converged."""
+        checks, ends = self._world.checks, {}
+        for key in checks.partitions():
+            leader = self._world.machines[checks.partition(key).leader].broker
+            ends[Spot(*key)] = leader.replicas.find(key).log_end_offset
+        return ends
 
     @property
     def is_done(self) -> bool:
@@ -230,9 +242,9 @@ class Workload:
         content: Content | None = self.reader.content
         assert content is not None
         if self._world.checks.group is not None:
-            self._world.checks.group.check(content)
+            self._world.checks.group.check(content, self._ends)
         if self.counter.copies is not None:
-            copying.check(self.counter.copies, content)
+            copying.check(self.counter.copies, content, self._ends)
         if self._world.options.cleanup:
             content = kept.complete(self._world.checks, content)
         rules.check_all(self.history, content)
