@@ -20,7 +20,7 @@ from penstock.node.listeners.kafka import frames, sasl, throttling
 from penstock.node.listeners.kafka.api import Api, Connection, Context, DisconnectError, Encoded, Services
 from penstock.node.listeners.kafka.gathering import Gathering
 from penstock.node.listeners.kafka.guard import Guard
-from penstock.node.listeners.kafka.memory import RequestMemory
+from penstock.node.listeners.kafka.memory import STALLED_S, RequestMemory
 from penstock.node.listeners.kafka.request_counts import RequestCounts
 from penstock.node.listeners.kafka.turns import Turns
 from penstock.node.listeners.kafka.versions import API_VERSIONS, APIS
@@ -36,6 +36,10 @@ MAX_WAITING = 100
 MAX_UNSENT_BYTES = 1 << 20
 """Of responses. Above this size no further request begins until the client has taken them."""
 PIECE_BYTES = 256 << 10
+LITTLE_SHARE = 1 / 64
+"""Of the node's memory for requests. A client that holds no more may be slow to take responses, as consumers are."""
+SLOW_S = 60.0
+"""A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its responses."""
 
@@ -52,7 +56,7 @@ class Shared:
         self.room = memoryview(bytearray(frames.ROOM_BYTES))
         self.connections: dict[int, KafkaConnection] = {}
         self.opened = 0
-        self.memory = RequestMemory(services.config.limits.produce_node_bytes)
+        self.memory: RequestMemory[KafkaConnection] = RequestMemory(services.config.limits.produce_node_bytes)
         self.stopping = False
         self._complaints = Complaints(_log)
 
@@ -107,6 +111,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.info: Connection
         self.used_s = 0.0
         """When something arrived last, by the loop's clock."""
+        self._resumed_s = 0.0  # when reading went on after a stop
+        self._arriving_s = 0.0  # for how long the request that is arriving was read, until `used_s`
         self._blocked_s = 0.0  # when the client stopped to take its responses
 
     # ---- of asyncio
@@ -152,7 +158,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Something was received."""
-        self.used_s = self._loop.time()
+        now_s = self._loop.time()
+        self._arriving_s = self._arriving_s + self._silent_s(now_s) if self._held else 0.0
+        self.used_s = now_s
         self._frames.received(nbytes)
         self._take_all()
 
@@ -348,21 +356,42 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Stop reading, or go on with it."""
         if not self._is_open:
             return
-        may_go_on = self._pause is None and not self._frames.is_behind and len(self._waiting) < MAX_WAITING
-        has_room = may_go_on and self._has_memory()
+        has_room = self._may_go_on()
+        if has_room and self._bytes:
+            has_room = self._shared.memory.may_read(self, has_unanswered=self._bytes > self._held)
+        else:
+            self._shared.memory.step_out(self)
         if has_room and not self._may_read:
-            self._may_read = True
+            self._may_read, self._resumed_s = True, self._loop.time()
             self._transport.resume_reading()
         elif not has_room and self._may_read:
             self._may_read = False
             self._transport.pause_reading()
 
-    def _has_memory(self) -> bool:
-        """Whether more may be received. A request that has begun to arrive must be able to do so completely."""
-        shared, unanswered = self._shared, self._bytes - self._held
-        if unanswered and self._bytes > shared.services.config.limits.produce_stream_bytes:
+    @property
+    def needed_bytes(self) -> int:
+        """The memory that the request which is arriving has yet to take."""
+        return self._frames.needed_bytes
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether that request will take more than SLOW_S to arrive. The time in which it was not read is left out."""
+        return self._arriving_s > max(STALLED_S, SLOW_S * self._frames.arrived_share)
+
+    def stalled_s(self, now_s: float) -> float:
+        """Return for how long the client has held memory and done nothing that would free it."""
+        if not self._may_write and self._bytes > LITTLE_SHARE * self._shared.memory.limit:
+            return now_s - self._blocked_s
+        return self._silent_s(now_s) if self._held and self._may_read else 0.0
+
+    def _silent_s(self, now_s: float) -> float:
+        return now_s - max(self.used_s, self._resumed_s)
+
+    def _may_go_on(self) -> bool:
+        """Whether this connection's own limits let it read. A request that has begun must be able to arrive whole."""
+        if self._pause is not None or self._frames.is_behind or len(self._waiting) >= MAX_WAITING:
             return False
-        return not self._bytes or shared.memory.may_read(self, has_unanswered=unanswered > 0)
+        return self._bytes == self._held or self._bytes <= self._shared.services.config.limits.produce_stream_bytes
 
     # ---- limits
 

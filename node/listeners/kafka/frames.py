@@ -71,6 +71,16 @@ class Frames:
         return 0 if self._part is None or self._size == 4 else self._size - self._filled
 
     @property
+    def needed_bytes(self) -> int:
+        """Memory that the request which is arriving has yet to take, as far as its size is known."""
+        return 0 if self._part is None else self._size - len(self._part)
+
+    @property
+    def arrived_share(self) -> float:
+        """How much has arrived of a request whose size is known, from 0 to 1. Else 1."""
+        return self._filled / self._size if self.missing_bytes else 1.0
+
+    @property
     def is_behind(self) -> bool:
         """Whether requests may have arrived that were not taken."""
         return self._part is None and len(self._data) > 0

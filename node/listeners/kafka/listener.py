@@ -6,9 +6,11 @@ import logging
 
 from penstock.node.listeners.kafka.api import Services
 from penstock.node.listeners.kafka.connection import KafkaConnection, Shared
+from penstock.node.listeners.kafka.memory import STALLED_S
 from penstock.node.network.detour import Detour
 from penstock.node.network.tls.credentials import ClientSecurity
 from penstock.node.network.tls.port import Port, open_port
+from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 
 _log = logging.getLogger(__name__)
@@ -16,9 +18,9 @@ _log = logging.getLogger(__name__)
 IDLE_S = 600.0
 """A connection is closed after this time, as by Kafka, if nothing arrives and nothing is unanswered, or if the client
 does not take its responses."""
-STALLED_S = 10.0
-"""The same while others wait until this connection's request has arrived, and before a login."""
-CHECK_S = 10.0
+LOGIN_S = 10.0
+"""The same before a login."""
+CHECK_S = 1.0
 STOP_POLL_S = 0.01
 
 
@@ -67,11 +69,20 @@ class KafkaListener:
         while True:
             await asyncio.sleep(CHECK_S)
             close_idle(self._shared)
+            close_stalled(self._shared, loop_s())
 
 
 def close_idle(shared: Shared) -> None:
     """Close the connections that nobody uses."""
     for connection in list(shared.connections.values()):
-        is_waited_for = connection is shared.memory.finishing or connection.is_stranger
-        if connection.idle_s() > (STALLED_S if is_waited_for else IDLE_S):
+        if connection.idle_s() > (LOGIN_S if connection.is_stranger else IDLE_S):
             connection.close()
+
+
+def close_stalled(shared: Shared, now_s: float) -> None:
+    """End the connections that keep the memory of a full node from others (ADR 45)."""
+    if not shared.memory.is_full:
+        return
+    stalled = [one for one in shared.connections.values() if one.stalled_s(now_s) > STALLED_S]
+    for connection in stalled or shared.memory.overdue(now_s):  # the end of the first may be enough
+        connection.refuse(f"the memory for requests is full, and this client has held up others for {STALLED_S:g} s")

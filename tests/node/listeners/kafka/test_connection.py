@@ -17,6 +17,7 @@ from penstock.node.listeners.kafka import throttling
 from penstock.node.listeners.kafka.api import Api, DisconnectError, Encoded
 from penstock.node.listeners.kafka.connection import MAX_WAITING, KafkaConnection, Shared
 from penstock.node.listeners.kafka.frames import FIRST_PIECE_BYTES
+from penstock.node.listeners.kafka.memory import STALLED_S
 from penstock.node.listeners.kafka.messages.heartbeat import HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, HeartbeatResponse
 from penstock.node.listeners.kafka.versions import APIS
 from penstock.node.network.unanswered import LEAST_BYTES, LITTLE_BYTES, Unanswered
@@ -444,10 +445,14 @@ async def test_clients_that_leave_a_full_node_keep_nobody_waiting(crowd):
     await crowd.has_begun("ad")
 
 
-async def test_only_a_client_that_others_wait_for_is_dropped_soon(crowd, monkeypatch):
-    monkeypatch.setattr(listener_module, "STALLED_S", -1.0)
+def passes(server: Server, time_s: float) -> None:
+    """Let the listener look at its connections as if this time had passed."""
+    listener_module.close_stalled(server.shared, asyncio.get_running_loop().time() + time_s)
+
+
+async def test_only_a_client_that_others_wait_for_is_dropped_soon(crowd):
     shared = crowd.server.shared
-    listener_module.close_idle(shared)
+    passes(crowd.server, STALLED_S + 1)
     await until(lambda: len(shared.connections) == 3)
     for name in "cd":
         await crowd.sends(name, REST)
@@ -455,5 +460,85 @@ async def test_only_a_client_that_others_wait_for_is_dropped_soon(crowd, monkeyp
     for gate in crowd.server.gates.values():
         gate.set_result(0)
     await until(lambda: all(connection.is_idle for connection in shared.connections.values()))
-    listener_module.close_idle(shared)
+    passes(crowd.server, STALLED_S + 1)
     assert not any(crowd.connections[name]._transport.is_closing() for name in "acd")
+
+
+async def sends_on(crowd: Crowd, name: str, share: float, after_s: float) -> None:
+    """Let so much of a request, whose head was sent, have arrived after this time. The client is not silent then."""
+    connection, end = crowd.connections[name], int(share * len(large(name)))
+    connection._gathering.expect(0)
+    connection.used_s -= after_s
+    connection._resumed_s -= after_s
+    await crowd.sends(name, slice(HEAD.stop, end))
+    await until(lambda: connection._frames.missing_bytes == len(large(name)) - end)
+    connection.used_s += 100 * STALLED_S
+
+
+async def test_a_client_that_trickles_while_others_wait_is_dropped(crowd):
+    await sends_on(crowd, "b", 0.1, STALLED_S + 1)
+    passes(crowd.server, STALLED_S + 1)
+    await crowd.sends("c", REST)
+    await crowd.has_begun("ac")
+
+
+async def test_a_client_that_sends_steadily_while_others_wait_is_not_dropped(crowd):
+    await sends_on(crowd, "b", 0.3, STALLED_S + 1)
+    passes(crowd.server, STALLED_S + 1)
+    assert not any(one._transport.is_closing() for one in crowd.connections.values())
+
+
+async def test_the_time_in_line_does_not_make_a_request_slow(crowd):
+    waiting = crowd.connections["c"]
+    waiting.used_s -= 100 * STALLED_S
+    crowd.connections["b"].abort()
+    await until(lambda: crowd.reading().endswith("c"))
+    await sends_on(crowd, "c", 0.1, 0.0)
+    passes(crowd.server, STALLED_S + 1)
+    assert not waiting._transport.is_closing()
+
+
+async def test_a_client_that_has_its_answer_waits_for_nothing(crowd, monkeypatch):
+    memory, answered = crowd.server.shared.memory, crowd.connections["a"]
+    monkeypatch.setattr(memory, "limit", 1)
+    assert answered in memory._line
+    crowd.server.gates[crowd.server.begun[0]].set_result(0)
+    await until(lambda: answered.is_idle)
+    assert answered not in memory._line
+
+
+async def test_a_request_that_needs_no_more_memory_waits_for_nobody(crowd):
+    _, writer = await asyncio.open_connection("127.0.0.1", crowd.server.port)
+    crowd.writers["e"], connections = writer, crowd.server.shared.connections
+    writer.write(request(12, "e")[:10])
+    await until(lambda: 5 in connections and connections[5]._bytes)
+    writer.write(request(12, "e")[10:])
+    await crowd.has_begun("ae")
+
+
+async def test_clients_that_went_silent_before_the_node_was_full_are_dropped_together(server, monkeypatch):
+    crowd = Crowd(server, monkeypatch)
+    server.shared.memory.limit = 2 * FIRST_PIECE_BYTES
+    for name in "ab":
+        await crowd.sends(name, HEAD)
+    passes(server, STALLED_S + 1)
+    assert not any(one._transport.is_closing() for one in crowd.connections.values())
+    await crowd.sends("c")
+    passes(server, STALLED_S + 1)
+    await until(lambda: list(server.shared.connections.values()) == [crowd.connections["c"]])
+    for writer in crowd.writers.values():
+        writer.close()
+
+
+async def test_a_client_that_fills_the_node_and_takes_no_responses_is_dropped_soon(server, monkeypatch):
+    async def answer_much(_, __) -> Encoded:
+        return Encoded(8 << 20)
+
+    monkeypatch.setitem(module.APIS, 12, module.APIS[12]._replace(handle=answer_much))
+    connections, server.shared.memory.limit = server.shared.connections, 100
+    _, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1)
+    writer.write(b"".join(request(12, "a", number) for number in range(50)))
+    await until(lambda: connections and not next(iter(connections.values()))._may_write)
+    passes(server, STALLED_S + 1)
+    await until(lambda: not connections)
+    writer.close()
