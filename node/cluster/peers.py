@@ -46,8 +46,11 @@ CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # a proxy's refusal would pass for a dead node
 )
 
-FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 30_000))
-"""For channels that send megabytes. The socket's timeout also counts while a slow proxy keeps the window shut."""
+FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 9_000))
+"""For channels that send megabytes. The socket's timeout also counts while a slow proxy keeps the window shut.
+
+It cannot be longer: TCP doubles its pauses, so after a silence a connection may rest for half of this time.
+"""
 
 OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
 

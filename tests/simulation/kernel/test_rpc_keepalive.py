@@ -5,7 +5,8 @@ import math
 import grpc
 import pytest
 
-from penstock.protocol.keepalive import keepalive_options
+from penstock.node.cluster.peers import CHANNEL_OPTIONS, FOR_RECORDS
+from penstock.protocol.keepalive import keepalive_options, overridden
 from tests.simulation.kernel.contract_worlds import SimWorld
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.rpc import SimChannel, SimServer
@@ -106,3 +107,21 @@ def test_a_name_is_looked_up_as_the_options_and_the_backoff_allow(resolve_again_
     network.power("s")
     idle.serve()
     assert least_s < idle.seconds_until(idle.is_connected) < most_s
+
+
+@pytest.mark.parametrize("overrides", [(), FOR_RECORDS], ids=["usual", "for records"])
+@pytest.mark.parametrize("silent_s", [3, 5, 7, 9, 11, 15, 17, 29])
+def test_a_channel_between_nodes_is_heard_again_soon_after_a_silence(overrides, silent_s):
+    """Both processes run on. What was sent waits for TCP's next retransmission, unless the connection is given up."""
+    idle = Idle(dict(overridden(CHANNEL_OPTIONS, overrides)), LENIENT)
+    network, (connection,) = idle.world.network, idle.world.network._connections
+    for way in ("cs", "sc"):
+        network.cut(*way)
+    idle.seconds_until(lambda: False, silent_s)
+    network.heal_all()
+    idle.is_connected()  # as a call would, this wakes a channel that has lost its connection
+
+    def is_heard():
+        return idle.is_connected() and (connection.dialed.is_gone or not connection.dialed.is_retransmitting)
+
+    assert idle.seconds_until(is_heard) < 5
