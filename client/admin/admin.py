@@ -37,8 +37,10 @@ from penstock.client.admin.topic_config import ConfigValue, config_message, conf
 from penstock.client.admin.trimming import TrimPoint, points_of, trim
 from penstock.client.admin.voters import VoterAdmin, change_of
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
+from penstock.client.network.addressee import for_node
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.find_places import find_places
+from penstock.client.network.retry import CallPolicy
 from penstock.client.places import FoundPlace, named
 from penstock.client.records import BeforeEnd, Isolation, PartitionOffset, Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -96,8 +98,9 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
             request_id=self._open_session().unique(),
             validate_only=validate_only,
         )
-        answer = await self._change(
-            lambda c: c.topics.CreateTopic, request, topic_service_pb2.CreateTopicResponse, repeatable=True
+        policy = CallPolicy(self._timeout_ms, write=True)
+        answer = await self._call_any_cluster(
+            lambda c: c.topics.CreateTopic, request, topic_service_pb2.CreateTopicResponse, policy
         )
         return _topic(answer.topic)
 
@@ -368,7 +371,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         )
         try:
             answer = await self._open_session().caller.once(
-                lambda c: c.cluster.UndrainBroker,
+                for_node(node_id, lambda c: c.cluster.UndrainBroker),
                 request,
                 cluster_service_pb2.UndrainBrokerResponse,
                 address,
@@ -416,7 +419,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         """
         address = await self._address_of(node_id)
         answer = await self._open_session().caller.once(
-            lambda c: c.cluster.CompactStore,
+            for_node(node_id, lambda c: c.cluster.CompactStore),
             cluster_service_pb2.CompactStoreRequest(validate_only=validate_only),
             cluster_service_pb2.CompactStoreResponse,
             address,
@@ -440,7 +443,7 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
     async def _usage(self, broker: BrokerDescription) -> BrokerUsage:
         try:
             answer = await self._open_session().caller.once(
-                lambda c: c.cluster.GetBrokerUsage,
+                for_node(broker.node_id, lambda c: c.cluster.GetBrokerUsage),
                 cluster_service_pb2.GetBrokerUsageRequest(),
                 cluster_service_pb2.GetBrokerUsageResponse,
                 f"{broker.host}:{broker.port}",

@@ -1,17 +1,22 @@
 """The base of the admin client: its session, and calls that any broker answers."""
 
+import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Any, Self, TypeVar
 
 import grpc
 
 from penstock.client.checks import not_open
 from penstock.client.errors import UnknownTopicError, access_denied
+from penstock.client.network.addressee import ClusterGoneError
 from penstock.client.network.connection import Connection, parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.metadata import user_of
 from penstock.client.network.retry import CallPolicy
 from penstock.client.network.session import ClientSession
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2
 
@@ -58,6 +63,7 @@ class AdminCalls:
             self._address_map,
             waits_for_start=self.waits_for_start,
         )
+        self._session.connections.cluster.on_gone.append(self._start_afresh)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -67,17 +73,36 @@ class AdminCalls:
 
     async def _read(self, rpc: Callable[[Connection], Any], request: object, returns: type[T]) -> T:
         """Make a read. It never shows an older state than an earlier read, whichever node answers."""
-        answer = await self._open_session().caller.call(rpc, request, returns, CallPolicy(self._timeout_ms))
-        self._version = max(self._version, getattr(answer, "metadata_version", 0))
-        return answer
+        return await self._call_any_cluster(rpc, request, returns, CallPolicy(self._timeout_ms))
 
     async def _change(
         self, rpc: Callable[[Connection], Any], request: object, returns: type[T], *, repeatable: bool
     ) -> T:
-        policy = CallPolicy(self._timeout_ms, write=True, repeatable=repeatable)
-        answer = await self._open_session().caller.call(rpc, request, returns, policy)
+        """Make a change. It fails if the client starts afresh meanwhile: it was meant for the former cluster."""
+        return await self._call(rpc, request, returns, CallPolicy(self._timeout_ms, write=True, repeatable=repeatable))
+
+    async def _call_any_cluster(
+        self, rpc: Callable[[Connection], Any], request: Any, returns: type[T], policy: CallPolicy
+    ) -> T:
+        """Make a call that destroys nothing. If the client starts afresh meanwhile, it goes to the next cluster."""
+        clock = self._open_session().clock
+        deadline_ms = clock.monotonic_ms() + policy.timeout_ms
+        try:
+            return await self._call(rpc, request, returns, policy)
+        except ClusterGoneError:
+            if hasattr(request, "min_metadata_version"):
+                request.min_metadata_version = 0
+        left_ms = max(1, deadline_ms - clock.monotonic_ms())
+        return await self._call(rpc, request, returns, replace(policy, timeout_ms=left_ms))
+
+    async def _call(self, rpc: Callable[[Connection], Any], request: object, returns: type[T], policy: CallPolicy) -> T:
+        session = self._open_session()
+        answer = await session.caller.call(lambda c: partial(_greeting, session, c, rpc(c)), request, returns, policy)
         self._version = max(self._version, getattr(answer, "metadata_version", 0))
         return answer
+
+    def _start_afresh(self, _: PenstockError) -> None:
+        self._version = 0
 
     async def _topic_ids(self, topics: Iterable[str]) -> dict[str, bytes]:
         """Return the present ids of topics by name. A topic that was created again has a new one.
@@ -87,12 +112,13 @@ class AdminCalls:
         names = list(dict.fromkeys(topics))
         if not names:
             return {}
-        answer = await self._read(
+        answer = await self._call(
             lambda c: c.cluster.GetMetadata,
             cluster_service_pb2.GetMetadataRequest(
                 topics=cluster_service_pb2.TopicSelection(names=names), min_metadata_version=self._version
             ),
             cluster_service_pb2.GetMetadataResponse,
+            CallPolicy(self._timeout_ms),
         )
         for name in answer.metadata.denied_topics:
             user = await user_of(self._open_session().caller, self._timeout_ms)
@@ -107,3 +133,12 @@ class AdminCalls:
         if self._session is None:
             raise not_open("Admin", is_async=True)
         return self._session
+
+
+async def _greeting(session: ClientSession, connection: Connection, call: Any, request: object, **options: Any) -> Any:
+    """Make a call. After the first, ask that node for its cluster's addresses, to look there if bootstrap misleads."""
+    answer = await call(request, **options)
+    if not session.connections.cluster.addresses:
+        with contextlib.suppress(PenstockError):  # the next call asks again
+            await connection.greet()
+    return answer

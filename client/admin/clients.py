@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from penstock.client.admin.descriptions import BrokerDescription
+from penstock.client.network.addressee import for_node
 from penstock.client.network.session import ClientSession
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import cluster_service_pb2 as pb
@@ -57,7 +58,7 @@ async def list_clients(
 async def _of_one(session: ClientSession, broker: BrokerDescription, measure_ms: int, timeout_ms: int) -> BrokerClients:
     try:
         answer = await session.caller.once(
-            lambda c: c.cluster.ListClients,
+            for_node(broker.node_id, lambda c: c.cluster.ListClients),
             pb.ListClientsRequest(measure_ms=measure_ms, page_size=PAGE_SIZE),
             pb.ListClientsResponse,
             f"{broker.host}:{broker.port}",

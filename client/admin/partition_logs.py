@@ -7,6 +7,7 @@ from typing import Self
 
 from penstock.client.admin.descriptions import BrokerDescription, BrokerLogs, ClusterDescription, LogDescription
 from penstock.client.errors import InvalidRequestError, UnknownTopicError
+from penstock.client.network.addressee import for_node
 from penstock.client.network.session import ClientSession
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -74,7 +75,7 @@ async def _of_one(
     while True:
         try:
             answer = await session.caller.once(
-                lambda c: c.cluster.ListLogs,
+                for_node(broker.node_id, lambda c: c.cluster.ListLogs),
                 request,
                 pb.ListLogsResponse,
                 f"{broker.host}:{broker.port}",

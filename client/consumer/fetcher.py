@@ -83,6 +83,7 @@ class Fetcher:
         """Recovery tasks that were cancelled and have not ended yet."""
         self._mending: dict[Cursor, asyncio.Task[None]] = {}
         session.metadata.listeners.append(self._metadata_changed)
+        session.connections.cluster.on_gone.append(self._start_afresh)
 
     # -- what the consumer calls
 
@@ -321,6 +322,14 @@ class Fetcher:
             self._streams[address] = stream
             self._tasks.append(asyncio.create_task(stream.run(self._session.connections, self._session.rng)))
         return stream
+
+    def _start_afresh(self, _: PenstockError) -> None:
+        """Drop what was fetched from a cluster that is gone. The next metadata says which topics went with it."""
+        for cursor in self.cursors.values():
+            self._end_mending(cursor)
+            self._leave(cursor)
+            self.give_back(cursor, cursor.rewind())
+            cursor.leader_epoch = NO_EPOCH
 
     def _metadata_changed(self) -> None:
         catalog = self._session.metadata.catalog

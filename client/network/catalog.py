@@ -56,6 +56,13 @@ class Catalog:
         self.denied: set[str] = set()
         """Names that were asked for, and that this user may not see. There may be such topics."""
 
+    def clear(self) -> None:
+        """Forget the cluster: versions and epochs of the next one begin anew."""
+        self.version, self.cluster_id, self.controller = 0, "", None
+        self.brokers, self.live, self._fenced = {}, (), frozenset()
+        self.topics, self.absent, self.denied = {}, set(), set()
+        self.changes += 1
+
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
         """Take the metadata of the topics in `names` (None: all topics). Return False if it is outdated."""
         if metadata.metadata_version < self.version:
@@ -113,6 +120,12 @@ class Catalog:
         if address not in self.live:
             return None
         return next((node_id for node_id, advertised in self.brokers.items() if advertised == address), None)
+
+    def addressee_at(self, address: str) -> int | None:
+        """Return the node that has this address. None: no node, or several. Fenced ones yield it to others."""
+        nodes = [node_id for node_id, advertised in self.brokers.items() if advertised == address]
+        nodes = [node_id for node_id in nodes if node_id not in self._fenced] or nodes
+        return nodes[0] if len(nodes) == 1 else None
 
     def advertiser(self, address: str) -> Advertiser | None:
         """Return the node that advertises this address. A live one comes before a fenced one that had it."""

@@ -10,12 +10,15 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ipaddress import ip_address
+from typing import Any, cast
 
 import grpc
 
 from penstock.client.errors import InvalidRequestError, RefusedError, TlsError, UnavailableError
+from penstock.client.network.addressee import AddressedChannel, KnownCluster
 from penstock.client.network.advertised import PATIENCE, SAY_AFTER_S, Advertiser, outage, unreachable
 from penstock.client.network.dependencies import ChannelOptions, Dial
+from penstock.client.network.failures import error_of_call
 from penstock.client.network.proxy import DIRECT, host_of, is_local, proxy_for
 from penstock.client.network.refusals import Way, refused, refused_by_tls, unconnected
 from penstock.client.security.credentials import renewed
@@ -45,6 +48,7 @@ KEEPALIVE_TIMEOUT_MS = 3_000
 """A connection ends when the broker's machine has acknowledged no packet for this long."""
 CONNECT_TIMEOUT_MS = 2_000
 """How long one attempt to connect may take. Then another broker is tried."""
+GREET_TIMEOUT_S = 3.0
 MIN_RECONNECT_MS = 50
 MAX_RECONNECT_MS = 500
 REPLACE_AFTER_S = 2.0
@@ -52,6 +56,8 @@ REPLACE_AFTER_S = 2.0
 up to two minutes before the next one, and no option shortens that."""
 REPLACEMENT_CONNECT_S = 0.25
 """How long a call waits for such a replacement. It goes on connecting, and the call need not stand still again."""
+REPLACE_MISLED_AFTER_S = RESOLVE_AGAIN_MS / 1000
+"""A channel that has reached the wrong node is replaced at this age, so that the name is looked up again."""
 LAST_CALLS_S = 60.0
 """How long a channel stays open after it was replaced: a broker that stops finishes its calls."""
 
@@ -74,7 +80,7 @@ _CONNECTING = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTIN
 class Connection:
     """A channel to one broker and its stubs."""
 
-    def __init__(self, address: str, channel: grpc.aio.Channel, way: Way) -> None:
+    def __init__(self, address: str, channel: AddressedChannel, way: Way) -> None:
         self.address = address
         self.was_reached = False
         self.made_at_s = asyncio.get_running_loop().time()
@@ -82,7 +88,9 @@ class Connection:
         """It replaces a channel that could not connect, and has not been used yet."""
         self.way = way
         """How the channel was made."""
-        self.channel = channel
+        self.addressed = channel
+        self.channel = cast("grpc.aio.Channel", channel)
+        """The same, as the type that stubs take."""
         self.cluster = cluster_service_pb2_grpc.ClusterServiceStub(self.channel)
         self.topics = topic_service_pb2_grpc.TopicServiceStub(self.channel)
         self.producer = producer_service_pb2_grpc.ProducerServiceStub(self.channel)
@@ -106,6 +114,11 @@ class Connection:
             and _has_name(self.way.address)
         )
 
+    @property
+    def is_due_to_leave(self) -> bool:
+        """Whether it has reached the wrong node, and the name may be looked up again."""
+        return self.addressed.is_misled and asyncio.get_running_loop().time() >= self.made_at_s + REPLACE_MISLED_AFTER_S
+
     async def ready(self) -> None:
         """Return when the channel is connected. Raises UnavailableError as soon as an attempt has failed."""
         state = self.channel.get_state(try_to_connect=True)
@@ -120,6 +133,14 @@ class Connection:
             pass
         if state is not grpc.ChannelConnectivity.READY:
             raise unconnected(self.address, self.way.proxy, "")
+
+    async def greet(self, node_id: int | None = None) -> None:
+        """Ask who is there, and for the cluster's addresses. Raises PenstockError, also if it is somebody else."""
+        ask: Any = self.cluster.GetMetadata
+        try:
+            await ask(_BROKERS_ONLY, timeout=GREET_TIMEOUT_S, node_id=node_id)
+        except grpc.aio.AioRpcError as failure:
+            raise error_of_call(failure, write=False) from None
 
     async def check(self) -> None:
         """Say why the channel cannot connect: RefusedError, or UnavailableError with the reason.
@@ -153,10 +174,22 @@ class Connection:
     async def _failure(self) -> str | None:
         try:
             await self.cluster.GetMetadata(_BROKERS_ONLY, timeout=CONNECT_TIMEOUT_MS / 1000)
+        except UnavailableError:
+            pass  # it is of another cluster
         except grpc.aio.AioRpcError as failure:
             if failure.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 return failure.details() or "no answer"
         return None  # a broker's answer
+
+
+class _NamingCluster(grpc.UnaryUnaryClientInterceptor):
+    """Lets the calls of a blocking channel name the cluster."""
+
+    def __init__(self, cluster: KnownCluster) -> None:
+        self._cluster = cluster
+
+    def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        return continuation(client_call_details._replace(metadata=self._cluster.named), request)
 
 
 class Connections:
@@ -185,6 +218,9 @@ class Connections:
         """Some broker has accepted a connection."""
         self.advertised_by: Callable[[str], Advertiser | None] = lambda _: None
         """Returns the node that advertises an address."""
+        self.addressee_at: Callable[[str], int | None] = lambda _: None
+        """Returns the node that calls to an address are for."""
+        self.cluster = KnownCluster()
         self.uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
         self._failing_since_s: dict[str, float] = {}
         """For advertised addresses that cannot be reached. Infinite: that was logged."""
@@ -203,26 +239,31 @@ class Connections:
             mapped = self._mapped(address)
             channel = self._dial(mapped, self._credentials, _options(mapped, self.client_id))
             way = Way(mapped, proxy_for(mapped, os.environ), self._credentials, self.uses_tls)
-            connection = self._open[address] = Connection(address, channel, way)
+            addressed = AddressedChannel(channel, address, self.cluster, lambda: self.addressee_at(address))
+            connection = self._open[address] = Connection(address, addressed, way)
         return connection
 
     def _replaced_if_outdated(self, connection: Connection) -> Connection:
-        """Replace a connection that has broken, if gRPC would go on with former certificates or a former address."""
-        if connection.is_connected:
+        """Replace a connection if gRPC would go on with the wrong node, former certificates or a former address."""
+        is_leaving = connection.is_due_to_leave
+        if connection.is_connected and not is_leaving:
             return connection
         self._credentials = renewed(self._credentials)
         has_new_certificates = connection.way.credentials is not self._credentials
-        if not has_new_certificates and not connection.may_miss_a_new_address:
+        if not (is_leaving or has_new_certificates or connection.may_miss_a_new_address):
             return connection
         del self._open[connection.address]
         self._former[connection] = asyncio.create_task(self._close_later(connection))
         fresh = self.get(connection.address)
-        fresh.was_reached, fresh.is_in_doubt = connection.was_reached, not has_new_certificates
+        fresh.was_reached, fresh.is_in_doubt = connection.was_reached, not (is_leaving or has_new_certificates)
         return fresh
 
     async def _close_later(self, connection: Connection) -> None:
-        """One in doubt has only the calls that ask why it cannot connect."""
-        await asyncio.sleep(2 * CONNECT_TIMEOUT_MS / 1000 if connection.is_in_doubt else LAST_CALLS_S)
+        """One in doubt has only the calls that ask why it cannot connect. A wrong node serves those for any node."""
+        is_misled = connection.addressed.is_misled
+        await asyncio.sleep(2 * CONNECT_TIMEOUT_MS / 1000 if connection.is_in_doubt or is_misled else LAST_CALLS_S)
+        if is_misled:
+            await connection.addressed.idle()
         await connection.channel.close()
         self._former.pop(connection, None)
 
@@ -232,10 +273,12 @@ class Connections:
     def dial_blocking(self, address: str) -> grpc.Channel:
         """Make a channel to `address` for another thread. That thread owns and closes it."""
         mapped = self._mapped(address)
-        credentials = renewed(self._credentials)
+        credentials, options = renewed(self._credentials), _options(mapped, self.client_id)
         if credentials is None:
-            return grpc.insecure_channel(mapped, options=_options(mapped, self.client_id))
-        return grpc.secure_channel(mapped, credentials, options=_options(mapped, self.client_id))
+            channel = grpc.insecure_channel(mapped, options=options)
+        else:
+            channel = grpc.secure_channel(mapped, credentials, options=options)
+        return grpc.intercept_channel(channel, _NamingCluster(self.cluster))
 
     async def ready(self, address: str) -> Connection:
         """Return the connection to `address` once it is connected. Raises UnavailableError."""

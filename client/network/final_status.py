@@ -37,11 +37,17 @@ class FinalStatus:
 
     def _keep(self, call: Any) -> None:
         """Called by gRPC when the status arrives. It may be gone when another task runs."""
-        code = _present(call.code())
-        if code is not grpc.StatusCode.OK:
-            initial, trailing = _present(call.initial_metadata()), _present(call.trailing_metadata())
-            self._status = AioRpcError(code, initial, trailing, _present(call.details()))
+        self._status = failure_of(call) or self._status
         self._ended.set()
+
+
+def failure_of(call: Any) -> AioRpcError | None:
+    """Return the status of a call that has ended. None: it has ended well."""
+    code = _present(call.code())
+    if code is grpc.StatusCode.OK:
+        return None
+    initial, trailing = _present(call.initial_metadata()), _present(call.trailing_metadata())
+    return AioRpcError(code, initial, trailing, _present(call.details()))
 
 
 def _present(value: Coroutine[Any, Any, T]) -> T:

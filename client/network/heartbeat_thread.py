@@ -76,10 +76,10 @@ class Watchdog:
             error = error_of_call(
                 cast(grpc.Call, failure), write=False
             )  # anything else is found out by the loop when it runs again
+            if error.reason in {Reason.NOT_SERVING, Reason.NOT_COORDINATOR}:
+                self._close()  # so that the next one uses the present certificates, and looks the name up again
             if error.reason is Reason.NOT_COORDINATOR and error.metadata.get("host"):
                 return f"{error.metadata['host']}:{error.metadata.get('port', '')}"
-            if error.reason is Reason.NOT_SERVING:
-                self._close()  # so that the next one uses the present certificates
             return address
         self.acknowledged_ms = now_ms
         return address

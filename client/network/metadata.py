@@ -40,6 +40,10 @@ def _identity(connection: Connection) -> object:
     return connection.access.GetIdentity
 
 
+def _get_metadata(connection: Connection) -> object:
+    return connection.cluster.GetMetadata
+
+
 class Metadata:
     """See the module. Use from one event loop."""
 
@@ -63,6 +67,7 @@ class Metadata:
         self._watch_call: Any = None
         self._tasks: list[asyncio.Task[None]] = []
         self._turn = rng.randrange(1 << 16)
+        connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self) -> None:
         """Start to watch."""
@@ -74,12 +79,25 @@ class Metadata:
         self._tasks = []
 
     def addresses(self) -> tuple[str, ...]:
-        """Return the brokers to ask: the live ones, then the bootstrap addresses. Each call begins with another one."""
+        """Return the brokers to ask: the live ones, then the bootstrap addresses. Each call begins with another one.
+
+        After another cluster has answered, all other nodes follow. An admin has none in its catalog.
+        """
         self._turn += 1
         known = self.catalog.live
         start = self._turn % len(known) if known else 0
         boot = self._turn % len(self._bootstrap)
-        return tuple(dict.fromkeys((*known[start:], *known[:start], *self._bootstrap[boot:], *self._bootstrap[:boot])))
+        usual = (*known[start:], *known[:start], *self._bootstrap[boot:], *self._bootstrap[:boot])
+        cluster = self._connections.cluster
+        return tuple(dict.fromkeys((*usual, *(cluster.addresses if cluster.is_missed else ()))))
+
+    def _start_afresh(self, _: PenstockError) -> None:
+        """Listeners hear of it with the next cluster's metadata."""
+        self.catalog.clear()
+        self._user, self.refusal = "", None
+        self.refresh_soon()
+        if self._watch_call is not None:
+            self._watch_call.cancel()
 
     def _controller_first(self) -> tuple[str, ...]:
         """Return the same addresses, and the controller's before them if it is known."""
@@ -157,7 +175,7 @@ class Metadata:
         )
         policy = CallPolicy(timeout_ms, attempt_timeout_ms=REFRESH_TIMEOUT_MS)
         caller = self._controller_caller if at_controller else self._caller
-        answer = await caller.call(lambda c: c.cluster.GetMetadata, request, pb.GetMetadataResponse, policy)
+        answer = await caller.call(_get_metadata, request, pb.GetMetadataResponse, policy)
         await self._learn(answer.metadata, names)
 
     async def _learn(self, metadata: pb.ClusterMetadata, names: Sequence[str]) -> None:
@@ -221,6 +239,7 @@ class Metadata:
         self._watch_call = call
         try:
             async for answer in call:
+                connection.addressed.check_cluster(answer.metadata)
                 backoff.reset()
                 await self._learn(answer.metadata, names)
         except asyncio.CancelledError:

@@ -24,6 +24,7 @@ from penstock.client.errors import (
     is_retriable,
     is_unknown,
 )
+from penstock.client.network.addressee import ClusterGoneError, is_wrong_addressee
 from penstock.client.network.connection import Connection, Connections
 from penstock.client.network.failures import UnknownCallError, error_of_call
 from penstock.client.network.refusals import is_explained, refused
@@ -107,6 +108,7 @@ class Caller:
         last: PenstockError | None = None
         errors: dict[str, PenstockError] = {}
         unknown = False
+        rpc = self._connections.cluster.only_here(rpc)
         while True:
             addresses, refusing = self._addresses(), 0
             for address in addresses:
@@ -115,8 +117,9 @@ class Caller:
                     break
                 try:
                     return await self._attempt(rpc, request, returns, address, min(left_ms, policy.attempt_timeout_ms))
-                except ClientClosedError as closed:
-                    raise _final(closed, unknown=policy.write) from None
+                except (ClientClosedError, ClusterGoneError) as ended:
+                    unknown = unknown or isinstance(ended, ClientClosedError)
+                    raise _final(ended, unknown=unknown and policy.write) from None
                 except UnavailableError as error:
                     last = errors[address] = error
                     refusing += isinstance(error, RefusedError) and self._connections.gives_up(error)
@@ -125,6 +128,8 @@ class Caller:
                     unknown = unknown or is_unknown(last)
                     if not _is_worth_another(last, policy):
                         raise _final(last, unknown=unknown and policy.write) from None
+            else:
+                self._connections.cluster.was_sought_at(addresses)
             now_ms = self._clock.monotonic_ms()
             patience_ms = refusals.patience_ms(now_ms, all_refuse=refusing == len(addresses))
             if hopeless := _hopeless(errors, sorted(addresses), patience_ms):
@@ -144,13 +149,21 @@ class Caller:
         *,
         write: bool = False,
     ) -> T:
-        """Make a call to one broker, without retries. Raises PenstockError."""
-        try:
-            return await self._attempt(rpc, request, returns, address, timeout_ms)
-        except ClientClosedError as closed:
-            raise _final(closed, unknown=write) from None
-        except grpc.aio.AioRpcError as failure:
-            raise error_of_call(failure, write=write) from None
+        """Make a call to one broker. Raises PenstockError.
+
+        It is repeated only if it has reached somebody else, and once: the name may give the right address by now.
+        """
+        rpc = self._connections.cluster.only_here(rpc)
+        for _ in range(2):
+            try:
+                return await self._attempt(rpc, request, returns, address, timeout_ms)
+            except ClientClosedError as closed:
+                raise _final(closed, unknown=write) from None
+            except grpc.aio.AioRpcError as failure:
+                error = error_of_call(failure, write=write)
+            if not is_wrong_addressee(error):
+                break
+        raise error
 
     async def _attempt(
         self, rpc: Callable[[Connection], Any], request: object, returns: type[T], address: str, timeout_ms: int

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 import grpc
 
 from penstock.client.network import forks
+from penstock.client.network.addressee import KnownCluster
 from penstock.client.network.connection import Connections, parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.metadata import Metadata
@@ -37,8 +38,11 @@ class ClientSession:
         self.unique = dependencies.unique
         self.connections = Connections(credentials, dependencies.dial, address_map, waits_for_start=waits_for_start)
         self.connections.uses_tls = dependencies.uses_tls
-        self.metadata = Metadata(parse_bootstrap(bootstrap), self.connections, self.clock, self.rng)
+        addresses = parse_bootstrap(bootstrap)
+        self.connections.cluster = KnownCluster(addresses)
+        self.metadata = Metadata(addresses, self.connections, self.clock, self.rng)
         self.connections.advertised_by = self.metadata.catalog.advertiser
+        self.connections.addressee_at = self.metadata.catalog.addressee_at
         self.caller = Caller(self.connections, self.metadata.addresses, self.clock, self.rng)
 
     def start(self) -> None:

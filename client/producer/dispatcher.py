@@ -83,6 +83,7 @@ class Dispatcher:
     def start(self) -> None:
         """Follow the metadata and get a producer id. A transaction brings its own."""
         self._session.metadata.listeners.append(self._metadata_changed)
+        self._session.connections.cluster.on_gone.append(self._start_afresh)
         if self._config.is_idempotent and not self._config.is_transactional:
             self._ids.renew()
 
@@ -285,6 +286,14 @@ class Dispatcher:
             self._abort(route, error)
         self._waits.has_room()
         self._waits_of_held.has_room()
+
+    def _start_afresh(self, error: PenstockError) -> None:
+        """In the next cluster another producer may have this one's id, and its batches would count as duplicates."""
+        self.held.refuse_all(error)
+        for route in list(self._known.values()):
+            self._abort(route, error)
+        if self._ids.present is not None:
+            self._ids.renew()
 
     def _abort(self, route: Route, error: PenstockError) -> None:
         self.routes.pop(route.topic, None)

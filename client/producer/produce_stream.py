@@ -14,10 +14,7 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.client.clock import Clock
-from penstock.client.errors import (
-    OutcomeUnknownError,
-    UnavailableError,
-)
+from penstock.client.errors import OutcomeUnknownError
 from penstock.client.network.connection import Connections
 from penstock.client.network.failures import error_of_call
 from penstock.client.network.final_status import FinalStatus
@@ -180,7 +177,9 @@ class LeaderStream:
             await self._wake.wait()
             try:
                 connection = await connections.ready(self.address)
-            except UnavailableError as trouble:
+                if not self._acked:  # nothing would tell that the stream is refused before batches count as written
+                    await connection.greet(connections.addressee_at(self.address))
+            except PenstockError as trouble:
                 self.trouble = trouble
                 self._owner.unreachable()
                 await self._clock.sleep_ms(backoff.next_ms())

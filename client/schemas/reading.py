@@ -63,6 +63,7 @@ class Decoding:
         self._parts = _Part("key", settings.key), _Part("value", settings.value)
         self._registry = Registry(session, timeout_ms)
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        session.connections.cluster.on_gone.extend(part.start_afresh for part in self._parts)
 
     async def close(self) -> None:
         """End all tasks."""
@@ -160,6 +161,10 @@ class _Part:
             self._remember(schema_id, _or_bytes(decode) if self._schema.keeps_others else decode)
         except Exception as error:  # noqa: BLE001 - each record with this schema gets it, and others go on
             self.refuse(schema_id, error)
+
+    def start_afresh(self, _: PenstockError) -> None:
+        """Forget the schemas: the next cluster has other ones under their ids."""
+        self._known.clear()
 
     def refuse(self, schema_id: int, error: Exception) -> None:
         """Let each record of this schema fail."""

@@ -18,6 +18,7 @@ from penstock.node.parts.store_compaction import StoreCompaction
 from penstock.node.schemas.registrar import Registrar
 from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
 from penstock.node.services.backup_service import BackupService
+from penstock.node.services.client_addressee_check import ClientAddresseeCheck
 from penstock.node.services.cluster_service import ClusterService
 from penstock.node.services.consumer_service import ConsumerService
 from penstock.node.services.peer_check import peer_checks
@@ -42,6 +43,7 @@ class GrpcServers:
         self._parts = parts
         interceptors = (
             RequestCounter(parts.replicas.counters),
+            ClientAddresseeCheck(lambda: parts.raft.addressee(parts.config.node_id)),
             *parts.access.interceptors,
             QuotaInterceptor(parts.quotas),
         )

@@ -18,7 +18,10 @@ class TokenChannel:
         found = getattr(self._channel, name)
         if name not in ("unary_unary", "unary_stream", "stream_stream"):
             return found
-        return lambda *arguments, **options: partial(found(*arguments, **options), metadata=self._metadata)
+        return lambda *arguments, **options: partial(self._call, found(*arguments, **options))
+
+    def _call(self, invoke: Any, *request: Any, metadata: Any = (), **options: Any) -> Any:
+        return invoke(*request, metadata=(*metadata, *self._metadata), **options)
 
 
 def as_user(client: Any, token: str) -> Any:

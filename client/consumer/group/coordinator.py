@@ -44,6 +44,10 @@ class Coordinator:
         elif (error is None or error.reason is not Reason.COORDINATOR_LOADING) and self.known == address:
             self.known = None
 
+    def forget(self) -> None:
+        """Note that its cluster is gone. The epochs of the next one begin anew."""
+        self.known, self._leader_epoch = None, NO_EPOCH
+
     def _learn(self, error: PenstockError) -> None:
         self.known = None
         host, port, epoch = (error.metadata.get(name, "") for name in ("host", "port", "leader_epoch"))

@@ -159,6 +159,12 @@ class MemberCore:
         self.phase = Phase.ENDED
         self.fatal = self._error = error
 
+    def start_afresh(self, why: PenstockError) -> None:
+        """Note that the cluster is gone, and the membership with it."""
+        self._lose_all(make_error(Reason.UNKNOWN_MEMBER, why.message))
+        self._begin_anew()
+        self.wants_new_stream = self.phase in (Phase.JOINING, Phase.MEMBER)
+
     def acknowledged(self, sent_ms: int) -> None:
         """Note that a heartbeat sent at this time was acknowledged, on the stream or outside of it."""
         self._acked_ms = max(self._acked_ms, sent_ms)

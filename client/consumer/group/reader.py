@@ -95,6 +95,7 @@ class GroupReader:
         self._watchdog: Watchdog | None = None
         if dependencies.watchdog is not None:
             self._watchdog = dependencies.watchdog(session.clock, session.connections.dial_blocking)
+        session.connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self) -> None:
         """Begin to join."""
@@ -294,6 +295,11 @@ class GroupReader:
             self.positions.committed(partition, point.offset)
 
     # -- inside
+
+    def _start_afresh(self, why: PenstockError) -> None:
+        self._coordinator.forget()
+        self._core.start_afresh(why)
+        self.changed()
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         """End the membership after a bug in this client, with a message and an error for the application."""

@@ -13,6 +13,7 @@ from penstock.client.consumer import fetcher as fetcher_module
 from penstock.client.consumer.cursor import Cursor
 from penstock.client.consumer.fetcher import Fetcher
 from penstock.client.errors import make_error
+from penstock.client.network.addressee import KnownCluster
 from penstock.client.network.catalog import Catalog, KnownTopic, Leadership
 from penstock.client.records import PartitionOffset, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -62,7 +63,9 @@ class Bench:
             missing=lambda name: make_error(Reason.ACCESS_DENIED, f"may not read {name}"),
         )
         config: Any = SimpleNamespace(after_deletion="earliest", isolation="read_committed", request_timeout_ms=1)
-        session: Any = SimpleNamespace(metadata=metadata, clock=Clock(), rng=random.Random(1))
+        session: Any = SimpleNamespace(
+            connections=SimpleNamespace(cluster=KnownCluster()), metadata=metadata, clock=Clock(), rng=random.Random(1)
+        )
         self.fetcher, self.stream, self.answers = Fetcher(config, session), Stream(), asyncio.Event()
         self.answer: int | PenstockError = 5
         monkeypatch.setattr(self.fetcher, "_stream_to", lambda _: self.stream)

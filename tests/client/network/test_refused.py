@@ -11,6 +11,7 @@ import pytest
 from penstock.client import Admin, Consumer, Producer, RequestTimeoutError, TopicPartition, UnavailableError, blocking
 from penstock.client.clock import SystemClock
 from penstock.client.errors import RefusedError
+from penstock.client.network.addressee import KnownCluster
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.retry import REFUSED_TIMEOUT_MS, Caller, CallPolicy
 from penstock.protocol.reasons import Reason
@@ -124,6 +125,7 @@ class Brokers:
     def __init__(self, **errors: UnavailableError) -> None:
         self.errors = errors
         self.is_closed = False
+        self.cluster = KnownCluster()
 
     def gives_up(self, error: RefusedError) -> bool:
         return True

@@ -99,7 +99,8 @@ async def test_a_token_goes_with_each_call(folder: Path, tmp_path: Path) -> None
     async with reference_cluster(1, server_credentials(folder), listener) as cluster:
         async with Admin(cluster.bootstrap(), credentials=tls(folder / "ca.pem", token="s3cret")) as admin:
             await admin.create_topic("orders")
-        assert listener.heard == {"CreateTopic": {"Bearer s3cret"}}
+        assert listener.heard == {"CreateTopic": {"Bearer s3cret"}, "GetMetadata": {"Bearer s3cret"}}
+        listener.heard.clear()
         credentials = tls(folder / "ca.pem", token_file=token)
         async with Producer(cluster.bootstrap(), credentials=credentials) as producer:
             await producer.send_and_wait("orders", b"x")

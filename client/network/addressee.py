@@ -1,0 +1,266 @@
+"""Whom the client's calls are for. An address may lead to another node by now, also to one of another cluster.
+
+A client stays with its cluster until that is gone. Then it starts afresh: producer ids, offsets and versions mean
+nothing in another one. Every call names the cluster. Only calls that no other node could answer name a node too. So the
+metadata can be read at any address, however outdated the client's idea of who has it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any
+
+import grpc
+from grpc_status import rpc_status
+
+from penstock.client.errors import UnavailableError
+from penstock.client.network.failures import error_of_call
+from penstock.client.network.final_status import failure_of
+from penstock.protocol.addressee import (
+    ASKING,
+    CLUSTER_ID_KEY,
+    CLUSTER_UUID_KEY,
+    NODE_ID_KEY,
+    OTHER_CLUSTER,
+    OTHER_NODE,
+    UPGRADED,
+    WRONG_ADDRESSEE,
+    other_cluster,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
+
+GONE_AFTER_S = 15.0
+"""The cluster counts as gone when another one has had all bootstrap addresses for so long, and it has not answered.
+Half of an admin call's default timeout, so that the call can still be served."""
+FOR_ONE_NODE = frozenset(
+    f"/penstock.v1.{method}"
+    for method in (
+        "ProducerService/Produce",
+        "ConsumerService/Consume",
+        "ConsumerService/ListOffsets",
+        "TopicService/TrimPartitions",
+        "BackupService/RestoreBatches",
+        "GroupService/Join",
+        "GroupService/Heartbeat",
+    )
+)
+"""The methods of leaders and coordinators. Their calls are for the node that advertises the channel's address."""
+
+CallMetadata = tuple[tuple[str, str | bytes], ...]
+_LOG = logging.getLogger("penstock.client")
+
+
+class ClusterGoneError(UnavailableError):
+    """The client has started afresh. What was begun for the former cluster is not sent to the next one."""
+
+
+def is_wrong_addressee(error: PenstockError) -> bool:
+    """Whether a call has reached somebody else. It had no effect."""
+    return error.metadata.get(WRONG_ADDRESSEE) in {OTHER_CLUSTER, OTHER_NODE}
+
+
+def for_node(node_id: int, rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return `rpc` with calls that only this node serves. For those that a node answers about itself."""
+    return lambda connection: partial(rpc(connection), node_id=node_id)
+
+
+class KnownCluster:
+    """The cluster of one client. What it knows of the id and the UUID only grows (ADR 40), until it starts afresh."""
+
+    def __init__(self, bootstrap: Sequence[str] = ()) -> None:
+        self.cluster_id = ""
+        self.cluster_uuid = ""
+        """Empty, UPGRADED, or complete."""
+        self.addresses: tuple[str, ...] = ()
+        """Of its nodes, in the last metadata."""
+        self.named: CallMetadata = ((CLUSTER_UUID_KEY, ASKING),)
+        """What calls say. Other threads may read it."""
+        self.on_gone: list[Callable[[PenstockError], None]] = []
+        """Each drops what it has of the former cluster. It gets the error for what was under way."""
+        self._bootstrap = tuple(bootstrap)
+        self._fresh_starts = 0
+        self._strangers: dict[str, tuple[float, float]] = {}
+        """When another cluster has answered at an address first and last, since this one has answered anywhere."""
+
+    @property
+    def is_missed(self) -> bool:
+        """Whether another cluster has answered somewhere, and this one nowhere since."""
+        return bool(self._strangers)
+
+    def learn(self, cluster_id: str, cluster_uuid: str) -> bool:
+        """Take what metadata says of its cluster. Return False if that is another one, or may be.
+
+        Metadata without a UUID is of a cluster that was founded before 0.8. That gets one only when all its nodes can
+        tell it, so from then on a node that does not is a stranger, or behind.
+        """
+        said, known = cluster_uuid or UPGRADED, self.cluster_uuid
+        is_same = said.startswith(known) if known in {"", UPGRADED} else said == known
+        if not is_same or self.cluster_id not in {"", cluster_id}:
+            return False
+        self.cluster_id, self.cluster_uuid = cluster_id, said
+        self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, said))
+        return True
+
+    def has_answered(self) -> None:
+        """Note that one of its nodes has answered, be it with an error."""
+        self._strangers.clear()
+
+    def is_not_at(self, address: str, now_s: float) -> None:
+        """Note that another cluster has answered there."""
+        self._strangers[address] = (self._strangers.get(address, (now_s,))[0], now_s)
+
+    def is_gone(self, tried: Iterable[str]) -> bool:
+        """Return whether to give the cluster up, after a call has just tried these addresses: see GONE_AFTER_S."""
+        spans = [self._strangers.get(address) for address in self._bootstrap]
+        is_taken = bool(spans) and all(span is not None and span[1] - span[0] >= GONE_AFTER_S for span in spans)
+        return is_taken and set(tried).issuperset(self.addresses)
+
+    def was_sought_at(self, tried: Iterable[str]) -> None:
+        """Note that a call has tried these addresses in vain. If the cluster is gone, start afresh.
+
+        The next cluster that answers at a bootstrap address is the client's then.
+        """
+        if not self.is_gone(tried):
+            return
+        error = self._gone()
+        _LOG.warning("%s. The former one was %r (%s)", error.message, self.cluster_id, self.cluster_uuid)
+        self.cluster_id, self.cluster_uuid, self.addresses = "", "", ()
+        self.named = ((CLUSTER_UUID_KEY, ASKING),)
+        self._strangers.clear()
+        self._fresh_starts += 1
+        for drop in self.on_gone:
+            drop(error)
+
+    def only_here(self, rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        """Return `rpc` for the present cluster: it raises ClusterGoneError once the client has started afresh."""
+        fresh_starts = self._fresh_starts
+
+        def checked(connection: Any) -> Any:
+            if fresh_starts != self._fresh_starts:
+                raise self._gone()
+            return rpc(connection)
+
+        return checked
+
+    def _gone(self) -> ClusterGoneError:
+        text = f"the client's cluster is not found, and another one answers at {', '.join(self._bootstrap)}"
+        return ClusterGoneError(Reason.NOT_SERVING, f"{text}: the client starts afresh with that one")
+
+
+class AddressedChannel:
+    """A gRPC channel whose calls say whom they are for. Has what the client uses of grpc.aio.Channel."""
+
+    def __init__(
+        self, channel: grpc.aio.Channel, address: str, cluster: KnownCluster, node: Callable[[], int | None]
+    ) -> None:
+        """`node` returns the id of the node that has the address, if that is known."""
+        self.is_misled = False
+        """It has reached somebody else. gRPC stays there: it looks a name up only when it cannot connect."""
+        self._channel = channel
+        self._address = address
+        self._cluster = cluster
+        self._node = node
+        self._calls: set[int] = set()
+        """The identities of those that have not ended."""
+        self._idle = asyncio.Event()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._channel, name)
+
+    def unary_unary(self, method: str, *codec: Any, **named: Any) -> Callable[..., Any]:
+        """Return a coroutine function that makes such calls. It also takes a `node_id`."""
+        return partial(self._unary, method, self._channel.unary_unary(method, *codec, **named))
+
+    def unary_stream(self, method: str, *codec: Any, **named: Any) -> Callable[..., Any]:
+        """Return a function that makes such calls."""
+        return partial(self._stream, method, self._channel.unary_stream(method, *codec, **named))
+
+    def stream_stream(self, method: str, *codec: Any, **named: Any) -> Callable[..., Any]:
+        """Return a function that makes such calls."""
+        return partial(self._stream, method, self._channel.stream_stream(method, *codec, **named))
+
+    async def idle(self) -> None:
+        """Return when no call is under way."""
+        while self._calls:
+            self._idle.clear()
+            await self._idle.wait()
+
+    def check_cluster(self, metadata: ClusterMetadata) -> None:
+        """Take what metadata says of its cluster. Raises UnavailableError if that is another one.
+
+        Nodes before 0.8 serve a call whomever it names.
+        """
+        self._learn(metadata.cluster_id, metadata.cluster_uuid)
+        self._cluster.addresses = tuple(f"{broker.host}:{broker.port}" for broker in metadata.brokers)
+        self._cluster.has_answered()
+
+    def _learn(self, cluster_id: str, cluster_uuid: str) -> None:
+        cluster = self._cluster
+        if not cluster.learn(cluster_id, cluster_uuid):
+            text = other_cluster(cluster.cluster_id, cluster.cluster_uuid)
+            error = UnavailableError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER})
+            self._note(error)
+            raise error
+
+    def _named(self, method: str, node_id: int | None, metadata: Iterable[tuple[str, Any]] | None) -> CallMetadata:
+        if node_id is None and method in FOR_ONE_NODE:
+            node_id = self._node()
+        node = () if node_id is None else ((NODE_ID_KEY, str(node_id)),)
+        return (*self._cluster.named, *node, *(metadata or ()))
+
+    async def _unary(
+        self, method: str, invoke: Any, request: Any, *, node_id: int | None = None, **options: Any
+    ) -> Any:
+        asks = self._cluster.cluster_uuid in {"", UPGRADED}
+        call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
+        self._calls.add(id(call))
+        try:
+            answer = await call
+        except grpc.aio.AioRpcError as failure:
+            self._failed(failure)
+            raise
+        finally:
+            self._forget(call)
+        if isinstance(answer, GetMetadataResponse):
+            self.check_cluster(answer.metadata)
+            return answer
+        if asks:
+            self._take_trailers(dict(iter(await call.trailing_metadata() or ())))
+        self._cluster.has_answered()
+        return answer
+
+    def _take_trailers(self, said: dict[str, Any]) -> None:
+        """The client may have learned more during the call than the node knew when it began."""
+        cluster_id, cluster_uuid = said.get(CLUSTER_ID_KEY, b"").decode(errors="replace"), said.get(CLUSTER_UUID_KEY)
+        if cluster_uuid and not (cluster_uuid == UPGRADED and self._cluster.cluster_uuid.startswith(UPGRADED)):
+            self._learn(cluster_id, cluster_uuid)
+
+    def _stream(self, method: str, invoke: Any, *request: Any, **options: Any) -> Any:
+        call = invoke(*request, metadata=self._named(method, None, options.pop("metadata", None)), **options)
+        self._calls.add(id(call))
+        call.add_done_callback(self._on_stream_end)
+        return call
+
+    def _on_stream_end(self, call: Any) -> None:
+        self._forget(call)
+        if (failure := failure_of(call)) is not None:
+            self._failed(failure)
+
+    def _failed(self, failure: grpc.aio.AioRpcError) -> None:
+        status = rpc_status.from_call(failure)
+        if status is not None and status.details:  # else no node has said it
+            self._note(error_of_call(failure, write=False))
+
+    def _forget(self, call: Any) -> None:
+        self._calls.discard(id(call))
+        self._idle.set()
+
+    def _note(self, error: PenstockError) -> None:
+        self.is_misled = self.is_misled or is_wrong_addressee(error)
+        if error.metadata.get(WRONG_ADDRESSEE) == OTHER_CLUSTER:
+            self._cluster.is_not_at(self._address, asyncio.get_running_loop().time())
+        else:
+            self._cluster.has_answered()

@@ -1,0 +1,122 @@
+"""Whom the client names in its calls, and what it does with channels that have reached somebody else."""
+
+import asyncio
+import contextlib
+
+import grpc
+import pytest
+
+from penstock.client.errors import RequestTimeoutError
+from penstock.client.network.addressee import FOR_ONE_NODE, GONE_AFTER_S, KnownCluster
+from penstock.client.network.catalog import Catalog
+from penstock.client.network.connection import Connections
+from penstock.client.network.dependencies import ClientDependencies
+from penstock.client.network.session import ClientSession
+from penstock.node.guard.access.call_rules import RULES
+from penstock.node.services.client_addressee_check import refusal
+from penstock.raft.addressee import Addressee
+from penstock.raft.cluster_uuid import UPGRADED
+from penstock.v1 import cluster_service_pb2 as pb
+from tests.client.reference_server import Cluster
+from tests.simulation.kernel.contract_worlds import SimWorld
+from tests.simulation.kernel.rpc import SimChannel
+
+
+def test_the_methods_for_one_node_exist() -> None:
+    assert set(RULES) >= FOR_ONE_NODE
+
+
+def test_a_node_is_named_only_if_the_address_is_its_alone() -> None:
+    nodes = [(1, "a", True), (2, "a", False), (3, "b", True), (4, "shared", False), (5, "shared", False)]
+    brokers = [pb.Broker(node_id=node_id, host=host, port=1, fenced=fenced) for node_id, host, fenced in nodes]
+    catalog = Catalog()
+    catalog.learn(pb.ClusterMetadata(brokers=brokers), ())
+    assert [catalog.addressee_at(f"{host}:1") for host in ("a", "b", "shared", "other")] == [2, 3, None, None]
+
+
+def refused_by(cluster: KnownCluster, *nodes_know: str) -> list[bool]:
+    return [refusal(Addressee("c", uuid, 1), dict(cluster.named)) is not None for uuid in nodes_know]
+
+
+def test_a_client_follows_its_cluster_through_the_upgrade_that_gives_it_a_uuid() -> None:
+    cluster = KnownCluster()
+    for _ in range(2):
+        assert cluster.learn("c", "")
+        assert refused_by(cluster, UPGRADED, "upgraded:x") == [False, False]
+    assert cluster.learn("c", "upgraded:x")
+    assert refused_by(cluster, UPGRADED, "upgraded:x", "upgraded:y") == [True, False, True]
+    assert not cluster.learn("d", "upgraded:x")
+    assert (cluster.cluster_id, cluster.cluster_uuid) == ("c", "upgraded:x")
+    starting = refusal(Addressee("c", "", 1), dict(cluster.named))
+    assert starting is not None
+    assert not starting.metadata
+
+
+@pytest.mark.parametrize("uuid", ["x", "upgraded:x"])
+def test_a_client_that_knows_a_uuid_takes_no_metadata_without_it(uuid: str) -> None:
+    cluster = KnownCluster()
+    assert [cluster.learn("c", said) for said in (uuid, "", "y", uuid)] == [True, False, False, True]
+
+
+def test_a_cluster_without_a_uuid_is_not_one_that_was_founded_with_it() -> None:
+    cluster = KnownCluster()
+    assert cluster.learn("c", "")
+    assert not cluster.learn("c", "x")
+    assert refused_by(cluster, "x") == [True]
+
+
+def test_a_cluster_is_gone_only_if_it_is_nowhere_and_another_stays_at_all_bootstrap_addresses() -> None:
+    cluster, everywhere = KnownCluster(["a", "b"]), ["a", "b", "c"]
+    cluster.addresses = ("a", "c")
+    for address, now_s in (("a", 0), ("a", GONE_AFTER_S), ("b", 1), ("b", GONE_AFTER_S)):
+        cluster.is_not_at(address, now_s)
+        assert not cluster.is_gone(everywhere)
+    cluster.is_not_at("b", GONE_AFTER_S + 1)
+    assert cluster.is_gone(everywhere)
+    assert not cluster.is_gone(["a", "b"])
+    cluster.has_answered()
+    assert not cluster.is_gone(everywhere)
+
+
+async def test_a_client_that_knows_a_uuid_takes_nothing_from_an_older_namesake(cluster: Cluster) -> None:
+    session = ClientSession(cluster.bootstrap(), None, ClientDependencies())
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(session.close)
+        session.connections.cluster.learn("reference", "x")
+        with pytest.raises(RequestTimeoutError):
+            await session.metadata.refresh(300)
+        assert not session.metadata.catalog.brokers
+
+
+async def test_the_metadata_of_a_stranger_that_ignores_the_names_is_not_taken(cluster: Cluster) -> None:
+    session = ClientSession(cluster.bootstrap(), None, ClientDependencies())
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(session.close)
+        session.connections.cluster.learn("another", "")
+        with pytest.raises(RequestTimeoutError):
+            await session.metadata.refresh(300)
+        assert not session.metadata.catalog.brokers
+
+
+def test_a_misled_channel_is_closed_when_its_last_call_has_ended() -> None:
+    async def scenario(world):
+        async def serve(_requests, _context):
+            await asyncio.Future()
+
+        methods = {"Stream": grpc.stream_stream_rpc_method_handler(serve)}
+        await world.start(grpc.method_handlers_generic_handler("test", methods))
+        connections = Connections(None, lambda address, _, options: SimChannel(world.network, "c", address, options))
+        former = await connections.ready("s:7000")
+        call = former.channel.stream_stream("/test/Stream")()
+        former.addressed.is_misled = True
+        assert await connections.ready("s:7000") is former
+        await asyncio.sleep(1)
+        assert await connections.ready("s:7000") is not former
+        await asyncio.sleep(20)
+        assert not call.done()
+        call.cancel()
+        await asyncio.sleep(0.1)
+        assert former.channel.get_state() is grpc.ChannelConnectivity.SHUTDOWN
+        await connections.close()
+
+    SimWorld().run(scenario)
