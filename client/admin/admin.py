@@ -267,7 +267,8 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         single partitions. An error that is raised came before any deletion.
         """
         session = self._open_session()
-        known = await session.metadata.topic(topic, self._timeout_ms)
+        with session.connections.cluster.unchanged():
+            known = await session.metadata.topic(topic, self._timeout_ms)
         wanted = points_of(topic, len(known.partitions), before, partitions)
         return list((await trim(session, wanted, self._timeout_ms)).values())
 
@@ -385,7 +386,8 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         return answer.was_draining
 
     async def _address_of(self, node_id: int) -> str:
-        brokers = {broker.node_id: broker for broker in await self.list_brokers()}
+        with self._open_session().connections.cluster.unchanged():
+            brokers = {broker.node_id: broker for broker in await self.list_brokers()}
         if node_id not in brokers:
             text = f"no node {node_id} is registered, only {sorted(brokers)}"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)

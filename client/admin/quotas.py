@@ -66,7 +66,9 @@ class QuotaAdmin(SchemaAdmin):
     ) -> list[str]:
         """Remove limits by name; None: all that there are. Return the names of those that there were."""
         present: set[str] = set()
-        for quota in await self.list_quotas():
+        with self._open_session().connections.cluster.unchanged():
+            quotas = await self.list_quotas()
+        for quota in quotas:
             if (quota.user, quota.client_id, quota.ip) == (user, client_id, ip):
                 present.update(quota.limits)
         asked = present if names is None else set(names)

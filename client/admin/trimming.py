@@ -80,12 +80,14 @@ async def trim(
     """
     deadline = session.clock.monotonic_ms() + timeout_ms
     topic_ids = {}
-    for topic in dict.fromkeys(partition.topic for partition in wanted):
-        topic_ids[topic] = (await session.metadata.topic(topic, timeout_ms)).topic_id
-    by_leader(session, wanted)  # raises if a partition does not exist, before any deletion
-    trimming = _Trimming(session, topic_ids, await offsets_of(session, wanted, timeout_ms))
+    with session.connections.cluster.unchanged():
+        for topic in dict.fromkeys(partition.topic for partition in wanted):
+            topic_ids[topic] = (await session.metadata.topic(topic, timeout_ms)).topic_id
+        by_leader(session, wanted)  # raises if a partition does not exist, before any deletion
+        trimming = _Trimming(session, topic_ids, await offsets_of(session, wanted, timeout_ms))
     backoff = Backoff(session.rng)
     while True:
+        trimming.end_deleted()
         left_ms = deadline - session.clock.monotonic_ms()
         if left_ms <= 0:
             trimming.give_up(timeout_ms)
@@ -95,7 +97,6 @@ async def trim(
         if trimming.missing():
             await session.clock.sleep_ms(min(max(0, deadline - session.clock.monotonic_ms()), backoff.next_ms()))
             await refresh_leaders(session, deadline - session.clock.monotonic_ms())
-            trimming.end_deleted()
 
 
 class _Trimming:

@@ -1,13 +1,16 @@
 """Whom the client's calls are for. An address may lead to another node by now, also to one of another cluster.
 
 A client stays with its cluster until that is gone. Then it starts afresh: producer ids, offsets and versions mean
-nothing in another one. Every call names the cluster. Only calls that no other node could answer name a node too. So the
-metadata can be read at any address, however outdated the client's idea of who has it.
+nothing in another one. A client that cannot drop all of them stays for good.
+
+Every call names the cluster. Only calls that no other node could answer name a node too. So the metadata can be read at
+any address, however outdated the client's idea of who has it.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -33,8 +36,10 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
 
 GONE_AFTER_S = 15.0
-"""The cluster counts as gone when another one has had all bootstrap addresses for so long, and it has not answered.
+"""The cluster counts as gone when another one has had most bootstrap addresses for so long, and it has not answered.
 Half of an admin call's default timeout, so that the call can still be served."""
+LONGEST_GAP_S = 10.0
+"""Between two refusals that count as one stay. More than a call needs to try some addresses where nobody answers."""
 FOR_ONE_NODE = frozenset(
     f"/penstock.v1.{method}"
     for method in (
@@ -80,6 +85,7 @@ class KnownCluster:
         """What calls say. Other threads may read it."""
         self.on_gone: list[Callable[[PenstockError], None]] = []
         """Each drops what it has of the former cluster. It gets the error for what was under way."""
+        self.may_start_afresh = True
         self._bootstrap = tuple(bootstrap)
         self._fresh_starts = 0
         self._strangers: dict[str, tuple[float, float]] = {}
@@ -104,19 +110,26 @@ class KnownCluster:
         self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, said))
         return True
 
+    def may_be(self, other: "KnownCluster") -> bool:
+        """Return False if the two clients are known to have different clusters."""
+        shorter, longer = sorted((self.cluster_uuid, other.cluster_uuid), key=len)
+        is_same = longer.startswith(shorter) if shorter == UPGRADED else longer == shorter
+        return not shorter or (is_same and self.cluster_id == other.cluster_id)
+
     def has_answered(self) -> None:
         """Note that one of its nodes has answered, be it with an error."""
         self._strangers.clear()
 
     def is_not_at(self, address: str, now_s: float) -> None:
         """Note that another cluster has answered there."""
-        self._strangers[address] = (self._strangers.get(address, (now_s,))[0], now_s)
+        first_s, last_s = self._strangers.get(address, (now_s, now_s))
+        self._strangers[address] = (first_s if now_s - last_s <= LONGEST_GAP_S else now_s, now_s)
 
     def is_gone(self, tried: Iterable[str]) -> bool:
         """Return whether to give the cluster up, after a call has just tried these addresses: see GONE_AFTER_S."""
         spans = [self._strangers.get(address) for address in self._bootstrap]
-        is_taken = bool(spans) and all(span is not None and span[1] - span[0] >= GONE_AFTER_S for span in spans)
-        return is_taken and set(tried).issuperset(self.addresses)
+        taken = sum(span is not None and span[1] - span[0] >= GONE_AFTER_S for span in spans)
+        return 2 * taken > len(spans) and set(tried).issuperset(self.addresses)
 
     def was_sought_at(self, tried: Iterable[str]) -> None:
         """Note that a call has tried these addresses in vain. If the cluster is gone, start afresh.
@@ -125,11 +138,14 @@ class KnownCluster:
         """
         if not self.is_gone(tried):
             return
+        self._strangers.clear()
+        if not self.may_start_afresh:
+            _LOG.error("%s. A producer with transactions or schemas stays with its own: open it again", self._where())
+            return
         error = self._gone()
         _LOG.warning("%s. The former one was %r (%s)", error.message, self.cluster_id, self.cluster_uuid)
         self.cluster_id, self.cluster_uuid, self.addresses = "", "", ()
         self.named = ((CLUSTER_UUID_KEY, ASKING),)
-        self._strangers.clear()
         self._fresh_starts += 1
         for drop in self.on_gone:
             drop(error)
@@ -145,9 +161,19 @@ class KnownCluster:
 
         return checked
 
+    @contextmanager
+    def unchanged(self) -> Iterator[None]:
+        """Enclose the reads before a change. Raises ClusterGoneError if the client has started afresh during them."""
+        fresh_starts = self._fresh_starts
+        yield
+        if fresh_starts != self._fresh_starts:
+            raise self._gone()
+
+    def _where(self) -> str:
+        return f"the client's cluster is not found, and another one answers at {', '.join(self._bootstrap)}"
+
     def _gone(self) -> ClusterGoneError:
-        text = f"the client's cluster is not found, and another one answers at {', '.join(self._bootstrap)}"
-        return ClusterGoneError(Reason.NOT_SERVING, f"{text}: the client starts afresh with that one")
+        return ClusterGoneError(Reason.NOT_SERVING, f"{self._where()}: the client starts afresh with that one")
 
 
 class AddressedChannel:

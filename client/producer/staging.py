@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Protocol, TypeAlias
 
+from penstock.client.network.addressee import KnownCluster
 from penstock.client.producer.identity import ProducerIdentity
 from penstock.client.records import CommitPoint, TopicPartition
 
@@ -16,6 +17,10 @@ class StagedOffsets(Protocol):
     @property
     def group(self) -> str:
         """The consumer's group."""
+
+    @property
+    def cluster(self) -> KnownCluster:
+        """The consumer's cluster."""
 
     def check(self) -> None:
         """Raise InvalidRequestError if this consumer cannot take part in a transaction."""

@@ -144,10 +144,15 @@ class Transaction(Sending[V, K]):
             raise invalid(f"a transaction takes the offsets of a Consumer, not of a {type(consumer).__name__}")
         part = consumer.staged_offsets()
         part.check()
+        self._check_cluster(part)
         if part not in self._staged:
             part.join()
             self._staged.append(part)
         return part
+
+    def _check_cluster(self, part: StagedOffsets) -> None:
+        if not part.cluster.may_be(self._id.cluster):
+            raise invalid("the consumer reads from another cluster than the producer writes to: open both for one")
 
     def _leave(self) -> None:
         for part in self._staged:
@@ -158,6 +163,7 @@ class Transaction(Sending[V, K]):
         try:
             points = part.to_stage(offsets)
             if points:
+                self._check_cluster(part)
                 scope.is_used = True
                 scope.groups[part.group] = None
                 await part.stage(points, scope.identity)

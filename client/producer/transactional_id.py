@@ -75,7 +75,8 @@ class TransactionalId:
         """The last attempt to end a transaction."""
         self._pauses = Backoff(session.rng)
         """Between attempts to abort."""
-        session.connections.cluster.on_gone.append(self._start_afresh)
+        self.cluster = session.connections.cluster
+        self.cluster.may_start_afresh = False  # in another one, its identity may be somebody else's
 
     async def take_over(self) -> None:
         """Take the id from the instance that had it. Returns when that one's transaction has ended everywhere."""
@@ -166,12 +167,6 @@ class TransactionalId:
             raise ClientClosedError(Reason.NOT_SERVING, "the producer was closed")
         if (error := again.exception()) is not None:
             raise error
-
-    def _start_afresh(self, error: PenstockError) -> None:
-        """The identity is of a cluster that is gone. The open transaction can only be aborted."""
-        self._identity, self._coordinator = None, -1
-        if self.open is not None:
-            self.open.fail(error)
 
     # -- the coordinator
 

@@ -54,7 +54,7 @@ class Writing:
     def open(self, session: ClientSession, timeout_ms: int) -> None:
         """Use this session. `timeout_ms`: for the registration of a schema."""
         self._registry = Registry(session, timeout_ms)
-        session.connections.cluster.on_gone.append(lambda _: self._known.clear())
+        session.connections.cluster.may_start_afresh = False  # records that wait have its schema ids in them
         self._failed.clear()
         self._running.clear()  # of the process that has forked this one
 

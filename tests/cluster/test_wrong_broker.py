@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from penstock.client import Admin, Consumer, Producer, TopicPartition
-from penstock.client.errors import UnavailableError, UnknownTopicError
+from penstock.client.errors import InvalidRequestError, UnavailableError, UnknownTopicError
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -239,15 +239,16 @@ async def test_clients_outlive_their_cluster(
     async with contextlib.AsyncExitStack() as stack:
         opened = stack.enter_async_context
         with running(formatted(tmp_path / "former", plan)):
-            admin, deleter = [await opened(Admin(bootstrap, timeout_ms=WAIT_MS)) for _ in range(2)]
+            admin, deleter, trimmer, mender = [await opened(Admin(bootstrap, timeout_ms=WAIT_MS)) for _ in range(4)]
             for topic in ("gone", "t", "typed"):
                 await admin.create_topic(topic, 1, 1)
-            await deleter.list_topics()
+            await asyncio.gather(deleter.list_topics(), trimmer.trim_topic("t", "everything"), mender.list_topics())
             producer = await opened(Producer(bootstrap, **patient))
-            typed = await opened(Producer(bootstrap, value_schema=Before, **patient))
+            typed = await opened(Producer(bootstrap, value_schema=Before, delivery_timeout_ms=3_000))
             biller = await opened(Producer(bootstrap, transactional_id="biller", **patient))
             alone = await opened(Consumer(bootstrap, topics=["typed"], start="earliest", value_schema=Before))
-            member = await opened(Consumer(bootstrap, group="g", topics=["t"], start="earliest"))
+            member = await opened(Consumer(bootstrap, group="g", topics=["t"], start="latest", auto_commit=False))
+            await until_assigned(member)
             await producer.send_and_wait("t", b"former")
             await typed.send_and_wait("typed", Before(1))
             assert (await values(alone, 1), await values(member, 1)) == ([Before(1)], [b"former"])
@@ -260,21 +261,35 @@ async def test_clients_outlive_their_cluster(
                     await new_producer.send_and_wait("t", b"%d" % number)
             await new_schema(bootstrap)
             monkeypatch.setattr(GONE_AFTER_S, 0.5)
-            with pytest.raises(UnavailableError, match="starts afresh"):
-                await deleter.delete_topic("t")
+            changes = deleter.delete_topic("t"), trimmer.trim_topic("t", "everything"), mender.undrain_broker(1)
+            for error in await asyncio.gather(*changes, return_exceptions=True):
+                assert isinstance(error, UnavailableError)
+                assert "starts afresh" in error.message
             await admin.create_topic("u", 1, 1)
             assert {topic.name for topic in await deleter.list_topics()} == {"t", "typed", "u", "other"}
-            await until(lambda: caplog.text.count("The former one was") == 7)
+            await until(
+                lambda: caplog.text.count("The former one was") == 7 and caplog.text.count("open it again") >= 2
+            )
             await producer.send_and_wait("t", b"anew")
-            await typed.send_and_wait("typed", Before(2))
-            async with biller.transaction() as transaction:
-                await transaction.send("t", b"billed")
-            assert await values(member, 5) == [b"0", b"1", b"2", b"anew", b"billed"]
+            assert await values(member, 4) == [b"0", b"1", b"2", b"anew"]
+            with pytest.raises(InvalidRequestError, match="another cluster"):
+                async with biller.transaction(member):
+                    pass
+            with pytest.raises(PenstockError):
+                await typed.send_and_wait("typed", Before(3))
+            async with Producer(bootstrap, value_schema=Before) as new_producer:
+                await new_producer.send_and_wait("typed", Before(2))
             with pytest.raises(UnknownTopicError):
                 await values(alone, 1)
             await alone.seek(TopicPartition("typed", 0), "earliest")
             assert await values(alone, 1) == [Before(2)]
             await stack.aclose()
+
+
+async def until_assigned(member: Consumer) -> None:
+    async with asyncio.timeout(WAIT_MS / 1000):
+        while not member.assignment():
+            assert not await member.poll(timeout=0.05)
 
 
 async def new_schema(bootstrap: str) -> None:

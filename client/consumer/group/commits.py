@@ -70,6 +70,7 @@ class Commits:
         self, coordinator: Coordinator, session: ClientSession, dependencies: CommitsDependencies, timeout_ms: int
     ) -> None:
         self._coordinator = coordinator
+        self.cluster = session.connections.cluster
         self._session = session
         self._dependencies = dependencies
         self._timeout_ms = timeout_ms

@@ -163,6 +163,7 @@ class MemberCore:
         """Note that the cluster is gone, and the membership with it."""
         self._lose_all(make_error(Reason.UNKNOWN_MEMBER, why.message))
         self._begin_anew()
+        self.first_generation = 0  # all topics there are newer than this member, so none is read from its end
         self.wants_new_stream = self.phase in (Phase.JOINING, Phase.MEMBER)
 
     def acknowledged(self, sent_ms: int) -> None:

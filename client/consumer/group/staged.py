@@ -32,6 +32,7 @@ class GroupStagedOffsets:
         self, group: str, positions: Positions, commits: Commits, rebalances: Rebalances, fetcher: Fetcher
     ) -> None:
         self.group = group
+        self.cluster = commits.cluster
         self._positions = positions
         self._commits = commits
         self._rebalances = rebalances

@@ -65,17 +65,46 @@ def test_a_cluster_without_a_uuid_is_not_one_that_was_founded_with_it() -> None:
     assert refused_by(cluster, "x") == [True]
 
 
-def test_a_cluster_is_gone_only_if_it_is_nowhere_and_another_stays_at_all_bootstrap_addresses() -> None:
-    cluster, everywhere = KnownCluster(["a", "b"]), ["a", "b", "c"]
-    cluster.addresses = ("a", "c")
-    for address, now_s in (("a", 0), ("a", GONE_AFTER_S), ("b", 1), ("b", GONE_AFTER_S)):
+def stranger_stays(cluster: KnownCluster, address: str, seconds: float = GONE_AFTER_S, since_s: int = 0) -> None:
+    for now_s in range(since_s, since_s + int(seconds) + 1):
         cluster.is_not_at(address, now_s)
-        assert not cluster.is_gone(everywhere)
-    cluster.is_not_at("b", GONE_AFTER_S + 1)
+
+
+def test_a_cluster_is_gone_only_if_it_is_nowhere_and_another_stays_at_most_bootstrap_addresses() -> None:
+    cluster, everywhere = KnownCluster(["a", "b", "dead"]), ["a", "b", "c", "dead"]
+    cluster.addresses = ("a", "c")
+    stranger_stays(cluster, "a")
+    stranger_stays(cluster, "b", GONE_AFTER_S - 1)
+    assert not cluster.is_gone(everywhere)
+    cluster.is_not_at("b", GONE_AFTER_S)
     assert cluster.is_gone(everywhere)
-    assert not cluster.is_gone(["a", "b"])
+    assert not cluster.is_gone(["a", "b", "dead"])
     cluster.has_answered()
     assert not cluster.is_gone(everywhere)
+
+
+def test_a_stranger_that_comes_twice_has_not_stayed() -> None:
+    cluster = KnownCluster(["a"])
+    stranger_stays(cluster, "a", 2)
+    stranger_stays(cluster, "a", GONE_AFTER_S - 1, since_s=18)
+    assert not cluster.is_gone(["a"])
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_same"),
+    [
+        ("x", "x", True),
+        ("x", "y", False),
+        ("", "upgraded:x", True),
+        ("", "x", False),
+        ("upgraded:x", "upgraded:y", False),
+    ],
+)
+def test_whether_two_clients_may_have_the_same_cluster(one: str, other: str, is_same: bool) -> None:
+    first, second = KnownCluster(), KnownCluster()
+    first.learn("c", one)
+    second.learn("c", other)
+    assert (first.may_be(second), second.may_be(first)) == (is_same, is_same)
 
 
 async def test_a_client_that_knows_a_uuid_takes_nothing_from_an_older_namesake(cluster: Cluster) -> None:
