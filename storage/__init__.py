@@ -1,4 +1,4 @@
-"""The logs of one node: batches, epochs, producers and timestamps of all its partitions, in one LMDB environment.
+"""The logs of one node: batches, epochs, producers and timestamps of all its partitions.
 
 `Store` opens it, `Log` reads one partition, and `Writer` commits writes in groups. See ARCHITECTURE.md.
 """
@@ -46,6 +46,7 @@ from penstock.storage.writes import (
     CreateLog,
     DropLog,
     ExpireProducers,
+    Flush,
     ForgetStarts,
     MoveStart,
     Outcome,
@@ -71,6 +72,7 @@ __all__ = [
     "EpochStart",
     "ExpireProducers",
     "Figures",
+    "Flush",
     "ForeignStoreError",
     "ForgetStarts",
     "Log",

@@ -8,28 +8,25 @@ same leader epochs.
 from penstock.storage import layout
 from penstock.storage.errors import StaleCompactionError
 from penstock.storage.layout import BatchHead, LogRow
-from penstock.storage.rows import Rows
+from penstock.storage.state_transaction import StateTransaction
 from penstock.storage.transactions import forget_aborted, is_marker_of_abort
 from penstock.storage.writes import Compact
 
 
-def rewrite(rows: Rows, row: LogRow, write: Compact) -> LogRow:
-    """Perform the write. Raises StaleCompactionError before anything is changed."""
+def rewrite(stored: StateTransaction, row: LogRow, write: Compact) -> LogRow:
+    """Perform the write on a log whose memtable is stored. Raises StaleCompactionError before anything is changed."""
     state = row.state
     check_content(row, write)
-    found = _found(rows, row, write)
+    found = [each for each in stored.batches(row).heads(write.start, write.end) if each[0] >= write.start]
     check_replaced(write, tuple((base, head.payload_crc) for base, head in found))
     new = [(base, _head_of(row, base, packed)) for base, packed in write.rows]
     check_tiling(write, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
-    database = rows.databases["batches"]
     staying = dict(new)
     for base, head in found:
-        if base not in staying:
-            rows.delete("batches", layout.offset_key(row.data, base))
         if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
-            forget_aborted(rows, layout.marker_key(row.data, head.header.producer_id, base))
-    for base, packed in write.rows:
-        rows.txn.put(layout.offset_key(row.data, base), packed, db=database)
+            forget_aborted(stored.rows, row.data, head.header.producer_id, base)
+    packed = [(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
+    stored.replace(row, write.start, write.end, packed)
     return row._replace(
         state=state._replace(
             size_bytes=state.size_bytes + _sizes(new) - _sizes(found),
@@ -39,17 +36,6 @@ def rewrite(rows: Rows, row: LogRow, write: Compact) -> LogRow:
         ),
         rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
     )
-
-
-def _found(rows: Rows, row: LogRow, write: Compact) -> list[tuple[int, BatchHead]]:
-    """Return base offsets and heads of the batches that begin in the range."""
-    found: list[tuple[int, BatchHead]] = []
-    for key, value in rows.scan("batches", layout.offset_key(row.data, write.start)):
-        base = layout.OFFSET_KEY.unpack(key)[1]
-        if base >= write.end:
-            break
-        found.append((base, layout.unpack_head(key, value)))
-    return found
 
 
 def check_replaced(write: Compact, found: tuple[tuple[int, int], ...]) -> None:

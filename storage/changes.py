@@ -1,23 +1,26 @@
-"""How a write changes one log, within the group's transaction: appending, truncating, resetting, moving the start.
+"""How a write changes one log, within its group: appending, truncating, resetting, moving the start.
 
 Each function takes the log's row and returns the new one. Invariants: the batches cover [log start, log end) without
 gaps. Epochs never fall. The first offset is the base of a batch (or the log end), so that a replica that is filled from
 there can append what it gets; the log start lies in that batch. Sizes and record counts are exact. Below
-`rewritten_end` they are found by reading the batches. Above it, where compaction has not rewritten anything, they are
+`rewritten_end` they are found by adding up blocks. Above it, where compaction has not rewritten anything, they are
 calculated from positions and offsets.
 """
 
-from itertools import pairwise
+from collections.abc import Iterator
 
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.storage import layout
+from penstock.storage.batches import Batches
 from penstock.storage.errors import AppendFailedError
-from penstock.storage.layout import NO_MAXIMUM, BatchHead, LogRow
+from penstock.storage.layout import BatchHead, BatchRow, LogRow
+from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import ProducerRows, state_before
 from penstock.storage.producers import advance
 from penstock.storage.refusals import between_batches, check_cut
 from penstock.storage.rows import Rows
-from penstock.storage.transactions import Open, follow, unfollow
+from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.transactions import Open, follow, forget_aborted, is_marker_of_abort, unfollow
 from penstock.storage.types import NO_EPOCH, LogBatch, LogState, ReplicaSeed
 from penstock.storage.writes import Append, ResetLog
 
@@ -37,44 +40,38 @@ def check_append(write: Append, state: LogState) -> None:
         end, epoch = batch.last_offset + 1, batch.leader_epoch
 
 
-def append_batches(rows: Rows, producers: ProducerRows, row: LogRow, batches: tuple[LogBatch, ...]) -> LogRow:
-    """Append batches that `check_append` has accepted."""
+def append_batches(
+    added: Memtable, producers: ProducerRows, row: LogRow, batches: tuple[LogBatch, ...]
+) -> tuple[LogRow, list[BatchRow]]:
+    """Append batches that `check_append` has accepted, and return their rows too. `added` gets epochs and aborts."""
     data, state = row.data, row.state
-    position, epoch = row.end_position, state.last_epoch
-    maximum, unindexed, rewritten_end = row.max_timestamp_ms, row.unindexed_bytes, row.rewritten_end
+    position, epoch, rewritten_end = row.end_position, state.last_epoch, row.rewritten_end
     record_count, transactions = state.record_count, row.open
-    put, database = rows.txn.put, rows.databases["batches"]
+    rows: list[BatchRow] = []
     for batch in batches:
         base_offset, last_offset, leader_epoch, _, header, payload, _ = batch
         key = layout.offset_key(data, base_offset)
         undo = b""
         if header.producer_id != NO_PRODUCER:
             if header.transactional:
-                transactions, undo = _advance_transaction(rows, producers, data, transactions, batch)
+                transactions, undo = _advance_transaction(added, producers, data, transactions, batch)
             else:
                 undo = _advance_producer(producers, data, batch)
-        put(key, layout.pack_batch(key, batch, position, undo) + payload, db=database)
+        rows.append((key, layout.pack_batch(key, batch, position, undo) + payload))
         if leader_epoch != epoch:
-            body = layout.pack_epoch(base_offset, epoch)
-            rows.put("epochs", layout.EPOCH_KEY.pack(data, leader_epoch), body)
+            added.epochs.append((leader_epoch, base_offset, epoch))
             epoch = leader_epoch
-        maximum = max(maximum, batch.max_time_ms)
         count = header.record_count
         record_count += count
         if base_offset + count <= last_offset:  # compaction on the leader has removed records from it
             rewritten_end = last_offset + 1
-        size = layout.BATCH_ROW_BYTES + len(payload)
-        position += size
-        unindexed += size
-        if unindexed >= layout.INDEX_BYTES:
-            rows.put("times", layout.time_key(data, maximum, base_offset), b"")
-            unindexed = 0
+        position += layout.BATCH_ROW_BYTES + len(payload)
     end = batches[-1].last_offset + 1 if batches else state.log_end_offset
     size = state.size_bytes + position - row.end_position
     # This is the hot path, and _replace is slow.
     start, _, high_watermark, _, acted, _, first, _, cleaned, tombstones = state
     state = LogState(start, end, high_watermark, epoch, acted, size, first, record_count, cleaned, tombstones)
-    return LogRow(row.key, data, state, position, maximum, unindexed, rewritten_end, row.cuts, transactions)
+    return LogRow(row.key, data, state, position, rewritten_end, row.cuts, transactions), rows
 
 
 def _advance_producer(producers: ProducerRows, data: int, batch: LogBatch) -> bytes:
@@ -87,10 +84,10 @@ def _advance_producer(producers: ProducerRows, data: int, batch: LogBatch) -> by
 
 
 def _advance_transaction(
-    rows: Rows, producers: ProducerRows, data: int, transactions: Open, batch: LogBatch
+    added: Memtable, producers: ProducerRows, data: int, transactions: Open, batch: LogBatch
 ) -> tuple[Open, bytes]:
     """Add a transactional batch or a marker. Return the open transactions and the undo data."""
-    transactions, first_offset = follow(rows, data, transactions, batch)
+    transactions, first_offset = follow(added, transactions, batch)
     if not batch.header.control:
         return transactions, _advance_producer(producers, data, batch)
     replaced = producers.get(data, batch.header.producer_id)
@@ -98,8 +95,8 @@ def _advance_transaction(
     return transactions, layout.pack_marker_undo(replaced, first_offset)
 
 
-def truncate(rows: Rows, producers: ProducerRows, row: LogRow, end: int) -> LogRow:
-    """Drop everything from `end` on, and undo its effects (rule 13).
+def truncate(stored: StateTransaction, producers: ProducerRows, row: LogRow, end: int) -> LogRow:
+    """Drop everything from `end` on, and undo its effects (rule 13). The log's memtable must be stored.
 
     If `end` lies in a batch that compaction has merged from several, the whole batch is dropped. The follower fetches
     what is missing again.
@@ -108,26 +105,32 @@ def truncate(rows: Rows, producers: ProducerRows, row: LogRow, end: int) -> LogR
     check_cut(row.key, state, end)
     if end == state.log_end_offset:
         return row
-    base, head = _batch_holding(rows, row, end)
+    batches = stored.batches(row)
+    cut = list(batches.heads(end, state.log_end_offset))
+    base, head = cut[0]
     if base != end and base >= row.rewritten_end:
         raise between_batches(row.key, end)
     end = base
-    first, beyond = layout.offset_key(data, end), layout.LOCAL.pack(data + 1)
-    cut = [(key, layout.unpack_head(key, value)) for key, value in rows.pop("batches", first, beyond)]
+
+    def heads_from(start: int) -> Iterator[BatchHead]:
+        return (staying for _, staying in batches.heads(max(start, state.first_offset), end))
+
     transactions = row.open
-    for key, gone in reversed(cut):
+    for base_offset, gone in reversed(cut):
         if gone.header.producer_id != NO_PRODUCER:
-            base_offset = layout.OFFSET_KEY.unpack(key)[1]
             _undo(producers, row, base_offset, gone)
             if gone.header.transactional:
-                transactions = unfollow(rows, row, transactions, base_offset, gone)
+                transactions = unfollow(transactions, base_offset, gone, heads_from)
+            if is_marker_of_abort(gone.header):
+                forget_aborted(stored.rows, data, gone.header.producer_id, base_offset)
+    stored.replace(row, end, state.log_end_offset, [])
     if end < state.high_watermark:  # happens only after an unclean election, or at a weak durability level
         producers.trim(data, end)
     state = state._replace(
         log_start_offset=min(state.log_start_offset, end),
         log_end_offset=end,
         high_watermark=min(state.high_watermark, end),
-        last_epoch=_cut_epochs(rows, data, end),
+        last_epoch=_cut_epochs(stored.rows, data, end),
         size_bytes=state.size_bytes - sum(gone.row_bytes for _, gone in cut),
         record_count=state.record_count - sum(gone.header.record_count for _, gone in cut),
         cleaned_offset=min(state.cleaned_offset, end),
@@ -135,8 +138,7 @@ def truncate(rows: Rows, producers: ProducerRows, row: LogRow, end: int) -> LogR
     )
     cuts = row.cuts + (end < row.state.high_watermark)
     rewritten_end = min(row.rewritten_end, end)
-    row = row._replace(state=state, end_position=head.position, rewritten_end=rewritten_end, cuts=cuts)
-    return _cut_times(rows, row._replace(open=transactions))
+    return LogRow(row.key, data, state, head.position, rewritten_end, cuts, transactions)
 
 
 def _undo(producers: ProducerRows, row: LogRow, base_offset: int, head: BatchHead) -> None:
@@ -149,57 +151,16 @@ def _undo(producers: ProducerRows, row: LogRow, base_offset: int, head: BatchHea
         producers.set(row.data, head.header.producer_id, before)
 
 
-def _batch_holding(rows: Rows, row: LogRow, offset: int) -> tuple[int, BatchHead]:
-    """Return base offset and head of the batch that contains an offset. Raises DamagedStoreError if there is none."""
-    found = rows.last("batches", row.data, layout.offset_key(row.data, offset + 1))
-    head = None if found is None else layout.unpack_head(*found)
-    if found is None or head is None or head.last_offset < offset:
-        raise layout.damaged(f"partition {row.key} has no batch at offset {offset}")
-    return layout.OFFSET_KEY.unpack(found[0])[1], head
-
-
-def _epochs(rows: Rows, data: int) -> list[tuple[bytes, int]]:
-    """Return keys and start offsets of a log's epochs."""
-    found = rows.scan("epochs", layout.LOCAL.pack(data))
-    return [(key, layout.unpack_epoch(layout.unseal(key, row))[0]) for key, row in found]
-
-
 def _cut_epochs(rows: Rows, data: int, end: int) -> int:
     """Drop the epochs that begin at or after `end`. Return the last one that remains."""
     last = NO_EPOCH
-    for key, start_offset in _epochs(rows, data):
-        if start_offset >= end:
+    found = [(key, layout.unseal(key, row)) for key, row in rows.scan("epochs", layout.LOCAL.pack(data))]
+    for key, body in found:
+        if layout.unpack_epoch(body)[0] >= end:
             rows.delete("epochs", key)
         else:
             last = layout.EPOCH_KEY.unpack(key)[1]
     return last
-
-
-def _cut_times(rows: Rows, row: LogRow) -> LogRow:
-    """Drop the time index from the log end on. Recalculate the running maximum and the bytes since the last index row.
-
-    Reads only the batches after the last index row that remains.
-    """
-    data, end, start = row.data, row.state.log_end_offset, row.state.first_offset
-    maximum, indexed = NO_MAXIMUM, start
-    while (last := rows.last("times", data)) is not None:
-        layout.unseal(*last)
-        _, timestamp, base_offset = layout.read_time_key(last[0])
-        if base_offset < end:
-            if base_offset >= start:
-                maximum, indexed = timestamp, base_offset
-            break
-        rows.delete("times", last[0])
-    unindexed = 0
-    begin = (
-        indexed if indexed >= end else _batch_holding(rows, row, indexed)[0]
-    )  # compaction may have merged that batch
-    for key, value in rows.scan("batches", layout.offset_key(data, begin)):
-        head = layout.unpack_head(key, value)
-        if maximum == NO_MAXIMUM or layout.OFFSET_KEY.unpack(key)[1] > indexed:
-            unindexed += head.row_bytes
-        maximum = max(maximum, head.max_time_ms)
-    return row._replace(max_timestamp_ms=maximum, unindexed_bytes=unindexed)
 
 
 def check_seed(write: ResetLog) -> None:
@@ -235,29 +196,25 @@ def reset(rows: Rows, producers: ProducerRows, row: LogRow, data: int, seed: Rep
         cleaned_offset=start,
         tombstones_below=seed.tombstones_below,
     )
-    return LogRow(row.key, data, state, 0, NO_MAXIMUM, 0, start)
+    return LogRow(row.key, data, state, 0, start)
 
 
-def move_start(rows: Rows, row: LogRow, asked: int) -> LogRow:
-    """Move the log start to `asked`, but at most to the log end. Batches that are wholly below it are deleted later.
-
-    In a part that compaction has rewritten, this reads the heads of the batches that are dropped.
-    """
+def move_start(batches: Batches, row: LogRow, asked: int) -> LogRow:
+    """Move the log start to `asked`, but at most to the log end. Batches that are wholly below it are deleted later."""
     state = row.state
     start = min(asked, state.log_end_offset)
     if start <= state.log_start_offset:
         return row
     first, position = state.log_end_offset, row.end_position
     if start < first:
-        first, head = _batch_holding(rows, row, start)
+        first, head = batches.holding(start)
         position = head.position
     if first >= row.rewritten_end:
         size, count = row.end_position - position, state.log_end_offset - first
     else:
-        gone = _heads(rows, row, state.first_offset, first)
-        size = state.size_bytes - sum(head.row_bytes for _, head in gone)
-        count = state.record_count - sum(head.header.record_count for _, head in gone)
-    _forget_epochs(rows, row.data, first)
+        size, count = state.size_bytes, state.record_count
+        for gone in batches.summaries(state.first_offset, first, merged_below=first):
+            size, count = size - gone.size_bytes, count - gone.record_count
     state = state._replace(
         log_start_offset=start,
         high_watermark=max(state.high_watermark, start),
@@ -267,33 +224,6 @@ def move_start(rows: Rows, row: LogRow, asked: int) -> LogRow:
         cleaned_offset=max(state.cleaned_offset, first),
     )
     return row._replace(state=state)
-
-
-def _heads(rows: Rows, row: LogRow, start: int, end: int) -> list[tuple[int, BatchHead]]:
-    """Return base offsets and heads of the batches that cover [start, end). Both must be base offsets of batches.
-
-    Raises DamagedStoreError.
-    """
-    found: list[tuple[int, BatchHead]] = []
-    expected = start
-    for key, value in rows.scan("batches", layout.offset_key(row.data, start)):
-        base = layout.OFFSET_KEY.unpack(key)[1]
-        if base != expected or expected >= end:
-            break
-        head = layout.unpack_head(key, value)
-        found.append((base, head))
-        expected = head.last_offset + 1
-    if expected != max(start, end):
-        raise layout.damaged(f"partition {row.key} has no batch at offset {expected}")
-    return found
-
-
-def _forget_epochs(rows: Rows, data: int, start: int) -> None:
-    """Drop the epochs that ended before the last record below the start."""
-    epochs = _epochs(rows, data)
-    for (key, _), (_, ended_at) in pairwise(epochs):
-        if ended_at < start:
-            rows.delete("epochs", key)
 
 
 def checkpoint(row: LogRow, asked: int) -> LogRow:

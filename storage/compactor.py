@@ -1,8 +1,8 @@
 """The process that plans one compaction: `python -m penstock.storage.compactor`, with the request on stdin.
 
 It is a process and not a thread, because it parses every record and would block the node meanwhile. It reads the node's
-LMDB environment in short transactions, and returns finished rows on stdout. The node writes them. The process has a low
-priority, and ends with the node that started it.
+state store, in short transactions, and its segments, and returns finished rows on stdout. The node writes them. The
+process has a low priority, and ends with the node that started it.
 """
 
 import contextlib
@@ -19,12 +19,22 @@ import lmdb
 
 from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.storage import layout
+from penstock.storage.blocks import LEGACY
 from penstock.storage.compaction import Step
 from penstock.storage.compaction_run import End, Run, Task
-from penstock.storage.env import format_of
-from penstock.storage.errors import DamagedStoreError, LogDroppedError, StaleCompactionError, StorageError
+from penstock.storage.directory import DATA_FILE, SEGMENTS
+from penstock.storage.env import MAP_BYTES
+from penstock.storage.errors import (
+    DamagedStoreError,
+    LogDroppedError,
+    SegmentGoneError,
+    StaleCompactionError,
+    StorageError,
+)
+from penstock.storage.legacy import LEGACY_FILE, LegacyFile
 from penstock.storage.log import Log
-from penstock.storage.rows import Rows
+from penstock.storage.segment_files import SegmentFiles
+from penstock.storage.snapshots import Snapshots
 
 LENGTH = struct.Struct(">I")
 NICENESS = 10
@@ -32,53 +42,54 @@ _PR_SET_PDEATHSIG = 1
 
 
 class ReadOnlyEnvironment:
-    """The store of a running node, opened for its logs to read."""
+    """The store of a running node, opened for its logs to read. They lack what is in the journal alone."""
 
     is_open = True
 
-    def __init__(self, path: Path, map_bytes: int) -> None:
-        spaces = layout.DATABASES + layout.TRANSACTION_DATABASES
+    def __init__(self, path: Path) -> None:
+        self.segments = SegmentFiles(path / SEGMENTS)
+        self._path = path
+        self._legacy: LegacyFile | None = None
+        map_bytes = 2 * (path / DATA_FILE).stat().st_size + MAP_BYTES  # the node goes on writing
         self._lmdb = lmdb.open(
-            str(path), map_size=map_bytes, max_dbs=len(spaces), readonly=True, create=False, readahead=True
+            str(path), map_size=map_bytes, max_dbs=len(layout.DATABASES), readonly=True, create=False, readahead=False
         )
-        self.db = self._open_spaces()
-
-    def _open_spaces(self) -> dict[str, Any]:
-        found = {}
-        for name in layout.DATABASES + layout.TRANSACTION_DATABASES:
-            with contextlib.suppress(lmdb.NotFoundError):  # a store without transactions has fewer
-                found[name] = self._lmdb.open_db(name.encode(), create=False)
-        return found
+        self.db = {name: self._lmdb.open_db(name.encode(), create=False) for name in layout.DATABASES}
 
     def begin(self) -> Any:
-        """Begin a read transaction. Reads return memoryviews that are valid until it ends.
+        """Begin a read transaction. Reads return memoryviews that are valid until it ends."""
+        return self._lmdb.begin(buffers=True)
 
-        Replaces `db` if the store got its first transactional batch since it was opened.
-        """
-        txn = self._lmdb.begin(buffers=True)
-        if "aborted" not in self.db and format_of(txn, self.db["store"]) != layout.FIRST_FORMAT:
-            txn.abort()
-            self.db = self._open_spaces()
-            txn = self._lmdb.begin(buffers=True)
-        return txn
+    def reading(self) -> contextlib.AbstractContextManager[None]:
+        """Nothing to do: the map stays."""
+        return contextlib.nullcontext()
+
+    def legacy(self) -> LegacyFile:
+        """Return the legacy file. Raises SegmentGoneError."""
+        try:
+            self._legacy = self._legacy or LegacyFile(self._path / LEGACY_FILE)
+        except (OSError, lmdb.Error) as error:
+            if (self._path / LEGACY_FILE).exists():
+                raise
+            raise SegmentGoneError(LEGACY) from error
+        return self._legacy
 
     def report_damage(self, error: DamagedStoreError) -> None:
         """Nothing to do: the last frame of the compaction reports the damage."""
 
     def log(self, local: int) -> Log:
         """Return the log with a local id. Raises LogDroppedError, DamagedStoreError."""
-        with self.begin() as txn:
-            body = Rows(txn, self.db).get("partitions", layout.LOCAL.pack(local))
-        if body is None:
-            raise LogDroppedError("the log was deleted")
-        row = layout.unpack_log(body)
-        return Log(self, row.key, local, row.state)
+        snapshots = Snapshots(self)
+        with snapshots.of(local) as snapshot:
+            if snapshot is None:
+                raise LogDroppedError("the log was deleted")
+            return Log(snapshots, snapshot.row.key, local, snapshot.state)
 
 
 def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
     """Yield the answer to a request."""
     try:
-        log = ReadOnlyEnvironment(Path(request.store_path), request.map_bytes).log(request.local_id)
+        log = ReadOnlyEnvironment(Path(request.store_path)).log(request.local_id)
         run = Run(log, task_of(request))
         for item in run.steps():
             yield frame_of(item, run.content)
@@ -86,7 +97,7 @@ def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(stale=True, message=str(error)))
     except DamagedStoreError as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(damaged=True, message=str(error)))
-    except (StorageError, lmdb.Error, MemoryError) as error:
+    except (StorageError, lmdb.Error, MemoryError, OSError) as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(message=f"{type(error).__name__}: {error}"))
 
 

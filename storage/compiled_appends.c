@@ -8,7 +8,7 @@
 #include "compiled_parts.h"
 
 /* The places of fields in the named tuples. */
-enum { ROW_KEY, DATA, STATE, END_POSITION, MAX_TIME, UNINDEXED, ROW_FIELDS = 9 };
+enum { ROW_KEY, DATA, STATE, END_POSITION, ROW_FIELDS = 7 };
 enum { LOG_END = 1, LAST_EPOCH = 3, ACTED_EPOCH, SIZE_BYTES, RECORDS = 7, STATE_FIELDS = 10 };
 enum { BASE_OFFSET, LAST_OFFSET, LEADER_EPOCH, APPEND_TIME, HEADER, PAYLOAD, TIMESTAMP_TYPE, BATCH_FIELDS };
 enum {
@@ -18,16 +18,16 @@ enum {
 enum { KNOWN_EPOCH, KNOWN_BATCHES, KNOWN_TIME, KNOWN_FIELDS };
 enum { REMEMBERED_FIELDS = 4 };
 /* The places in the argument `tools`. */
-enum { ROW_TYPE, STATE_TYPE, KNOWN_TYPE, REMEMBERED_TYPE, EXTEND, INDEX_BYTES, TOOLS };
+enum { ROW_TYPE, STATE_TYPE, KNOWN_TYPE, REMEMBERED_TYPE, EXTEND, TOOLS };
 
-enum { NO_PRODUCER = -1, NO_TIME = -1, APPEND_TIME_TYPE = 2, REMEMBERED_BATCHES = 5, UNDO_TIME = 1, UNDO_DROPPED = 2 };
-enum { KEY_BYTES = 12, TIME_KEY_BYTES = 20, CRC_BYTES = 4, HEAD_BYTES = 89, MOST_UNDO_BYTES = 33 };
+enum { NO_PRODUCER = -1, NO_TIME = -1, REMEMBERED_BATCHES = 5, UNDO_TIME = 1, UNDO_DROPPED = 2 };
+enum { KEY_BYTES = 12, CRC_BYTES = 4, HEAD_BYTES = 89, MOST_UNDO_BYTES = 33 };
 #define FAR ((int64_t)1 << 62) /* below it, no sum here overflows */
 
 typedef struct {
     PyObject *tools, *changed, *cache, *data_id;
-    int64_t data, epoch, end, position, max_time_ms, unindexed, index_bytes, records;
-    PyObject *batch_rows, *time_rows, *producers; /* the results */
+    int64_t data, epoch, end, position, records;
+    PyObject *batch_rows, *producers; /* the results */
 } Append;
 
 typedef struct {
@@ -175,32 +175,16 @@ static int add_batch_row(const Append *append, const Batch *batch)
     return add_row(append, append->batch_rows, (Span){keyed, at + batch->undo_bytes}, KEY_BYTES, batch->payload);
 }
 
-/* As layout.time_key. */
-static int add_time_row(const Append *append, int64_t base_offset)
-{
-    uint8_t key[TIME_KEY_BYTES], *at = put_number(key, append->data, 4);
-    at = put_number(put_number(at, (uint64_t)append->max_time_ms ^ (uint64_t)1 << 63, 8), base_offset, 8);
-    return add_row(append, append->time_rows, (Span){key, at}, TIME_KEY_BYTES, (Span){key, key});
-}
-
 static int add_batch(Append *append, PyObject *given)
 {
     Batch batch;
     if (!take_batch(append, given, &batch) || (batch.header[PRODUCER_ID] != NO_PRODUCER && !advance_producer(append, &batch)) ||
         !add_batch_row(append, &batch))
         return 0;
-    int64_t time_ms = batch.header[MAX_TIMESTAMP], size = CRC_BYTES + HEAD_BYTES + (batch.payload.end - batch.payload.at);
-    if (time_ms == NO_TIME || batch.of[TIMESTAMP_TYPE] == APPEND_TIME_TYPE)
-        time_ms = batch.of[APPEND_TIME];
-    if (time_ms > append->max_time_ms)
-        append->max_time_ms = time_ms;
     append->end = batch.of[LAST_OFFSET] + 1;
     append->records += batch.header[RECORD_COUNT];
-    append->position += size;
-    if ((append->unindexed += size) < append->index_bytes)
-        return 1;
-    append->unindexed = 0;
-    return add_time_row(append, batch.of[BASE_OFFSET]);
+    append->position += CRC_BYTES + HEAD_BYTES + (batch.payload.end - batch.payload.at);
+    return 1;
 }
 
 static void replace(PyObject **items, int place, PyObject *item)
@@ -221,8 +205,6 @@ static PyObject *new_row(const Append *append, PyObject *former, int64_t size_by
     replace(state, RECORDS, PyLong_FromLongLong(append->records));
     replace(row, STATE, new_tuple(PyTuple_GetItem(append->tools, STATE_TYPE), state, STATE_FIELDS));
     replace(row, END_POSITION, PyLong_FromLongLong(append->position));
-    replace(row, MAX_TIME, PyLong_FromLongLong(append->max_time_ms));
-    replace(row, UNINDEXED, PyLong_FromLongLong(append->unindexed));
     return new_tuple(PyTuple_GetItem(append->tools, ROW_TYPE), row, ROW_FIELDS);
 }
 
@@ -237,8 +219,7 @@ static int take_row(Append *append, PyObject *row, PyObject *leader_epoch, int64
     return is_tuple(state, STATE_FIELDS) && number_at(state, LAST_EPOCH, epoch, epoch, &same) &&
            number_at(state, ACTED_EPOCH, epoch, epoch, &same) && number_at(state, LOG_END, 0, FAR, &append->end) &&
            number_at(state, SIZE_BYTES, 0, FAR, size_bytes) && number_at(state, RECORDS, 0, FAR, &append->records) &&
-           number_at(row, DATA, 0, UINT32_MAX, &append->data) && number_at(row, END_POSITION, 0, FAR, &append->position) &&
-           number_at(row, MAX_TIME, INT64_MIN, INT64_MAX, &append->max_time_ms) && number_at(row, UNINDEXED, 0, FAR, &append->unindexed);
+           number_at(row, DATA, 0, UINT32_MAX, &append->data) && number_at(row, END_POSITION, 0, FAR, &append->position);
 }
 
 static int take_tools(Append *append, PyObject *tools)
@@ -249,7 +230,7 @@ static int take_tools(Append *append, PyObject *tools)
     for (int place = ROW_TYPE; place <= REMEMBERED_TYPE; place++)
         if (!is_tuple_type(PyTuple_GetItem(tools, place)))
             return 0;
-    return number_at(tools, INDEX_BYTES, 0, FAR, &append->index_bytes);
+    return 1;
 }
 
 static PyObject *prepare_append(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
@@ -265,14 +246,14 @@ static PyObject *prepare_append(PyObject *module, PyObject *const *arguments, Py
     PyObject *row = arguments[0], *batches = arguments[2];
     if (!PyTuple_Check(batches) || !take_row(&append, row, arguments[1], &size_bytes))
         return declined();
-    PyObject *results[] = {NULL, append.batch_rows = PyList_New(0), append.time_rows = PyList_New(0), append.producers = PyDict_New()};
+    PyObject *results[] = {NULL, append.batch_rows = PyList_New(0), append.producers = PyDict_New()};
     int64_t began = append.position;
     int is_usual = !PyErr_Occurred();
     for (Py_ssize_t place = 0; is_usual && place < PyTuple_Size(batches); place++)
         is_usual = add_batch(&append, PyTuple_GetItem(batches, place));
     if (is_usual)
         results[0] = new_row(&append, row, size_bytes + append.position - began);
-    PyObject *prepared = new_tuple((PyObject *)&PyTuple_Type, results, 4);
+    PyObject *prepared = new_tuple((PyObject *)&PyTuple_Type, results, 3);
     return prepared != NULL ? prepared : declined();
 }
 

@@ -1,5 +1,4 @@
-"""Returns a store's free space to the file system, by replacing the store with a compact copy. LMDB never shrinks a
-file.
+"""Returns the state store's free pages to the file system, by replacing it with a compact copy.
 
 The store is offline and locked meanwhile. The copy is opened and read completely before it replaces the store, in one
 step. So a crash at any time leaves either the old store or the copy, and no damage is copied. The copy continues the
@@ -9,18 +8,19 @@ that neither file is.
 
 import logging
 import os
-from dataclasses import replace
+from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.commit import STRUCTURE_ERRORS
-from penstock.storage.env import COPY, DATA_FILE, Environment, StoreOptions, remove_copy
-from penstock.storage.errors import StorageError, StoreFullError
-from penstock.storage.integrity import check_integrity, row_counts
+from penstock.storage.directory import COPY, DATA_FILE, remove_copy
+from penstock.storage.env import Environment, StoreOptions
+from penstock.storage.errors import DamagedStoreError, StorageError, StoreFullError
+from penstock.storage.integrity import check_state
 from penstock.storage.meta_pages import DamagedMetaPagesError, renumber
+from penstock.storage.rows import STRUCTURE_ERRORS, Rows
 from penstock.storage.store import Store
 
 _log = logging.getLogger(__name__)
@@ -49,9 +49,8 @@ class Figures(NamedTuple):
 
 def figures(environment: Environment) -> Figures:
     """Measure an open store. Any thread may do it, and it does not take long."""
-    databases = environment.db
-    with environment.begin() as txn:
-        used = environment.used_bytes(txn, databases)
+    with environment.reading(), environment.begin() as txn:
+        used = environment.used_bytes(txn)
     return Figures(used, min(environment.disk_bytes(), environment.paged_bytes()), environment.free_bytes())
 
 
@@ -77,7 +76,7 @@ def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) ->
             _log.info("copying the %d bytes in use of the store at %s", before.used_bytes, path)
             commit = _copy(store)
             _log.info("the copy is written; checking it")
-            _check(store, options)
+            _check(store)
             environment.replace_data_file(path / COPY / DATA_FILE, commit)
         finally:
             remove_copy(path)
@@ -125,21 +124,27 @@ def _write(store: Store, descriptor: int) -> None:
         text = f"the store at {store.environment.path} could not be copied: {error}"
         if isinstance(error, lmdb.DiskError) or store.room.is_exhausted():
             raise StoreFullError(text) from error
-        check_integrity(store)  # a damaged page can cause any error
+        check_state(store)  # a damaged page can cause any error
         raise StorageError(text) from error
 
 
-def _check(store: Store, options: StoreOptions) -> None:
-    """Read the copy completely. If it is wrong, find out whether the store or the disk is to blame."""
-    path = store.environment.path
+def _check(store: Store) -> None:
+    """Read the state store and its copy completely. Raises DamagedStoreError; StorageError: the copy is bad."""
+    environment = store.environment
+    check_state(store)
+    text = f"the copy of the store at {environment.path} is not what was written to it"
     try:
-        copy = Store.open(path / COPY, replace(options, ballast_bytes=0))  # allocated when it has replaced the store
-        try:
-            check_integrity(copy)
-            if (copy.identity, row_counts(copy)) != (store.identity, row_counts(store)):
-                raise layout.damaged("its copy has different rows")
-        finally:
-            copy.close()
-    except StorageError as error:
-        check_integrity(store)
-        raise StorageError(f"the copy of the store at {path} is not what was written to it: {error}") from error
+        is_same = _is_same(environment)
+    except (DamagedStoreError, lmdb.Error) as error:
+        raise StorageError(f"{text}: {error}") from error
+    if not is_same:
+        raise StorageError(f"{text}: it has different rows")
+
+
+def _is_same(environment: Environment) -> bool:
+    path, names = str(environment.path / COPY), environment.db
+    with lmdb.open(path, map_size=1, max_dbs=len(names), readonly=True, lock=False) as copy:
+        spaces = {name: copy.open_db(name.encode(), create=False) for name in names}
+        with environment.begin() as own, copy.begin(buffers=True) as copied:
+            pairs = (zip_longest(Rows(own, names).all(name), Rows(copied, spaces).all(name)) for name in names)
+            return all(row == other for space in pairs for row, other in space)

@@ -1,14 +1,17 @@
-"""The LMDB environment of a data directory: formatting, locking, opening, key spaces, and the length of the file.
+"""The open files of a store: the LMDB environment of the state store, the journal, the segments and the legacy file.
 
-Invariants: only one process uses the store at a time. Commits are synchronous unless the operator chose a weaker level.
-The map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign, too new
-or cut short is refused and not changed. If every commit is durable, so is a file that is older than the last commit.
+All that the store does with its disk goes through an `Environment`.
+
+Invariants: only one process uses the store at a time. Commits of the state store are synchronous at every durability
+level. Its map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign,
+too new, cut short or older than its last commit is refused and not changed.
 """
 
-import fcntl
 import os
-import secrets
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,47 +19,46 @@ from typing import Any
 import lmdb
 
 from penstock.storage.ballast import SMALL_SHARE, Ballast, small_share
+from penstock.storage.blocks import LEGACY
+from penstock.storage.directory import (
+    DATA_FILE,
+    JOURNAL_FILE,
+    READERS_FILE,
+    SEGMENTS,
+    finish_migration,
+    lock_directory,
+    prepare_migration,
+)
 from penstock.storage.errors import (
     DamagedStoreError,
     ForeignStoreError,
     NewerFormatError,
     NotFormattedError,
     OlderFormatError,
+    SegmentGoneError,
     StorageError,
-    StoreLockedError,
 )
-from penstock.storage.layout import (
-    DATABASES,
-    FIRST_FORMAT,
-    FORMAT_VERSION,
-    LOCAL,
-    REPAIR,
-    TRANSACTION_DATABASES,
-    damaged,
-    seal,
-    unseal,
-)
+from penstock.storage.journal_file import JournalFile
+from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, U64, damaged, unseal
+from penstock.storage.legacy import LEGACY_FILE, LegacyFile
 from penstock.storage.meta_pages import (
     EXISTING_FILE,
-    NEW_FILE,
     DamagedMetaPagesError,
     check_commit_number,
     note_commit,
+    noted_commit,
     read_meta_page,
 )
+from penstock.storage.segment_files import SegmentFiles, sync_directory
 from penstock.storage.types import StoreIdentity
 
-DATA_FILE = "data.mdb"
-LOCK_FILE = "penstock.lock"
-UNFINISHED = "format.tmp"
-"""A store that is being formatted. If a crash leaves it behind, it is worthless."""
-COPY = "copy.tmp"
-"""Directory of a copy that will replace the store (see `copying`). If a crash leaves it behind, it is worthless."""
 DURABILITIES = ("commit", "interval", "os")
-READERS_FILE = "lock.mdb"
-"""LMDB's table of readers, which is mapped into memory."""
+MAP_BYTES = 1 << 30
+"""Address space for the state store at first. It is doubled whenever half of it is used."""
+SMALLEST_JOURNAL_BYTES = 64 * 1024
 _META_BYTES = 2 * 4096
 _IDENTITY = (b"format", b"cluster_id", b"node_id", b"store_id")
+_LEGACY_NOTE, _STATE_NOTE, _JOURNAL_NOTE = range(3)  # slots in the lock file
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +66,14 @@ class StoreOptions:
     """How a store is opened. Sizes in bytes."""
 
     durability: str = "commit"
-    map_bytes: int = 1 << 40  # address space, not disk
+    map_bytes: int = 0  # a limit like limit_bytes, under the name that it had when the store was one mapped file
     limit_bytes: int = 0  # appends are refused above this; 0: the size of the file system less reserve_bytes
     reserve_bytes: int = 256 * 1024 * 1024  # left free on the file system; less on a small one
     ballast_bytes: int = 64 * 1024 * 1024  # allocated in advance for deleting on a full disk; less on a small one
     nearly_full_share: float = 0.85  # share of the capacity from which the store counts as nearly full
     max_readers: int = 512
     producer_cache: int = 100_000  # producer states kept in memory
+    journal_bytes: int = 64 * 1024 * 1024  # appends wait when it is full; less on a small file system
 
     def __post_init__(self) -> None:
         """Refuse an unknown level: a typing error must not lead to a weaker one."""
@@ -79,58 +82,108 @@ class StoreOptions:
 
 
 class Environment:
-    """An open LMDB environment with the store's key spaces. `db[name]` is the handle of a key space."""
+    """The files of an open store. `db[name]` is the handle of a key space of the state store."""
 
-    def __init__(self, path: Path, options: StoreOptions) -> None:
-        """Raises NotFormattedError, StoreLockedError, NewerFormatError, DamagedStoreError."""
+    def __init__(
+        self, path: Path, options: StoreOptions, cluster_id: str | None = None, node_id: int | None = None
+    ) -> None:
+        """Migrates a store of an older format, unless it belongs to another cluster or node than the given ones.
+
+        Raises NotFormattedError, StoreLockedError, NewerFormatError, OlderFormatError, ForeignStoreError,
+        DamagedStoreError, StorageError.
+        """
         self.path = path
         self.options = options
-        self.db: dict[str, Any] = {}
-        self.format = 0
-        """Format version of the store."""
+        self.format = FORMAT_VERSION
         self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
         self.is_open = True
         """False from the beginning of `close` on."""
-        self._readers: int | None = None
-        self._lock = _lock(path)
-        try:
-            remove_copy(path)
-            self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
-            self._check_meta_pages()
-            self.lmdb = _open(path, options)
+        self.segments = SegmentFiles(path / SEGMENTS)
+        self.legacy_bytes = 0
+        """What the legacy file takes on the disk. 0: there is none."""
+        self._legacy: LegacyFile | None = None
+        self._readers = _Readers()
+        with ExitStack() as closing:
+            self._lock = lock_directory(path)
+            closing.callback(os.close, self._lock)
             try:
-                self._open_spaces()
-            except BaseException:
-                self._close()
-                raise
-        except lmdb.Error as error:
-            os.close(self._lock)
-            raise damaged(f"{path / DATA_FILE} cannot be opened: {error}") from error
-        except BaseException:
-            os.close(self._lock)
-            raise
+                self._open(closing, cluster_id, node_id)
+            except lmdb.Error as error:
+                raise damaged(f"{path} cannot be opened: {error}") from error
+            self._closing = closing.pop_all()
 
-    def _open_spaces(self) -> None:
+    def _open(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
+        with ExitStack() as old:
+            if self._open_state(old, cluster_id, node_id) == FORMAT_VERSION:
+                closing.push(old.pop_all())
+            else:
+                prepare_migration(self.path, self.lmdb, self.paged_bytes())
+                old.close()
+                finish_migration(self.path)
+                self._open_state(closing, cluster_id, node_id)
+        self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in DATABASES}
+        self._fit_map()
+        self._open_legacy()
+        self.journal_file = JournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
+        closing.callback(self.journal_file.close)
+        self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
+        self.journal_bytes = max(self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES)
+        # On a full disk, memtables go into the state store. So the ballast covers the journal too.
+        ballast_bytes = self.options.ballast_bytes and self._share(self.options.ballast_bytes) + self.journal_bytes
+        self.ballast = Ballast(self.path / DATA_FILE, ballast_bytes)
+        self.has_ballast = self.ballast.maintain(self.paged_bytes())
+
+    def _open_state(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> int:
+        """Open and check DATA_FILE. Return its format."""
+        file = self.path / DATA_FILE
+        self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
+        commit = self._checked(lambda: read_meta_page(file).commit)
+        readers = closing.enter_context(ExitStack())  # closed after LMDB
+        self.lmdb = closing.enter_context(_open(self.path, self.options))
         self._page_bytes = int(self.lmdb.stat()["psize"])
-        self._check_length(self._needed())  # reading beyond the end would cause a SIGBUS
+        self._check_length(self.paged_bytes())  # reading beyond the end would cause a SIGBUS
         try:
-            self.db["store"] = self.lmdb.open_db(b"store", create=False)
+            self.db = {"store": self.lmdb.open_db(b"store", create=False)}
         except lmdb.NotFoundError as error:
             raise no_store(self.path) from error
-        version = check_format(self)  # before opening the others: a newer format may have other key spaces
-        spaces = DATABASES if version == FIRST_FORMAT else DATABASES + TRANSACTION_DATABASES
-        self.format = version
-        self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in spaces}
-        self._allocate_readers()
-        self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
-        self.ballast = Ballast(self.path / DATA_FILE, self._ballast_bytes())
-        self.has_ballast = self.ballast.maintain(self._needed())
+        version = check_format(self)  # before opening other key spaces: a newer format may not have them
+        note = _STATE_NOTE if version == FORMAT_VERSION else _LEGACY_NOTE
+        if commit is not None:
+            self._checked(lambda: check_commit_number(file, self._lock, commit, note))
+        self.identity = read_identity(self)
+        check_identity(self, self.identity, cluster_id, node_id)
+        self._allocate_readers(readers)
+        return version
 
-    def _ballast_bytes(self) -> int:
-        size = small_share(self.path, self.options.ballast_bytes)
+    def _checked(self, check: Callable[[], int | None]) -> int | None:
+        """Check LMDB's meta pages.
+
+        Below level `commit` a power loss may have left mismatching ones in an older format; the data is lost anyway.
+        """
+        try:
+            return check() if self.options.durability == "commit" else None
+        except DamagedMetaPagesError as error:
+            raise damaged(str(error)) from error
+
+    def _open_legacy(self) -> None:
+        """Open the legacy file if the state store has named it. Whether a log still needs it, the store finds out."""
+        file = self.path / LEGACY_FILE
+        if not file.exists():
+            return
+        with self.begin() as txn:
+            row = txn.get(b"legacy", db=self.db["store"])
+            length = None if row is None else U64.unpack(unseal(b"legacy", row))[0]
+        self.legacy_bytes = max(1, file.stat().st_blocks * 512)
+        if length is not None:
+            if file.stat().st_size < length:
+                raise damaged(f"{file} was cut short: it has {file.stat().st_size} of {length} bytes")
+            self._legacy = LegacyFile(file)
+
+    def _share(self, wanted_bytes: int) -> int:
+        size = small_share(self.path, wanted_bytes)
         return min(size, self.options.limit_bytes // SMALL_SHARE) if self.options.limit_bytes else size
 
-    def _allocate_readers(self) -> None:
+    def _allocate_readers(self, closing: ExitStack) -> None:
         """Allocate the file of LMDB's reader table. Otherwise, on a full disk, a thread's first read could cause a
         SIGBUS.
 
@@ -140,28 +193,22 @@ class Environment:
         an old page and damage the store.
         """
         file = self.path / READERS_FILE
-        self._readers = os.open(file, os.O_RDWR | os.O_CLOEXEC)
+        descriptor = os.open(file, os.O_RDWR | os.O_CLOEXEC)
+        closing.callback(os.close, descriptor)
         try:
-            os.posix_fallocate(self._readers, 0, file.stat().st_size)
+            os.posix_fallocate(descriptor, 0, file.stat().st_size)
         except OSError as error:
             raise StorageError(f"cannot allocate {file}: {error}; free space on the disk") from error
 
-    def begin(self, *, write: bool = False) -> Any:
-        """Begin a transaction. Reads return memoryviews that are valid until it ends."""
-        return self.lmdb.begin(write=write, buffers=True)
+    def close(self) -> None:
+        """Close all files and release the lock."""
+        self.is_open = False
+        self._legacy = None
+        self._closing.close()
 
-    def raise_format(self, txn: Any, version: int) -> dict[str, Any]:
-        """Raise the format. Return its key spaces: `db` after the commit.
-
-        Whoever reads meanwhile must take `db` before beginning the transaction, because new key spaces are unknown to
-        an older one.
-        """
-        txn.put(b"format", seal(b"format", LOCAL.pack(version)), db=self.db["store"])
-        return self.db | {name: self.lmdb.open_db(name.encode(), txn=txn) for name in TRANSACTION_DATABASES}
-
-    def sync(self) -> None:
-        """Make all commits durable, at a level where they are not durable by themselves."""
-        self.lmdb.sync(True)  # noqa: FBT003  lmdb's own parameter, by position only
+    def now_ms(self) -> int:
+        """Return the wall time. Only the time at which segments are rewritten depends on it."""
+        return time.time_ns() // 1_000_000
 
     def report_damage(self, error: DamagedStoreError) -> None:
         """Call `on_damage` on this thread, because a read found damage.
@@ -171,29 +218,34 @@ class Environment:
         if self.is_open:
             self.on_damage(error)
 
-    def close(self) -> None:
-        """Close the environment and release the lock."""
-        self.is_open = False
-        self._close()
-        os.close(self._lock)
+    # ---- the state store
 
-    def _close(self) -> None:
-        self.lmdb.close()
-        if self._readers is not None:
-            os.close(self._readers)
+    def begin(self, *, write: bool = False) -> Any:
+        """Begin a transaction. Reads return memoryviews that are valid until it ends."""
+        return self.lmdb.begin(write=write, buffers=True)
+
+    def reading(self) -> "_Readers":
+        """Return what a thread must be in while it has a read transaction, unless it is the one that commits."""
+        return self._readers
 
     def commit_number(self) -> int:
         """Return the number of the last commit."""
         return int(self.lmdb.info()["last_txnid"])
 
     def after_commit(self) -> None:
-        """Record the commit's number and maintain the ballast. Called after each commit."""
-        info = self.lmdb.info()
-        if (
-            self.options.durability == "commit"
-        ):  # otherwise the number could survive a power loss that the commit did not
-            note_commit(self._lock, info["last_txnid"])
-        self.has_ballast = self.ballast.maintain((info["last_pgno"] + 1) * self._page_bytes)
+        """Record the commit's number, and maintain ballast and map. Called after each commit."""
+        note_commit(self._lock, self.commit_number(), _STATE_NOTE)
+        self.has_ballast = self.ballast.maintain(self.paged_bytes())
+        self._fit_map()
+
+    def _fit_map(self) -> None:
+        while 2 * self.paged_bytes() > self.lmdb.info()["map_size"]:
+            self.grow_map()
+
+    def grow_map(self) -> None:
+        """Double the address space of the state store. Called by the thread that commits, between transactions."""
+        with self._readers.excluded():
+            self.lmdb.set_mapsize(2 * self.lmdb.info()["map_size"])
 
     def forget_dead_readers(self) -> None:
         """Release the pages of readers whose process was killed, such as a compaction. They would never be reused."""
@@ -201,155 +253,121 @@ class Environment:
 
     def retry_ballast(self) -> None:
         """Try again to allocate the ballast, if there was no space for it before. Called by the thread that commits."""
-        self.has_ballast = self.ballast.maintain(self._needed(), retry=True)
+        self.has_ballast = self.ballast.maintain(self.paged_bytes(), retry=True)
 
     def replace_data_file(self, file: Path, commit: int) -> None:
-        """Replace this environment's data file with a complete and synced one of a later commit.
+        """Replace the state store's file with a complete and synced one of a later commit.
 
         After a crash, one of the two is there. The environment still has the old file open, and may only be closed. The
         number of the later commit is recorded only after the new file is certain to have its name. If it were recorded
         sooner, a power loss could leave the old file beside it, which would then be refused.
         """
         file.replace(self.path / DATA_FILE)
-        _sync_directory(self.path)
-        note_commit(self._lock, commit)
+        sync_directory(self.path)
+        note_commit(self._lock, commit, _STATE_NOTE)
 
-    def used_bytes(self, txn: Any, databases: dict[str, Any] | None = None) -> int:
-        """Return the size of the pages that hold rows, including rows that wait to be deleted.
+    # ---- the other files
 
-        `databases`: `db` as of before the transaction. Required on any thread but the one that commits.
-        """
+    def note_synced(self, group: int) -> None:
+        """Record that the journal is durable up to a group. The record may not survive a power loss."""
+        note_commit(self._lock, group, _JOURNAL_NOTE)
+
+    def noted_synced(self) -> int:
+        """Return what `note_synced` has recorded, or less."""
+        return noted_commit(self._lock, _JOURNAL_NOTE)
+
+    def legacy(self) -> LegacyFile:
+        """Return the legacy file. Raises SegmentGoneError."""
+        legacy = self._legacy
+        if legacy is None:
+            raise SegmentGoneError(LEGACY)
+        return legacy
+
+    def drop_legacy(self) -> Callable[[], None]:
+        """Give up the legacy file. Return what removes it, which takes long. Readers that have it finish."""
+        held = [self._legacy]
+        self._legacy, self.legacy_bytes = None, 0
+
+        def remove() -> None:
+            (self.path / LEGACY_FILE).unlink(missing_ok=True)
+            held.clear()
+
+        return remove
+
+    # ---- space
+
+    def used_bytes(self, txn: Any) -> int:
+        """Return the size of the state store's pages that hold rows, including rows that wait to be deleted."""
         pages: int = 0
-        for database in (databases or self.db).values():
+        for database in self.db.values():
             stat = txn.stat(database)
             pages += stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return pages * self._page_bytes
 
     def disk_bytes(self) -> int:
-        """Return the size of the data file on disk."""
+        """Return the size of the state store's file on disk."""
         return (self.path / DATA_FILE).stat().st_blocks * 512
 
     def paged_bytes(self) -> int:
-        """Return the length of the file up to its last page."""
-        return self._needed()
+        """Return the length of the state store's file up to its last page."""
+        return int((self.lmdb.info()["last_pgno"] + 1) * self._page_bytes)
 
     def free_bytes(self) -> int:
         """Return the free space on the file system that this process may use."""
         stats = os.statvfs(self.path)
         return stats.f_bavail * stats.f_frsize
 
-    def _check_meta_pages(self) -> None:
-        """Check LMDB's meta pages.
-
-        Below level `commit` a power loss may leave mismatching ones; the data is lost anyway.
-        """
-        if self.options.durability == "commit":
-            file = self.path / DATA_FILE
-            try:
-                check_commit_number(file, self._lock, read_meta_page(file).commit)
-            except DamagedMetaPagesError as error:
-                raise damaged(str(error)) from error
-
     def _check_length(self, needed: int) -> None:
-        if self._length() < needed:
-            raise damaged(f"{self.path / DATA_FILE} was cut short: it has {self._length()} of {needed} bytes")
-
-    def _length(self) -> int:
-        return (self.path / DATA_FILE).stat().st_size
-
-    def _needed(self) -> int:
-        return int((self.lmdb.info()["last_pgno"] + 1) * self._page_bytes)
+        length = (self.path / DATA_FILE).stat().st_size
+        if length < needed:
+            raise damaged(f"{self.path / DATA_FILE} was cut short: it has {length} of {needed} bytes")
 
 
-def remove_copy(path: Path) -> None:
-    """Remove an unfinished copy of the store in `path`, if there is one."""
-    copy = path / COPY
-    if copy.is_dir():
-        for file in copy.iterdir():
-            file.unlink()
-        copy.rmdir()
+class _Readers:
+    """Counts the threads that read, because the map can only be replaced while there is no transaction."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition(threading.Lock())
+        self._count = 0
+        self._is_excluded = False
+
+    def __enter__(self) -> None:
+        with self._changed:
+            while self._is_excluded:
+                self._changed.wait()
+            self._count += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._changed:
+            self._count -= 1
+            if self._is_excluded:
+                self._changed.notify_all()
+
+    @contextmanager
+    def excluded(self) -> Iterator[None]:
+        with self._changed:
+            self._is_excluded = True
+            try:
+                self._changed.wait_for(lambda: not self._count)
+                yield
+            finally:
+                self._is_excluded = False
+                self._changed.notify_all()
 
 
-def _lock(path: Path) -> int:
-    if not (path / DATA_FILE).exists():
-        raise NotFormattedError(
-            f"{path} holds no store; format it with `penstockd format` (if this node had data before, its disk is "
-            "lost or not mounted: mount it, or use --join)"
-        )
-    descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        os.close(descriptor)
-        raise StoreLockedError(f"{path} is in use by another process; stop that one first") from error
-    return descriptor
-
-
-def _open(path: Path, options: StoreOptions, *, create: bool = False) -> Any:
-    """Open the LMDB file in a directory. With `create`, create the file `path` itself, which must not exist."""
-    durable = options.durability == "commit"
+def _open(path: Path, options: StoreOptions) -> Any:
+    """Open the state store. LMDB maps at least the pages in use. Nothing is read ahead: rows are looked up singly."""
     return lmdb.open(
         str(path),
-        map_size=options.map_bytes,
-        max_dbs=len(DATABASES + TRANSACTION_DATABASES),
+        map_size=MAP_BYTES,
+        max_dbs=len(DATABASES),
         max_readers=options.max_readers,
-        sync=durable,
-        metasync=durable,
         writemap=False,
-        readahead=True,
-        subdir=not create,
-        create=create,
+        readahead=False,
+        create=False,
         mode=0o600,
-        lib_version=NEW_FILE if create else EXISTING_FILE,
+        lib_version=EXISTING_FILE,
     )
-
-
-def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity:
-    """Create a new, empty store in an empty directory and return its identity.
-
-    The data file gets its name last. After a crash there is either a complete store, or none and this can be repeated.
-    """
-    if not cluster_id or not 1 <= node_id < 2**32:
-        raise StorageError("a store needs a cluster id and a node id of 1 or more")
-    unfinished = [UNFINISHED, f"{UNFINISHED}-lock"]
-    path.mkdir(parents=True, exist_ok=True)
-    found = sorted(entry.name for entry in path.iterdir() if entry.name not in unfinished)
-    if DATA_FILE in found:
-        raise StorageError(f"{path} is formatted already; to give up its data, move the directory away first")
-    if found:
-        raise StorageError(f"{path} is not empty: it holds {', '.join(found[:5])}")
-    for name in unfinished:
-        (path / name).unlink(missing_ok=True)
-    identity = StoreIdentity(cluster_id, node_id, secrets.token_bytes(16))
-    try:
-        _write_identity(path / UNFINISHED, identity)
-    except lmdb.Error as error:
-        raise StorageError(f"{path}: the store could not be created: {error}") from error
-    (path / unfinished[1]).unlink()
-    (path / UNFINISHED).rename(path / DATA_FILE)
-    _sync_directory(path)
-    _sync_directory(path.parent)
-    return identity
-
-
-def _write_identity(file: Path, identity: StoreIdentity) -> None:
-    values = (LOCAL.pack(FIRST_FORMAT), identity.cluster_id.encode(), LOCAL.pack(identity.node_id), identity.store_id)
-    environment = _open(file, StoreOptions(map_bytes=1 << 24), create=True)
-    try:
-        spaces = {name: environment.open_db(name.encode()) for name in DATABASES}
-        with environment.begin(write=True) as txn:
-            for name, value in zip(_IDENTITY, values, strict=True):
-                txn.put(name, seal(name, value), db=spaces["store"])
-    finally:
-        environment.close()
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def no_store(path: Path) -> NotFormattedError:

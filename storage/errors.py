@@ -21,8 +21,16 @@ class OlderFormatError(StorageError):
     """The store was written by an older version, in a format that is no longer supported."""
 
 
-class NoTransactionsError(Exception):
-    """The store cannot hold transactions yet. The committer raises its format and repeats the write."""
+class SegmentGoneError(StorageError):
+    """A segment is not there, or another process holds it. That is damage only if the state store still names it."""
+
+    def __init__(self, segment: int) -> None:
+        super().__init__(f"segment {segment} is gone")
+        self.segment = segment
+
+
+class SegmentRefusedError(StorageError):
+    """A segment cannot be written now, for lack of space, descriptors or memory."""
 
 
 class StoreLockedError(StorageError):

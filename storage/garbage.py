@@ -1,68 +1,73 @@
-"""Deletes data that was dropped, reset or trimmed, in chunks between other commits.
+"""Deletes what was dropped, reset or trimmed from the state store, in chunks between other commits.
 
-Nothing reads this data any more.
+Nothing reads it any more. No segment is read for this: a file goes when its last block has gone from the index.
 """
 
+from collections.abc import Mapping
+from itertools import islice, takewhile
+
 from penstock.storage import layout
-from penstock.storage.layout import GARBAGE_ALL
-from penstock.storage.rows import Rows
-from penstock.storage.transactions import forget_aborted, is_marker_of_abort
+from penstock.storage.block_rows import scan_blocks
+from penstock.storage.blocks import INLINE, LEGACY, Block, encode
+from penstock.storage.layout import GARBAGE_ALL, LogRow
+from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.transactions import forget_aborted
 
-_SPACES = ("batches", "epochs", "times", "producers", "known", *layout.TRANSACTION_DATABASES)
-
-
-class _Budget:
-    """Limits what one chunk deletes, by rows and bytes."""
-
-    def __init__(self, rows: int, size: int) -> None:
-        self._rows, self._size = rows, size
-
-    def take(self, size: int) -> bool:
-        """Count a row. Return whether it still fits."""
-        self._rows -= 1
-        self._size -= size
-        return self._rows >= 0 and self._size >= 0
+LOG_ROWS = 8
+"""Looking at a log counts as deleting this many rows."""
 
 
-def delete_chunk(rows: Rows, data: int, below: int, max_rows: int, max_bytes: int) -> bool:
-    """Delete up to the given number of rows and bytes of a data id. Return whether everything is deleted."""
-    budget = _Budget(max_rows, max_bytes)
-    done = _delete_all(rows, data, budget) if below == GARBAGE_ALL else _delete_below(rows, data, below, budget)
-    if done:
-        rows.delete("garbage", layout.LOCAL.pack(data))
-    return done
+class Sweep:
+    """Deletes up to a number of rows in one transaction."""
 
+    def __init__(self, state: StateTransaction, max_rows: int) -> None:
+        self._state = state
+        self._left = max_rows
 
-def _delete_all(rows: Rows, data: int, budget: _Budget) -> bool:
-    first, beyond = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1)
-    return all(_delete(rows, space, first, beyond, budget) for space in _SPACES if space in rows.databases)
+    def run(self, garbage: Mapping[int, int], rows: Mapping[int, LogRow], local_ids: Mapping[int, int]) -> None:
+        """`garbage`: see Store.garbage. `rows`: of the logs, by local id. `local_ids`: by data id."""
+        for data, below in garbage.items():
+            if self._delete_all(data) if below == GARBAGE_ALL else self._delete_below(rows[local_ids[data]], below):
+                self._state.put_garbage(data, None)
+            self._left -= LOG_ROWS
+            if self._left <= 0:
+                return
 
+    def _delete_all(self, data: int) -> bool:
+        """Return whether nothing is left. Segments go first, because they hold the space."""
+        first, beyond, rows = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1), self._state.rows
+        for key, _ in list(islice(rows.scan("segments", first), self._left)):
+            self._state.blocks.drop_segment(*layout.OFFSET_KEY.unpack(key))
+            self._left -= 1
+        for space in layout.LOG_DATABASES:
+            for _ in rows.pop(space, first, beyond):
+                if self._left <= 0:
+                    return False
+                self._left -= 1
+        return self._left > 0
 
-def _delete_below(rows: Rows, data: int, below: int, budget: _Budget) -> bool:
-    """Delete the batches below the log start, which is the base of a batch, and their time index."""
-    return _delete_batches(rows, data, below, budget) and _delete_times(rows, data, below, budget)
+    def _delete_below(self, row: LogRow, below: int) -> bool:
+        """Delete the blocks and aborts below the first batch. Return whether nothing is left."""
+        rows, data = self._state.rows, row.data
+        blocks = takewhile(lambda block: block.base < below, scan_blocks(rows, data, 0))
+        for block in list(islice(blocks, self._left)):
+            self._delete_block(row, block, below)
+            self._left -= 1
+        keys = (key for key, _ in rows.scan("aborts", layout.LOCAL.pack(data)))
+        aborts = takewhile(lambda abort: abort[1] < below, map(layout.read_abort_key, keys))
+        for _, marker, producer_id in list(islice(aborts, self._left)):
+            forget_aborted(rows, data, producer_id, marker)
+            self._left -= 1
+        return self._left > 0
 
-
-def _delete_batches(rows: Rows, data: int, below: int, budget: _Budget) -> bool:
-    """Delete batches, and with each marker of an abort what is known of its transaction."""
-    for key, row in rows.pop("batches", layout.LOCAL.pack(data), layout.offset_key(data, below)):
-        header = layout.unpack_head(key, row).header
-        if is_marker_of_abort(header):
-            forget_aborted(rows, layout.marker_key(data, header.producer_id, layout.OFFSET_KEY.unpack(key)[1]))
-        if not budget.take(len(row)):
-            return False
-    return True
-
-
-def _delete(rows: Rows, space: str, first: bytes, until: bytes, budget: _Budget) -> bool:
-    return all(budget.take(len(row)) for _, row in rows.pop(space, first, until))
-
-
-def _delete_times(rows: Rows, data: int, below: int, budget: _Budget) -> bool:
-    """Delete index rows up to an offset. Timestamps and offsets both rise from row to row."""
-    for key, row in rows.pop("times", layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1)):
-        if layout.read_time_key(key)[2] >= below:
-            return True
-        if not budget.take(len(row)):
-            return False
-    return True
+    def _delete_block(self, row: LogRow, block: Block, below: int) -> None:
+        state, data = self._state, row.data
+        if block.end <= below:
+            state.blocks.remove(data, block)
+        elif block.segment == LEGACY:
+            state.blocks.cut_legacy(data, block, block.base, below)
+        elif block.segment == INLINE:
+            rest = encode(state.batches(row).rows_of(block, below, block.end))
+            state.blocks.remove(data, block)
+            state.blocks.insert(data, rest)
+        state.blocks.note_deleted(data, block.segment, state.now_ms, row.state.size_bytes)

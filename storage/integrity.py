@@ -1,46 +1,47 @@
-"""Reads a complete store, to check every row and that none is missing. Takes as long as reading the file."""
+"""Reads a complete store, to check every row and batch, and that none is missing. Takes as long as reading it."""
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 import lmdb
 
-from penstock.storage.layout import (
-    GARBAGE_ALL,
-    MARKER_KEY,
-    OFFSET_KEY,
-    TRANSACTION_DATABASES,
-    LogRow,
-    damaged,
-    marker_key,
-    unpack_batch,
-    unpack_head,
-    unpack_log,
-)
+from penstock.storage import layout
+from penstock.storage.block_rows import Segment
+from penstock.storage.blocks import unpack_block
+from penstock.storage.errors import SegmentGoneError
+from penstock.storage.layout import GARBAGE_ALL, MARKER_KEY, OFFSET_KEY, damaged
 from penstock.storage.rows import Rows
+from penstock.storage.snapshots import Snapshot, missing_segment
 from penstock.storage.transactions import is_marker_of_abort
 
 if TYPE_CHECKING:
     from penstock.storage.store import Store
 
-Spans = dict[int, tuple[int, int]]
-"""For each data id: the base offset of the first batch, and the offset after the last one."""
-
 
 def check_integrity(store: "Store") -> None:
-    """Raise DamagedStoreError if a row is damaged, or if other rows show that one is missing."""
+    """Raise DamagedStoreError if anything is damaged or missing. Nothing may be written meanwhile."""
+    check_state(store)
+    try:
+        for log in store.logs():
+            with store.snapshots.of(log.local) as snapshot:
+                if snapshot is not None:
+                    _check_batches(snapshot)
+    except SegmentGoneError as error:
+        raise missing_segment(error.segment) from error
+    except lmdb.Error as error:
+        raise damaged(str(error)) from error
+
+
+def check_state(store: "Store") -> None:
+    """Like `check_integrity`, for the state store alone."""
     environment = store.environment
     try:
         with environment.begin() as txn:
             rows = Rows(txn, environment.db)
-            logs = [unpack_log(body) for _, body in rows.all("partitions")]
             for space in environment.db:
-                if space not in {"partitions", "batches"}:
-                    for _ in rows.all(space):
-                        pass
-            spans = _spans(rows)
-            _check_aborted(rows, logs)
-            for row in logs:
-                _check_span(row, spans.get(row.data))
+                for _ in rows.all(space):
+                    pass
+            _check_segments(rows, {data for data, below in store.garbage.items() if below == GARBAGE_ALL})
         for log in store.logs():
             log.epochs()  # each epoch names the one before it
             log.replica_seed()  # producers are listed in two places
@@ -48,49 +49,38 @@ def check_integrity(store: "Store") -> None:
         raise damaged(str(error)) from error
 
 
-def _spans(rows: Rows) -> Spans:
-    """Read all batches, including those that wait to be deleted. Under each data id there must be no gaps."""
-    spans: Spans = {}
-    for key, row in rows.walk("batches"):
-        batch = unpack_batch(key, row)
-        data = OFFSET_KEY.unpack(key)[0]
-        first, expected = spans.get(data, (batch.base_offset, batch.base_offset))
+def _check_segments(rows: Rows, dropped: set[int]) -> None:
+    """Check that the row of each segment counts the blocks that are in it. Else its file could go too early."""
+    weights: Counter[tuple[int, int]] = Counter()
+    for key, body in rows.all("blocks"):
+        block = unpack_block(key, body)
+        weights[OFFSET_KEY.unpack(key)[0], block.segment] += block.weight
+    for key, body in rows.all("segments"):
+        weights[OFFSET_KEY.unpack(key)] -= Segment.unpack(body).live
+    for (data, segment), difference in weights.items():
+        if difference and data not in dropped:
+            raise damaged(f"the row of segment {segment} of local partition {data} does not match its blocks")
+
+
+def _check_batches(snapshot: Snapshot) -> None:
+    """Read all batches. Check the log's sums, and that exactly the stored markers of aborts are listed."""
+    state, data, stored_end = snapshot.state, snapshot.data, snapshot.batches.stored_end
+    expected, size, markers = state.first_offset, 0, []
+    for batch, head in snapshot.batches.whole(state.first_offset, state.log_end_offset):
         if batch.base_offset != expected:
-            raise damaged(f"local partition {data} has no batch at offset {expected}")
-        spans[data] = (first, batch.last_offset + 1)
-    return spans
-
-
-def _check_aborted(rows: Rows, logs: list[LogRow]) -> None:
-    """Check that each marker of an abort is listed, and nothing else is. Missing ones would show aborted records.
-
-    What waits to be deleted does not count, because it goes in parts.
-    """
-    if "aborted" not in rows.databases:
-        return
-    starts = {row.data: row.state.first_offset for row in logs}
-    count = 0
-    for key, row in rows.walk("batches"):
-        header = unpack_head(key, row).header
-        data, offset = OFFSET_KEY.unpack(key)
-        if is_marker_of_abort(header) and offset >= starts.get(data, GARBAGE_ALL):
-            listed = marker_key(data, header.producer_id, offset)
-            count += 1
-            if any(rows.get(space, listed) is None for space in TRANSACTION_DATABASES):
-                raise damaged(f"local partition {data} does not list the aborted transaction that ended at {offset}")
-    for space in TRANSACTION_DATABASES:
-        places = (MARKER_KEY.unpack(key) for key, _ in rows.walk(space))
-        if sum(offset >= starts.get(data, GARBAGE_ALL) for data, _, offset in places) != count:
-            raise damaged(f"{space} lists aborted transactions that have no marker")
-
-
-def _check_span(row: LogRow, span: tuple[int, int] | None) -> None:
-    """Check that the batches of a log reach from its start (or before it, if some wait to be deleted) to its end."""
-    start, end = row.state.log_start_offset, row.state.log_end_offset
-    first, last = span if span is not None else (end, end)
-    if first > start or last != end:
-        text = f"has batches from {first} to {last}, but its row says {start} to {end}"
-        raise damaged(f"partition {row.key} {text}")
+            break
+        expected, size = batch.last_offset + 1, size + head.row_bytes
+        if is_marker_of_abort(batch.header) and batch.base_offset < stored_end:
+            markers.append(layout.marker_key(data, batch.header.producer_id, batch.base_offset))
+    if (expected, size) != (state.log_end_offset, state.size_bytes):
+        text = (
+            f"has {size} bytes up to offset {expected}, but its row says {state.size_bytes} to {state.log_end_offset}"
+        )
+        raise damaged(f"partition {snapshot.row.key} {text}")
+    for space in layout.TRANSACTION_DATABASES:
+        keys = (key for key, _ in snapshot.rows.scan(space, layout.LOCAL.pack(data)))
+        if [key for key in keys if MARKER_KEY.unpack(key)[2] >= state.first_offset] != sorted(markers):
+            raise damaged(f"the aborted transactions of partition {snapshot.row.key} do not match its markers")
 
 
 def row_counts(store: "Store") -> dict[str, int]:

@@ -1,26 +1,30 @@
 """The format of keys and rows on disk. Pure. Keys are big-endian, so that LMDB's byte order is numeric order.
 
-Key spaces (named databases) are below. A log's row has a stable local id as its key. The keys of the log's data begin
-with `p`, the data id. Both ids are u32 from one counter. A reset gives the log a new data id. So it is fast, and the
-old data is deleted in the background.
-    store       name -> value            identity, format version, start ids, next local id
-    partitions  local id -> LogRow
-    batches     p, base_offset -> BatchHead + undo data + payload
-    epochs      p, leader_epoch -> start offset, the epoch before it
-    times       p, running maximum timestamp, base_offset -> nothing    sparse: one in INDEX_BYTES
-    producers   p, producer_id -> ProducerState
-    known       p, producer_id -> nothing            the keys of `producers` once more
-    garbage     p -> offset              batches of p that begin below it are to be deleted; GARBAGE_ALL: all of p
-With the first transactional batch the store becomes format 4 and gets these as well. With the first Kafka batch it
-becomes format 5, and gets them too:
-    aborted        p, producer_id, offset of the marker -> first offset    one for each marker of an abort in `batches`
-    aborted_known  p, producer_id, offset of the marker -> nothing         the keys of `aborted` once more
+Key spaces (named databases) of the state store are below. A log's row has a stable local id as its key. The keys of the
+log's data begin with `p`, the data id. Both ids are u32 from one counter. A reset gives the log a new data id. So it is
+fast, and the old data is deleted in the background.
+    store          name -> value       identity, format version, start ids, next local id, the journal's salt and cursor
+    partitions     local id -> LogRow, and the last group of the journal that it includes
+    blocks         p, base_offset -> Block (`blocks`)
+    inline         p, base_offset, position -> a piece of a block that is in no segment
+    segments       p, segment id -> Segment (`block_rows`)
+    epochs         p, leader_epoch -> start offset, the epoch before it
+    producers      p, producer_id -> ProducerState
+    known          p, producer_id -> nothing       the keys of `producers` once more
+    expiry         time, p, producer_id -> nothing       each producer is here, with its last time or an earlier one
+    aborted        p, producer_id, offset of the marker -> first offset       one for each stored marker of an abort
+    aborted_known  p, producer_id, offset of the marker -> nothing       the keys of `aborted` once more
+    aborts         p, offset of the marker, producer_id -> nothing       and again, in the order of trimming
+    garbage        p -> offset       what p has below it is to be deleted; GARBAGE_ALL: all of p
+A batch is a row too, in the journal and in memory: p, base_offset -> BatchHead + undo data + payload. Blocks are made
+of such rows.
+
 LMDB has no page checksums, so every row begins with a CRC-32C over its key and content (`seal`). In a batch it covers
 the head and the undo data. The head contains a separate CRC of the payload, because many lookups need only the head.
 
-A damaged page can also hide rows. Missing batches show as gaps in the log, missing epochs as gaps in a chain, and
-missing partitions by their number. Missing producers show by `known`, which is in other pages, and missing aborted
-transactions by `aborted_known`. A missing row of `times` only makes a search longer.
+A damaged page can also hide rows. Missing blocks show as gaps in the log, missing epochs as gaps in a chain, and
+missing partitions and segments by their number. Missing producers show by `known`, which is in other pages, and missing
+aborted transactions by `aborted_known`. A missing row of `expiry` or `aborts` only leaves garbage.
 """
 
 import struct
@@ -36,19 +40,17 @@ from penstock.storage.producers import REMEMBERED_BATCHES, ProducerBatch, Produc
 from penstock.storage.types import APPEND_TIME, LogBatch, LogState, OpenTransaction, PartitionKey
 
 START_ID_BYTES = 16
-FORMAT_VERSION = 5
-"""2: a batch's row contains its undo data (docs/adr/0014). 3: compaction (docs/adr/0015). 4: transactions. 5: payloads
-may be Kafka batches."""
-TRANSACTION_FORMAT = 4
-KAFKA_FORMAT = 5
+FORMAT_VERSION = 6
+"""Journal, segments and state store. Formats 3 to 5 are one file with all batches (`legacy`)."""
 FIRST_FORMAT = 3
-"""Of a new store. It is the oldest one that can be read, too."""
-DATABASES = ("store", "partitions", "batches", "epochs", "times", "producers", "known", "garbage")
+"""The oldest one that can be read."""
 TRANSACTION_DATABASES = ("aborted", "aborted_known")
+LOG_DATABASES = ("blocks", "inline", "epochs", "producers", "known", *TRANSACTION_DATABASES, "aborts")
+"""Those that have only rows under a data id, and need no accounts when these are deleted."""
+DATABASES = ("store", "partitions", "segments", "expiry", "garbage", *LOG_DATABASES)
 MAX_OPEN_TRANSACTIONS = 10_000
-"""In one log. They are in its row, which every commit writes."""
+"""In one log. They are in its row."""
 GARBAGE_ALL = 2**63 - 1
-INDEX_BYTES = 64 * 1024
 REPAIR = (
     "if `penstock cluster health` shows that no other node is being repaired: move this node's data directory away, "
     "run `penstockd format --join --data-dir DIR --node-id ID --cluster-id CLUSTER` and start the node; it copies its "
@@ -58,7 +60,7 @@ REPAIR = (
 LOCAL = struct.Struct(">I")
 OFFSET_KEY = struct.Struct(">IQ")
 EPOCH_KEY = struct.Struct(">Ii")
-TIME_KEY = struct.Struct(">IQQ")
+EXPIRY_KEY = struct.Struct(">QIQ")
 MARKER_KEY = struct.Struct(">IQQ")
 U64 = struct.Struct(">Q")
 
@@ -66,16 +68,20 @@ _SIGN = 1 << 63
 _CRC = struct.Struct(">I")
 CRC_BYTES = _CRC.size
 MAX_SMALL_ROW = 256 * 1024
-"""Only rows of batches are longer. Any other row that seems longer is damaged, and may extend beyond the file."""
+"""A row of the state store that seems longer is damaged, and may extend beyond the file."""
 # After the CRC: position, CRC of the payload, last_offset, leader_epoch, append_time, timestamp type, and since when
 # its tombstones have been the last records of their keys. Then the header: compression, record_count, records_size,
 # base and max timestamp, producer id, epoch, base sequence, transactional, control. Then the lengths of payload and
 # undo data.
 _BATCH = struct.Struct(">QIqiqBqBIIqqqii??IB")
 BATCH_ROW_BYTES = CRC_BYTES + _BATCH.size
+SUMS = struct.Struct(">16xq4xqBqxI12xq18xI")
+"""Of a batch's row: last offset, append time, timestamp type, since when tombstones wait, record count, max timestamp,
+length of the payload."""
+_LENGTHS = struct.Struct(">IB")
 # Topic id, index, data id; log start, log end, high watermark, last and acted epoch, size, first offset, record count,
-# cleaned offset, tombstones below; end position, running maximum, unindexed bytes, rewritten end, cuts.
-_LOG = struct.Struct(">16sIIqqqiiQqQqqQqQqI")
+# cleaned offset, tombstones below; end position, rewritten end, cuts.
+_LOG = struct.Struct(">16sIIqqqiiQqQqqQqI")
 _EPOCH = struct.Struct(">Qi")
 _PRODUCER = struct.Struct(">iqB")
 _PRODUCER_BATCH = struct.Struct(">iiqq")
@@ -96,8 +102,6 @@ class LogRow(NamedTuple):
     data: int  # data id
     state: LogState
     end_position: int  # bytes of all batches that were appended under this data id, less those that were truncated
-    max_timestamp_ms: int  # the largest so far; NO_MAXIMUM if there is none
-    unindexed_bytes: int  # since the last row in `times`
     rewritten_end: int = (
         0  # from here on positions are exact and each offset has a record; compaction wrote the part below
     )
@@ -108,8 +112,12 @@ class LogRow(NamedTuple):
     """Transactions without a marker, by producer id. Replaced, never changed."""
 
 
+BatchRow = tuple[bytes, bytes]
+"""Key and row of a batch."""
+
+
 class BatchHead(NamedTuple):
-    """A row of `batches` without its payload."""
+    """A batch's row without its payload."""
 
     position: int  # bytes of the earlier batches under the same data id; see LogRow.rewritten_end
     payload_crc: int
@@ -139,19 +147,19 @@ NO_MAXIMUM = -(2**63)
 
 
 def offset_key(local: int, offset: int) -> bytes:
-    """Return a key in `batches`."""
+    """Return the key of a batch, of a block or of a segment."""
     return OFFSET_KEY.pack(local, offset)
 
 
-def time_key(local: int, timestamp_ms: int, base_offset: int) -> bytes:
-    """Return a key in `times`. Signed timestamps sort in numeric order."""
-    return TIME_KEY.pack(local, timestamp_ms + _SIGN, base_offset)
+def expiry_key(timestamp_ms: int, local: int, producer_id: int) -> bytes:
+    """Return a key in `expiry`. Signed timestamps sort in numeric order."""
+    return EXPIRY_KEY.pack(timestamp_ms + _SIGN, local, producer_id + _SIGN)
 
 
-def read_time_key(key: bytes) -> tuple[int, int, int]:
-    """Return local id, timestamp and base offset."""
-    local, timestamp, base_offset = TIME_KEY.unpack(key)
-    return local, timestamp - _SIGN, base_offset
+def read_expiry_key(key: bytes) -> tuple[int, int, int]:
+    """Return timestamp, local id and producer id."""
+    timestamp, local, producer_id = EXPIRY_KEY.unpack(key)
+    return timestamp - _SIGN, local, producer_id - _SIGN
 
 
 def producer_key(local: int, producer_id: int) -> bytes:
@@ -168,6 +176,17 @@ def read_producer_key(key: bytes) -> tuple[int, int]:
 def marker_key(local: int, producer_id: int, offset: int) -> bytes:
     """Return a key in `aborted`. `offset` is that of the marker."""
     return MARKER_KEY.pack(local, producer_id + _SIGN, offset)
+
+
+def abort_key(local: int, offset: int, producer_id: int) -> bytes:
+    """Return a key in `aborts`. `offset` is that of the marker."""
+    return MARKER_KEY.pack(local, offset, producer_id + _SIGN)
+
+
+def read_abort_key(key: bytes) -> tuple[int, int, int]:
+    """Return local id, offset of the marker and producer id."""
+    local, offset, producer_id = MARKER_KEY.unpack(key)
+    return local, offset, producer_id - _SIGN
 
 
 def seal(key: bytes, body: bytes) -> bytes:
@@ -192,33 +211,45 @@ def pack_batch(key: bytes, batch: LogBatch, position: int, undo: bytes, tombston
     return seal(key, _BATCH.pack(*place, *times, *header, len(payload), len(undo)) + undo)
 
 
+def row_length(buffer: memoryview, at: int) -> int:
+    """Return the length of the batch's row that begins at a position."""
+    return BATCH_ROW_BYTES + int(sum(_LENGTHS.unpack_from(buffer, at + BATCH_ROW_BYTES - _LENGTHS.size)))
+
+
+def head_of(row: bytes) -> BatchHead:
+    """Read the head of a batch's row that is known to be intact. Its payload may be missing."""
+    fields = _BATCH.unpack_from(row, CRC_BYTES)
+    undo = row[BATCH_ROW_BYTES : BATCH_ROW_BYTES + fields[-1]]
+    return BatchHead._make((*fields[:7], BatchHeader._make(fields[7:-2]), fields[-2], undo))
+
+
+def batch_of(local: int, base_offset: int, head: BatchHead, payload: bytes) -> LogBatch:
+    """Return the batch of an intact head. Raises DamagedStoreError unless the payload is its own."""
+    if len(payload) != head.payload_bytes or google_crc32c.value(payload) != head.payload_crc:
+        raise _damaged_batch(OFFSET_KEY.pack(local, base_offset))
+    times = (head.append_time_ms, head.header, payload, head.timestamp_type)
+    return LogBatch(base_offset, head.last_offset, head.leader_epoch, *times)
+
+
 def unpack_head(key: bytes, row: memoryview) -> BatchHead:
-    """Read the head of a row of `batches` without touching the payload. Raises DamagedStoreError."""
-    if len(row) >= BATCH_ROW_BYTES:
-        fields = _BATCH.unpack_from(row, CRC_BYTES)
-        payload_bytes, undo_bytes = fields[-2:]
-        end = BATCH_ROW_BYTES + undo_bytes
-        crc = google_crc32c.value(key + bytes(row[CRC_BYTES:end]))
-        if _CRC.unpack_from(row)[0] == crc and end + payload_bytes == len(row):
-            undo = bytes(row[BATCH_ROW_BYTES:end])
-            return BatchHead._make((*fields[:7], BatchHeader._make(fields[7:-2]), payload_bytes, undo))
+    """Check and read the head of a batch's row, without touching the payload. Raises DamagedStoreError."""
+    if len(row) >= BATCH_ROW_BYTES and row_length(row, 0) == len(row):
+        head = bytes(row[: BATCH_ROW_BYTES + row[BATCH_ROW_BYTES - 1]])
+        if _CRC.unpack_from(head)[0] == google_crc32c.value(key + head[CRC_BYTES:]):
+            return head_of(head)
     raise _damaged_batch(key)
 
 
 def unpack_batch(key: bytes, row: memoryview) -> LogBatch:
-    """Read a row of `batches`. Raises DamagedStoreError."""
+    """Check and read a batch's row. Raises DamagedStoreError."""
     return unpack_whole(key, row)[0]
 
 
 def unpack_whole(key: bytes, row: memoryview) -> tuple[LogBatch, BatchHead]:
-    """Read a row of `batches` and its head. Raises DamagedStoreError."""
+    """Check and read a batch's row and its head. Raises DamagedStoreError."""
     head = unpack_head(key, row)
-    payload = bytes(row[len(row) - head.payload_bytes :])
-    if google_crc32c.value(payload) != head.payload_crc:
-        raise _damaged_batch(key)
-    base_offset = OFFSET_KEY.unpack(key)[1]
-    times = (head.append_time_ms, head.header, payload, head.timestamp_type)
-    return LogBatch(base_offset, head.last_offset, head.leader_epoch, *times), head
+    local, base_offset = OFFSET_KEY.unpack(key)
+    return batch_of(local, base_offset, head, bytes(row[len(row) - head.payload_bytes :])), head
 
 
 def _damaged_batch(key: bytes) -> DamagedStoreError:
@@ -228,20 +259,24 @@ def _damaged_batch(key: bytes) -> DamagedStoreError:
     return damaged(f"the checksum of the batch at offset {base_offset} of local partition {local} is wrong")
 
 
-def pack_log(row: LogRow) -> bytes:
-    """Return the content of a row of `partitions`."""
-    fixed = _LOG.pack(*row.key, row.data, *row.state, *row[3:8])
+def pack_log(row: LogRow, group: int) -> bytes:
+    """Return the content of a row of `partitions`. It includes the journal's groups up to the number `group`."""
+    fixed = U64.pack(group) + _LOG.pack(*row.key, row.data, *row.state, *row[3:6])
     return fixed + b"".join([_OPEN.pack(*found) for found in row.open.values()]) if row.open else fixed
 
 
-def unpack_log(body: bytes) -> LogRow:
-    """Read the content of a row of `partitions`."""
-    fields = _LOG.unpack_from(body)
-    found = _NONE_OPEN
-    if len(body) > _LOG.size:
-        transactions = map(OpenTransaction._make, _OPEN.iter_unpack(body[_LOG.size :]))
-        found = {transaction.producer_id: transaction for transaction in transactions}
-    return LogRow._make((PartitionKey(*fields[:2]), fields[2], LogState(*fields[3:13]), *fields[13:], found))
+def unpack_log(body: bytes) -> tuple[LogRow, int]:
+    """Return what was given to `pack_log`."""
+    fields = _LOG.unpack_from(body, U64.size)
+    found = unpack_open(body[U64.size + _LOG.size :])
+    row = LogRow._make((PartitionKey(*fields[:2]), fields[2], LogState(*fields[3:13]), *fields[13:], found))
+    return row, U64.unpack_from(body)[0]
+
+
+def unpack_open(packed: bytes) -> Mapping[int, OpenTransaction]:
+    """Read the open transactions, with which a row of `partitions` ends."""
+    transactions = map(OpenTransaction._make, _OPEN.iter_unpack(packed))
+    return {transaction.producer_id: transaction for transaction in transactions} or _NONE_OPEN
 
 
 def pack_epoch(start_offset: int, former_epoch: int) -> bytes:

@@ -6,38 +6,23 @@ is wrong, the caller gets a DamagedStoreError, never wrong data.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from itertools import islice
-from typing import Any, Protocol, TypeVar
+from functools import wraps
+from itertools import dropwhile, islice, pairwise
+from typing import ParamSpec, TypeVar
 
 import lmdb
 
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.storage.compaction import StoredRow
 from penstock.storage.compaction_run import Stored
-from penstock.storage.errors import DamagedStoreError, StorageError
-from penstock.storage.layout import (
-    EPOCH_KEY,
-    LOCAL,
-    NO_TIME,
-    OFFSET_KEY,
-    BatchHead,
-    damaged,
-    offset_key,
-    read_time_key,
-    time_key,
-    unpack_epoch,
-    unpack_head,
-    unpack_log,
-    unpack_marker_undo,
-    unpack_whole,
-    unseal,
-)
-from penstock.storage.producer_rows import read_producer, scan_producers, state_before
+from penstock.storage.errors import DamagedStoreError, SegmentGoneError, StorageError
+from penstock.storage.layout import EPOCH_KEY, LOCAL, damaged, unpack_epoch, unpack_marker_undo, unseal
+from penstock.storage.producer_rows import scan_producers, state_before
 from penstock.storage.producers import ProducerState
-from penstock.storage.record_search import Snapshot, has_records, record_at_or_after, records_of
+from penstock.storage.record_search import has_records, record_at_or_after, records_of
 from penstock.storage.refusals import check_read, dropped
-from penstock.storage.rows import Rows, key_of
-from penstock.storage.transactions import ended_by, is_aborted, is_last_marker
+from penstock.storage.snapshots import Snapshot, Snapshots
+from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import (
     NO_EPOCH,
     BatchSummary,
@@ -52,36 +37,37 @@ from penstock.storage.types import (
 )
 
 T = TypeVar("T")
+P = ParamSpec("P")
 SEARCHED_FOR_MARKERS = 1_000
 """Batches from the time of a marker on, among which it is looked for."""
 
 
-class Readable(Protocol):
-    """What is needed from an environment (storage.env)."""
+def _repeated(read: Callable[P, T]) -> Callable[P, T]:
+    """Repeat a read, with a new snapshot, if a segment that it needs was removed meanwhile."""
 
-    db: dict[str, Any]
-    is_open: bool
+    @wraps(read)
+    def repeated(*args: P.args, **kwargs: P.kwargs) -> T:
+        while True:
+            try:
+                return read(*args, **kwargs)
+            except SegmentGoneError:
+                continue
 
-    def begin(self) -> Any:
-        """Begin a read transaction."""
-        ...
-
-    def report_damage(self, error: DamagedStoreError) -> None:
-        """A read found damage."""
-        ...
+    return repeated
 
 
 class Log:
     """The log of a partition. `state` is the durable state, and is replaced as a whole after each commit."""
 
-    __slots__ = ("_environment", "key", "local", "state")
+    __slots__ = ("_snapshots", "key", "local", "state")
 
-    def __init__(self, environment: Readable, key: PartitionKey, local: int, state: LogState) -> None:
-        self._environment = environment
+    def __init__(self, snapshots: Snapshots, key: PartitionKey, local: int, state: LogState) -> None:
+        self._snapshots = snapshots
         self.key = key
         self.local = local
         self.state = state
 
+    @_repeated
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:
         """Return batches, from the one that contains `start` on, as long as they begin before `end`.
 
@@ -92,6 +78,7 @@ class Log:
         with self._snapshot() as snapshot:
             return self._read(snapshot, start, end, max_bytes)
 
+    @_repeated
     def read_decided(self, start: int, end: int, max_bytes: int) -> tuple[list[LogBatch], frozenset[int]]:
         """Like `read`. Also return the base offsets of the batches that are part of aborted transactions.
 
@@ -106,7 +93,7 @@ class Log:
         found: list[LogBatch] = []
         room = max_bytes
         check_read(start, snapshot.state)
-        for batch in self._batches(snapshot, start, end):
+        for batch, _ in snapshot.batches.whole(start, end):
             room -= len(batch.payload)
             if found and room < 0:
                 break
@@ -115,37 +102,50 @@ class Log:
                 break
         return found
 
+    @_repeated
     def summaries(self, start: int, end: int, limit: int) -> list[BatchSummary]:
         """Like `read`, for up to `limit` batches, but without reading payloads.
 
         If `start` is below the log's first batch, it begins with that one. Raises DamagedStoreError.
         """
         with self._snapshot() as snapshot:
-            return list(islice(self._summaries(snapshot, max(start, snapshot.state.first_offset), end), limit))
+            return list(islice(snapshot.batches.summaries(max(start, snapshot.state.first_offset), end), limit))
 
-    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T]) -> T:
+    @_repeated
+    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False) -> T:
         """Return what `look` makes of the batches below `end`: of their size, and of each, from the first one on.
 
         Both come from one snapshot: retention must not count as left what a trim or a compaction has just removed.
-        A batch that ends above `end` is among them, but not in the size. Only as many are read as `look` takes. Raises
-        DamagedStoreError.
+        A batch that ends above `end` is among them, but not in the size. Only as many are read as `look` takes, and it
+        may be called more than once. Raises DamagedStoreError.
+
+        With `merged`, a summary may stand for a whole block, which is not read. Only from the block at which `look`
+        stops does it get single batches.
         """
         with self._snapshot() as snapshot:
             first = snapshot.state.first_offset
             size_bytes = snapshot.state.size_bytes - self._size_from(snapshot, max(first, end))
-            return look(size_bytes, self._summaries(snapshot, first, end))
+            stopped_at = first
+            if merged:
 
+                def noted(summary: BatchSummary) -> BatchSummary:
+                    nonlocal stopped_at
+                    stopped_at = summary.base_offset
+                    return summary
+
+                look(size_bytes, map(noted, snapshot.batches.summaries(first, end, merged_below=end)))
+            return look(size_bytes, snapshot.batches.summaries(first, end, merged_below=stopped_at))
+
+    @_repeated
     def tombstones_since_ms(self) -> int | None:
         """Return since when tombstones or markers wait to be removed by compaction. None: there are none.
 
-        Reads the head of each compacted batch. Raises DamagedStoreError.
+        Raises DamagedStoreError.
         """
         with self._snapshot() as snapshot:
-            state = snapshot.state
-            heads = self._heads(snapshot, state.first_offset, min(state.cleaned_offset, state.log_end_offset))
-            waiting = (head.tombstones_since_ms for _, head in heads)
-            return min((since_ms for since_ms in waiting if since_ms != NO_TIME), default=None)
+            return snapshot.batches.tombstones_since_ms(snapshot.state.first_offset, snapshot.state.cleaned_offset)
 
+    @_repeated
     def stored_rows(self, start: int, end: int, max_bytes: int) -> Stored:
         """Return a portion of the log for compaction. See compaction_run.Source. Raises DamagedStoreError."""
         found: list[StoredRow] = []
@@ -154,7 +154,7 @@ class Log:
             row = snapshot.row
             start = max(start, row.state.first_offset)
             committed = self._committed_producers(snapshot)
-            for batch, head in self._batches_and_heads(snapshot, start, end):
+            for batch, head in snapshot.batches.whole(start, end):
                 pinned = self._is_remembered(snapshot, batch, committed)
                 aborted = batch.header.transactional and self._is_aborted(snapshot, batch)
                 undo = head.undo if head.header.control else b""
@@ -164,6 +164,7 @@ class Log:
                     break
             return Stored((row.data, row.cuts), row.state, found)
 
+    @_repeated
     def stable_offset(self) -> int:
         """Return the offset below which every transaction has ended. See compaction_run.Source.
 
@@ -172,12 +173,12 @@ class Log:
         with self._snapshot() as snapshot:
             state = snapshot.state
             stable = min([state.high_watermark, *(found.first_offset for found in snapshot.row.open.values())])
-            if "aborted" in snapshot.rows.databases:
-                for _, head in self._heads(snapshot, state.high_watermark, state.log_end_offset):
-                    if head.header.control:
-                        stable = min(stable, unpack_marker_undo(head.undo)[1])
+            for _, head in snapshot.batches.heads(state.high_watermark, state.log_end_offset):
+                if head.header.control:
+                    stable = min(stable, unpack_marker_undo(head.undo)[1])
             return stable
 
+    @_repeated
     def dirty_bytes(self) -> int:
         """Return the size of the batches from the cleaned offset on. Raises DamagedStoreError."""
         with self._snapshot() as snapshot:
@@ -218,19 +219,21 @@ class Log:
     def producer(self, producer_id: int) -> ProducerState | None:
         """Return what the log knows about an idempotent producer."""
         with self._snapshot() as snapshot:
-            return read_producer(snapshot.rows, snapshot.data, producer_id)
+            return snapshot.producer(producer_id)
 
+    @_repeated
     def transaction_end(self, producer_id: int) -> TransactionEnd | None:
         """Return how a producer's last transaction has ended. None: it is open, or that cannot be found out quickly.
 
         The marker's row says what it has ended, and the producer's row when it was written.
         """
         with self._snapshot() as snapshot:
-            state = read_producer(snapshot.rows, snapshot.data, producer_id)
+            state = snapshot.producer(producer_id)
             if state is None or state.batches:
                 return None
-            first = max(self._indexed_before(snapshot, state.timestamp_ms), snapshot.state.first_offset)
-            for _, head in islice(self._heads(snapshot, first, snapshot.state.log_end_offset), SEARCHED_FOR_MARKERS):
+            since_ms = state.timestamp_ms
+            heads = snapshot.batches.heads(snapshot.batches.skip_before(since_ms), snapshot.state.log_end_offset)
+            for _, head in islice(dropwhile(lambda each: each[1].max_time_ms < since_ms, heads), SEARCHED_FOR_MARKERS):
                 if is_last_marker(head.header, producer_id, state):
                     return ended_by(head.header, unpack_marker_undo(head.undo)[0]) if head.undo else None
         return None
@@ -248,6 +251,7 @@ class Log:
         with self._snapshot() as snapshot:
             return _aborted(snapshot, places)
 
+    @_repeated
     def find_timestamp(self, timestamp_ms: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
         """Return offset and timestamp of the first record at or after a time, below `end`. None: there is none.
 
@@ -255,20 +259,21 @@ class Log:
         """
         with self._snapshot() as snapshot:
             log_start = snapshot.state.log_start_offset
-            start = max(self._indexed_before(snapshot, timestamp_ms), log_start)
-            for batch in self._batches(snapshot, start, end):
+            start = max(snapshot.batches.skip_before(timestamp_ms), log_start)
+            for batch, _ in snapshot.batches.whole(start, end):
                 if batch.max_time_ms >= timestamp_ms and has_records(snapshot, batch, committed=committed):
                     found = record_at_or_after(self.key, batch, timestamp_ms, log_start)
                     if found is not None:
                         return found if found[0] < end else None
         return None
 
+    @_repeated
     def find_offset(self, offset: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
         """Like `find_timestamp`, for the first record at or after an offset."""
         with self._snapshot() as snapshot:
             state = snapshot.state
             start = max(offset, state.log_start_offset)
-            for batch in self._batches(snapshot, start, min(end, state.log_end_offset)):
+            for batch, _ in snapshot.batches.whole(start, min(end, state.log_end_offset)):
                 if not has_records(snapshot, batch, committed=committed):
                     continue
                 for found, timestamp in records_of(self.key, batch):
@@ -282,7 +287,7 @@ class Log:
         with self._snapshot() as snapshot:
             start = snapshot.state.first_offset
             epochs = tuple(epoch for epoch in self._epochs(snapshot) if epoch.start_offset < start)
-            for producer_id, state in scan_producers(snapshot.rows, snapshot.data):
+            for producer_id, state in _producers(snapshot):
                 before = tuple(batch for batch in state.batches if batch.last_offset < start)
                 if before or not state.batches or producer_id in snapshot.row.open:  # the latter two: fences
                     producers.append((producer_id, state._replace(batches=before)))
@@ -293,79 +298,70 @@ class Log:
 
     @contextmanager
     def _snapshot(self) -> Iterator[Snapshot]:
+        environment = self._snapshots.environment
         try:
-            with self._row() as snapshot:
-                yield snapshot
+            try:
+                yield from self._snapshot_once()
+            except lmdb.ReadersFullError as error:
+                raise StorageError(f"too many simultaneous reads of the store: {error}") from error
+            except lmdb.Error as error:
+                if not environment.is_open or isinstance(error, lmdb.MapResizedError):
+                    raise StorageError(f"cannot read partition {self.key}: the store is closed or has grown") from error
+                raise damaged(f"reading partition {self.key}: {error}") from error
         except DamagedStoreError as error:
-            self._environment.report_damage(error)
+            environment.report_damage(error)
             raise
 
-    @contextmanager
-    def _row(self) -> Iterator[Snapshot]:
+    def _snapshot_once(self) -> Iterator[Snapshot]:
+        data = 0
         try:
-            txn, databases = self._begin()
-            with txn:
-                rows = Rows(txn, databases)
-                body = rows.get("partitions", LOCAL.pack(self.local))
-                if body is None:
+            with self._snapshots.of(self.local) as snapshot:
+                if snapshot is None:
                     raise dropped(self.key)
-                yield Snapshot(rows, unpack_log(body))
-        except lmdb.ReadersFullError as error:
-            raise StorageError(f"too many simultaneous reads of the store: {error}") from error
-        except lmdb.Error as error:
-            if not self._environment.is_open:
-                raise StorageError(f"cannot read partition {self.key}: the store is closed") from error
-            raise damaged(f"reading partition {self.key}: {error}") from error
-
-    def _begin(self) -> tuple[Any, dict[str, Any]]:
-        """Begin a read transaction. Return it and the key spaces, which must be older, but include all that it uses."""
-        while True:
-            databases = self._environment.db
-            txn = self._environment.begin()
-            if self._environment.db is databases:
-                return txn, databases
-            txn.abort()  # the store's first transactional batch has come in between
+                data = snapshot.data
+                yield snapshot
+        except SegmentGoneError as error:
+            self._snapshots.check_gone(data, error)
+            raise
 
     def _epochs(self, snapshot: Snapshot) -> list[EpochStart]:
-        """Return the epochs.
+        """Return the epochs, without those that ended before the last record below the first batch.
 
         Each row names the epoch before it, and the log's row the last one, so that a gap is noticed.
         """
+        state, memtable = snapshot.state, snapshot.memtable
+        stored = snapshot.rows.scan("epochs", LOCAL.pack(snapshot.data))
+        chain = [(EPOCH_KEY.unpack(key)[1], *unpack_epoch(unseal(key, row))) for key, row in stored]
+        chain += [epoch for epoch in (memtable.epochs if memtable else ()) if epoch[1] < state.log_end_offset]
         found: list[EpochStart] = []
-        start, last = snapshot.state.first_offset, NO_EPOCH
-        for key, row in snapshot.rows.scan("epochs", LOCAL.pack(snapshot.data)):
-            start_offset, former = unpack_epoch(unseal(key, row))
-            if former != last and (found or start_offset >= start):
+        last = NO_EPOCH
+        for epoch, start_offset, former in chain:
+            if former != last and (found or start_offset >= state.first_offset):
                 raise damaged(f"partition {self.key}: the epoch before offset {start_offset} is missing")
-            last = EPOCH_KEY.unpack(key)[1]
-            found.append(EpochStart(last, start_offset))
-        if last != snapshot.state.last_epoch:
-            text = f"its last epoch is {last}, but its row says {snapshot.state.last_epoch}"
-            raise damaged(f"partition {self.key}: {text}")
-        return found
+            last = epoch
+            found.append(EpochStart(epoch, start_offset))
+        if last != state.last_epoch:
+            raise damaged(f"partition {self.key}: its last epoch is {last}, but its row says {state.last_epoch}")
+        return [epoch for epoch, later in pairwise(found) if later.start_offset >= state.first_offset] + found[-1:]
 
     def _size_from(self, snapshot: Snapshot, start: int) -> int:
         """Return the size of the batches from the one that contains `start` on."""
         row = snapshot.row
         exact = max(start, row.rewritten_end)
-        size = sum(head.row_bytes for _, head in self._heads(snapshot, start, exact))
-        for _, head in self._heads(snapshot, exact, min(exact + 1, row.state.log_end_offset)):
+        size = sum(each.size_bytes for each in snapshot.batches.summaries(start, exact, merged_below=exact))
+        for _, head in snapshot.batches.heads(exact, exact + 1):
             size += row.end_position - head.position
         return size
-
-    def _summaries(self, snapshot: Snapshot, start: int, end: int) -> Iterator[BatchSummary]:
-        for base, head in self._heads(snapshot, start, min(end, snapshot.state.log_end_offset)):
-            yield BatchSummary(base, head.last_offset, head.row_bytes, head.header.record_count, head.max_time_ms)
 
     def _committed_producers(self, snapshot: Snapshot) -> dict[int, ProducerState | None]:
         """Return the producers with batches above the high watermark as they were below it: a cut brings that back."""
         mark, found = snapshot.state.high_watermark, dict[int, ProducerState | None]()
-        for base, head in reversed(list(self._heads(snapshot, mark, snapshot.state.log_end_offset))):
+        for base, head in reversed(list(snapshot.batches.heads(mark, snapshot.state.log_end_offset))):
             producer_id = head.header.producer_id
             if producer_id == NO_PRODUCER or base < mark:
                 continue
             if producer_id not in found:
-                found[producer_id] = read_producer(snapshot.rows, snapshot.data, producer_id)
+                found[producer_id] = snapshot.producer(producer_id)
             found[producer_id] = state_before(self.key, found[producer_id], base, head)
         return found
 
@@ -376,78 +372,22 @@ class Log:
         producer_id = batch.header.producer_id
         if producer_id == NO_PRODUCER:
             return False
-        if producer_id in committed:
-            state = committed[producer_id]
-        else:
-            state = read_producer(snapshot.rows, snapshot.data, producer_id)
+        state = committed[producer_id] if producer_id in committed else snapshot.producer(producer_id)
         return state is not None and any(known.base_offset == batch.base_offset for known in state.batches)
 
     def _is_aborted(self, snapshot: Snapshot, batch: LogBatch) -> bool:
         """Whether the batch is part of an aborted transaction."""
-        header = batch.header
-        return not header.control and is_aborted(snapshot.rows, snapshot.data, header.producer_id, batch.base_offset)
-
-    def _batches(self, snapshot: Snapshot, start: int, end: int) -> Iterator[LogBatch]:
-        """Yield batches from the one that contains `start` on, while they begin before `end`. Checks them."""
-        return (batch for batch, _ in self._batches_and_heads(snapshot, start, end))
-
-    def _batches_and_heads(self, snapshot: Snapshot, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
-        end = min(end, snapshot.state.log_end_offset)
-        if start >= end:
-            return
-        prefix, expected = LOCAL.pack(snapshot.data), start
-        with snapshot.rows.txn.cursor(self._environment.db["batches"]) as cursor:
-            found = self._seek(cursor, offset_key(snapshot.data, start))
-            while expected < end:
-                key = key_of(cursor) if found else b""
-                if key[: LOCAL.size] != prefix:
-                    raise damaged(f"partition {self.key} has no batch at offset {expected}")
-                batch, head = unpack_whole(key, cursor.value())
-                tiles = batch.base_offset == expected or (expected == start and batch.base_offset < start)
-                if not tiles or batch.last_offset < expected:
-                    text = f"has no batch at offset {expected}, but one at {batch.base_offset}"
-                    raise damaged(f"partition {self.key} {text}")
-                yield batch, head
-                expected = batch.last_offset + 1
-                found = expected >= end or cursor.set_key(offset_key(snapshot.data, expected))
-
-    def _heads(self, snapshot: Snapshot, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
-        """Like `_batches`, but yields base offsets and heads."""
-        expected, base = start, 0
-        if start >= end:
-            return
-        with snapshot.rows.txn.cursor(self._environment.db["batches"]) as cursor:
-            found = self._seek(cursor, offset_key(snapshot.data, start))
-            while expected < end:
-                key = key_of(cursor) if found else b""
-                if key[: LOCAL.size] != LOCAL.pack(snapshot.data):
-                    raise damaged(f"partition {self.key} has no batch at offset {expected}")
-                head, base = unpack_head(key, cursor.value()), OFFSET_KEY.unpack(key)[1]
-                tiles = base == expected or (expected == start and base < start)
-                if not tiles or head.last_offset < expected:
-                    raise damaged(f"partition {self.key} has no batch at offset {expected}, but one at {base}")
-                yield base, head
-                expected = head.last_offset + 1
-                found = expected >= end or cursor.set_key(offset_key(snapshot.data, expected))
-
-    def _seek(self, cursor: Any, key: bytes) -> bool:
-        """Move the cursor to the batch that contains an offset: the last one that does not begin after it."""
-        if not cursor.set_range(key):
-            return bool(cursor.last())
-        return key_of(cursor) == key or bool(cursor.prev())
-
-    def _indexed_before(self, snapshot: Snapshot, timestamp_ms: int) -> int:
-        """Return the offset of a batch before which all timestamps are lower than `timestamp_ms`."""
-        found = snapshot.rows.last("times", snapshot.data, time_key(snapshot.data, timestamp_ms, 0))
-        if found is None:
-            return 0
-        unseal(*found)
-        return read_time_key(found[0])[2]
+        return not batch.header.control and snapshot.is_aborted(batch.header.producer_id, batch.base_offset)
 
 
 def _aborted(snapshot: Snapshot, places: Iterable[tuple[int, int]]) -> frozenset[int]:
     return frozenset(
-        base_offset
-        for producer_id, base_offset in places
-        if is_aborted(snapshot.rows, snapshot.data, producer_id, base_offset)
+        base_offset for producer_id, base_offset in places if snapshot.is_aborted(producer_id, base_offset)
     )
+
+
+def _producers(snapshot: Snapshot) -> Iterator[tuple[int, ProducerState]]:
+    """Yield all producers that a log knows, by rising id."""
+    known: dict[int, ProducerState | None] = dict(scan_producers(snapshot.rows, snapshot.data))
+    known.update(snapshot.memtable.producers if snapshot.memtable else {})
+    return ((producer_id, state) for producer_id in sorted(known) if (state := known[producer_id]) is not None)

@@ -28,6 +28,7 @@ EXISTING_FILE: Any = None  # lmdb documents None, but its types leave it out
 LMDB_DEFAULT_LIB_VERSION could choose the next format, which has other meta pages. An existing one keeps its format."""
 _PAGE_SIZES = frozenset(1 << bits for bits in range(9, 17))
 _NUMBER, _CRC = struct.Struct(">Q"), struct.Struct(">I")
+_NOTE_BYTES = _NUMBER.size + _CRC.size
 
 
 class DamagedMetaPagesError(Exception):
@@ -88,21 +89,26 @@ def renumber(file: Path, after: int) -> int:
     return newer
 
 
-def note_commit(handle: int, number: int) -> None:
-    """Record in the lock file that a commit is durable.
+def note_commit(handle: int, number: int, slot: int = 0) -> None:
+    """Record in the lock file that a commit is durable. Each `slot` has a number of its own.
 
     The record is not synced. It survives the end of the process. If it does not survive a power loss, the check is
     weaker.
     """
     packed = _NUMBER.pack(number)
     with contextlib.suppress(OSError):  # can fail once, on a full disk; then there is no record
-        os.pwrite(handle, packed + _CRC.pack(zlib.crc32(packed)), 0)
+        os.pwrite(handle, packed + _CRC.pack(zlib.crc32(packed)), slot * _NOTE_BYTES)
 
 
-def check_commit_number(file: Path, handle: int, opened: int) -> None:
-    """Raise DamagedMetaPagesError if the data file is older than the recorded commit. Without a record, accept it."""
-    mark = os.pread(handle, _NUMBER.size + _CRC.size, 0)
+def noted_commit(handle: int, slot: int = 0) -> int:
+    """Return the number that `note_commit` has recorded. 0: there is no record."""
+    mark = os.pread(handle, _NOTE_BYTES, slot * _NOTE_BYTES)
     packed, crc = mark[: _NUMBER.size], mark[_NUMBER.size :]
-    if crc == _CRC.pack(zlib.crc32(packed)) and _NUMBER.unpack(packed)[0] > opened:
-        text = f"{file} is of commit {opened}, but there was a commit {_NUMBER.unpack(packed)[0]}"
-        raise DamagedMetaPagesError(text)
+    return int(_NUMBER.unpack(packed)[0]) if crc == _CRC.pack(zlib.crc32(packed)) else 0
+
+
+def check_commit_number(file: Path, handle: int, opened: int, slot: int = 0) -> None:
+    """Raise DamagedMetaPagesError if the data file is older than the recorded commit. Without a record, accept it."""
+    noted = noted_commit(handle, slot)
+    if noted > opened:
+        raise DamagedMetaPagesError(f"{file} is of commit {opened}, but there was a commit {noted}")

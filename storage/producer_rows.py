@@ -4,10 +4,12 @@ Invariant: `producers` and `known` have the same keys. A producer counts as unkn
 damaged page that hides a producer would make it look unknown, and a retry would be appended a second time.
 """
 
-from collections.abc import Container, Iterator, Mapping
-from itertools import zip_longest
+from collections.abc import Iterator, Mapping
+from itertools import islice, takewhile, zip_longest
+from typing import Protocol
 
 from penstock.storage import layout
+from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
 from penstock.storage.rows import Rows
 from penstock.storage.types import PartitionKey
@@ -55,13 +57,48 @@ def scan_producers(rows: Rows, data: int) -> Iterator[tuple[int, ProducerState]]
         yield layout.read_producer_key(key)[1], layout.unpack_producer(layout.unseal(key, row))
 
 
+def write_producer(rows: Rows, data: int, producer_id: int, state: ProducerState | None) -> None:
+    """Store what a log knows about a producer. None: forget it."""
+    key = layout.producer_key(data, producer_id)
+    if state is None:
+        rows.delete("producers", key)
+        rows.delete("known", key)
+        return
+    former = rows.txn.replace(key, layout.seal(key, layout.pack_producer(state)), db=rows.databases["producers"])
+    if former is None:
+        rows.put("known", key, b"")
+    if former is None or layout.unpack_producer(layout.unseal(key, former)).timestamp_ms > state.timestamp_ms:
+        rows.put("expiry", layout.expiry_key(state.timestamp_ms, data, producer_id), b"")
+
+
+def take_expired(rows: Rows, before_ms: int, max_rows: int) -> list[Identity]:
+    """Remove and return the first rows of `expiry` that are before a time. Their producers may have written since."""
+    limit = layout.expiry_key(before_ms, 0, -(2**63))
+    keys = list(islice(takewhile(lambda key: key < limit, rows.keys_from("expiry", b"")), max_rows))
+    for key in keys:
+        rows.delete("expiry", key)
+    return [layout.read_expiry_key(key)[1:] for key in keys]
+
+
+class Stored(Protocol):
+    """The state store (state_transaction.StateTransaction)."""
+
+    @property
+    def rows(self) -> Rows:
+        """Its rows."""
+        ...
+
+
 class ProducerRows:
     """The store's producers, with the changes of this group, which are written at its end."""
 
-    def __init__(self, rows: Rows, cache: Mapping[Identity, ProducerState | None]) -> None:
+    def __init__(
+        self, stored: Stored, cache: Mapping[Identity, ProducerState | None], memtables: Mapping[int, Memtable]
+    ) -> None:
         self.changed: dict[Identity, ProducerState | None] = {}
-        self._rows = rows
         self.cache = cache
+        self._stored = stored
+        self._memtables = memtables
 
     def get(self, data: int, producer_id: int) -> ProducerState | None:
         """Return what is known about a producer."""
@@ -70,51 +107,24 @@ class ProducerRows:
             return self.changed[identity]
         if identity in self.cache:
             return self.cache[identity]
-        return read_producer(self._rows, data, producer_id)
+        memtable = self._memtables.get(data)
+        if memtable is not None and producer_id in memtable.producers:
+            return memtable.producers[producer_id]
+        return read_producer(self._stored.rows, data, producer_id)
 
     def set(self, data: int, producer_id: int, state: ProducerState | None) -> None:
         """Change what is known about a producer. None: forget it."""
         self.changed[data, producer_id] = state
 
     def trim(self, data: int, end: int) -> None:
-        """Remove batches from `end` on from all producers.
+        """Remove batches from `end` on from all producers of a log whose memtable is stored.
 
         Used if there is no undo data that restores the earlier state.
         """
-        known = {producer_id for producer_id, _ in scan_producers(self._rows, data)}
+        known = {producer_id for producer_id, _ in scan_producers(self._stored.rows, data)}
         known.update(producer_id for changed, producer_id in self.changed if changed == data)
         for producer_id in known:
             state = self.get(data, producer_id)
             if state is not None and state.batches and state.batches[-1].last_offset >= end:
                 kept = tuple(batch for batch in state.batches if batch.last_offset < end)
                 self.set(data, producer_id, state._replace(batches=kept) if kept else None)
-
-    def expire(self, position: bytes, before_ms: int, max_rows: int, kept: Container[Identity]) -> bytes:
-        """Forget producers that have been idle since `before_ms`, but not those in `kept`. Checks the next few from
-        `position` on.
-
-        Returns the position for the next call.
-        """
-        left = max_rows
-        for key in self._rows.keys_from("producers", position):
-            if left == 0:
-                return key
-            left -= 1
-            identity = layout.read_producer_key(key)
-            state = self.get(*identity)
-            if state is not None and state.timestamp_ms < before_ms and identity not in kept:
-                self.set(*identity, None)
-        return b""
-
-    def flush(self) -> None:
-        """Write the changes."""
-        put, database = self._rows.txn.put, self._rows.databases["producers"]
-        for identity, state in self.changed.items():
-            key = layout.producer_key(*identity)
-            if state is None:
-                self._rows.delete("producers", key)
-                self._rows.delete("known", key)
-                continue
-            if self.cache.get(identity) is None and self._rows.get("known", key) is None:
-                self._rows.put("known", key, b"")
-            put(key, layout.seal(key, layout.pack_producer(state)), db=database)

@@ -1,31 +1,12 @@
 """Which records of a batch a search finds: not those of markers, and on request not those of aborted transactions."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.payload import check_payload, times_of
-from penstock.storage.layout import LogRow, damaged
-from penstock.storage.rows import Rows
-from penstock.storage.transactions import is_aborted
-from penstock.storage.types import APPEND_TIME, LogBatch, LogState, PartitionKey
-
-
-class Snapshot(NamedTuple):
-    """A read transaction and the log's row in it. They belong together, whatever the writer does meanwhile."""
-
-    rows: Rows
-    row: LogRow
-
-    @property
-    def data(self) -> int:
-        """The data id."""
-        return self.row.data
-
-    @property
-    def state(self) -> LogState:
-        """The state of the log."""
-        return self.row.state
+from penstock.storage.layout import damaged
+from penstock.storage.snapshots import Snapshot
+from penstock.storage.types import APPEND_TIME, LogBatch, PartitionKey
 
 
 def has_records(snapshot: Snapshot, batch: LogBatch, *, committed: bool) -> bool:
@@ -35,7 +16,7 @@ def has_records(snapshot: Snapshot, batch: LogBatch, *, committed: bool) -> bool
         return False
     if not (committed and header.transactional):
         return True
-    return not is_aborted(snapshot.rows, snapshot.data, header.producer_id, batch.base_offset)
+    return not snapshot.is_aborted(header.producer_id, batch.base_offset)
 
 
 def record_at_or_after(key: PartitionKey, batch: LogBatch, timestamp_ms: int, log_start: int) -> tuple[int, int] | None:

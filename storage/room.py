@@ -1,8 +1,8 @@
 """How full the store is. Appends are refused before the file system is full.
 
-The capacity is the size of the data file plus the free space on the file system, less reserve and ballast (`ballast`).
-If the operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk. Deleted data
-counts as free space at once, even if the file system is completely full.
+The capacity is the size of the store's files plus the free space on the file system, less reserve and ballast
+(`ballast`). If the operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk.
+The journal counts on neither side, but the batches in it do.
 
     state         begins when                                        ends when
     OK            usage is a tenth below the watermark
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 OVERHEAD = 1.15
-"""Size of the file relative to the pages in use. The rest are pages that wait to be reused (measured: 1.13)."""
+"""Size of the state store relative to its pages in use. The rest are pages that wait to be reused (measured: 1.13)."""
 RECOUNT_BYTES = 1024 * 1024
-"""The pages in use are counted again after this many bytes were appended."""
+"""What is in use is counted again after this many bytes were appended."""
 REFRESH_BYTES = 16 * 1024 * 1024
 """The free space is read again after this many bytes were appended. On a small file system: a part of the ballast."""
 CALM_BELOW = 0.10
@@ -43,30 +43,47 @@ class RoomState(IntEnum):
     FULL = 3
 
 
+class Usage(NamedTuple):
+    """What a store holds, in bytes."""
+
+    state: int
+    """Pages of the state store that have rows."""
+    files: int
+    """Segments and the legacy file."""
+    pending: int
+    """Batches that are in the journal alone."""
+
+    @property
+    def needed(self) -> int:
+        """What that takes on the disk."""
+        return int(self.state * OVERHEAD) + self.files + self.pending
+
+
 class RoomFigures(NamedTuple):
     """Sizes in bytes, when they were last measured."""
 
     used: int
-    """Used by rows, including those that wait to be deleted, as the capacity counts it."""
+    """Used by batches and rows, including those that wait to be deleted, as the capacity counts it."""
     capacity: int
     disk: int
-    """Size of the data file on disk, including the ballast."""
+    """Size of the state store, with its ballast, and of the segments."""
     free: int
     """Free space on the file system."""
 
 
 class Room:
-    """Compares the pages in use with the capacity. Any thread may read `state` and `figures`."""
+    """Compares what is in use with the capacity. Any thread may read `state` and `figures`."""
 
-    def __init__(self, environment: "Environment") -> None:
+    def __init__(self, environment: "Environment", usage: Callable[[], Usage]) -> None:
         self.state = RoomState.OK
         self._environment = environment
+        self._usage = usage
         self._watermark = environment.options.nearly_full_share
         self._refresh_bytes = min(REFRESH_BYTES, environment.ballast.size_bytes // 4) or REFRESH_BYTES
-        self._disk = self._free = 0
+        self._disk = self._free = self._files = 0
         self._capacity = self._measure()
         self._unmeasured = 0
-        self._used = 0
+        self._needed = 0
         self._uncounted = RECOUNT_BYTES
         self._ran_out = False
         """A commit failed for lack of space, and the ballast is still missing.
@@ -75,46 +92,51 @@ class Room:
 
     def _measure(self) -> int:
         environment, options = self._environment, self._environment.options
-        self._disk, self._free = environment.disk_bytes(), environment.free_bytes()
+        self._disk, self._free = environment.disk_bytes() + self._files, environment.free_bytes()
         growth = max(0, self._free - environment.reserve_bytes)  # not negative if others used up the reserve
         fits = self._disk - environment.ballast.size_bytes + growth
-        limit = max(0, min(fits, options.map_bytes))
-        return min(limit, options.limit_bytes) if options.limit_bytes else limit
+        return min([max(0, fits), *filter(None, (options.map_bytes, options.limit_bytes))])
 
     @property
     def figures(self) -> RoomFigures:
         """What `broker list` shows."""
         return RoomFigures(self._needed, self._capacity, self._disk, self._free)
 
-    def check(self, appended: int, count_used: Callable[[], int]) -> None:
-        """Raise StoreFullError if `appended` more bytes do not fit. `count_used` counts the bytes in use."""
+    def check(self, appended: int) -> None:
+        """Raise StoreFullError if `appended` more bytes do not fit."""
         self._unmeasured += appended
         self._uncounted += appended
-        self._used += appended
+        self._needed += appended
         if self._uncounted < RECOUNT_BYTES and self._unmeasured < self._refresh_bytes and self._is_easy():
             return
-        self.update(count_used, appended)
+        self.update(appended)
         if self.state is RoomState.FULL or self._needed > self._capacity:
-            self._used -= appended
+            self._needed -= appended
             text = f"the store at {self._environment.path} is full: it needs {self._needed} of {self._capacity} bytes"
             if self._needed <= self._capacity:
                 text += f", and stays full until that is below {RESUME_SHARE:.0%}"
             raise StoreFullError(f"{text}; {self._remedy()}")
 
     def _remedy(self) -> str:
-        is_limited = self._capacity == self._environment.options.limit_bytes
-        return f"delete or trim topics, or {'raise store_bytes' if is_limited else 'add disk space'}"
+        options = self._environment.options
+        limits = {options.map_bytes: "raise store_map_bytes", options.limit_bytes: "raise store_bytes", 0: ""}
+        return f"delete or trim topics, or {limits.get(self._capacity) or 'add disk space'}"
+
+    def fits(self, size_bytes: int) -> bool:
+        """Whether so much more would leave the store far from being nearly full."""
+        return self._needed + size_bytes < (self._watermark - CALM_BELOW) * self._capacity
 
     def _is_easy(self) -> bool:
         return self.state is not RoomState.FULL and self._needed <= self._capacity and self._environment.has_ballast
 
-    def update(self, count_used: Callable[[], int], appended: int = 0) -> None:
+    def update(self, appended: int = 0) -> None:
         """Count and measure again, and determine the state. Called about every second by the thread that commits."""
-        self._used = count_used()
+        usage = self._usage()
+        self._needed, self._files = usage.needed, usage.files
         self._uncounted = self._unmeasured = 0
         self._capacity = self._measure()
         share = self.share_used()
-        self._used += appended
+        self._needed += appended
         self._ran_out &= not self._environment.has_ballast and share >= self._watermark - CALM_BELOW
         self._become(self._state_at(share, fits=self._needed <= self._capacity))
 
@@ -129,10 +151,6 @@ class Room:
             return RoomState.FULL
         above = self._watermark if self.state is RoomState.OK else self._watermark - CALM_BELOW
         return RoomState.NEARLY_FULL if share >= above else RoomState.OK
-
-    @property
-    def _needed(self) -> int:
-        return int(self._used * OVERHEAD)
 
     def share_used(self) -> float:
         """Return the share of the capacity in use. It can be above 1."""

@@ -7,9 +7,20 @@ a row is accepted only with the right CRC, and a missing row only if its neighbo
 from collections.abc import Iterator
 from typing import Any
 
-from penstock.storage.layout import LOCAL, damaged, seal, unpack_head, unseal
+import lmdb
+
+from penstock.storage.layout import LOCAL, damaged, seal, unseal
 
 MAX_KEY = 64
+STRUCTURE_ERRORS = (
+    lmdb.BadTxnError,
+    lmdb.CorruptedError,
+    lmdb.CursorFullError,
+    lmdb.InvalidError,
+    lmdb.PageFullError,
+    lmdb.PageNotFoundError,
+)
+"""LMDB's errors for pages that are not what it wrote."""
 
 
 class Rows:
@@ -27,7 +38,7 @@ class Rows:
         with self.txn.cursor(self.databases[space]) as cursor:
             if self._seek(space, cursor, key):
                 _check_order(key, key_of(cursor), strict=True)
-                _check_row(space, cursor)
+                _check_row(cursor)
         return None
 
     def put(self, space: str, key: bytes, body: bytes) -> None:
@@ -122,7 +133,7 @@ class Rows:
             if probe.prev() if probe.set_range(key) else probe.last():
                 lower = key_of(probe)
                 _check_order(lower, key, strict=True)
-                _check_row(space, probe)
+                _check_row(probe)
                 if probe.prev():
                     _check_order(key_of(probe), lower, strict=True)
         return bool(cursor.set_range(key))
@@ -148,10 +159,9 @@ def key_of(cursor: Any) -> bytes:
     return bytes(key)
 
 
-def _check_row(space: str, cursor: Any) -> None:
+def _check_row(cursor: Any) -> None:
     """Check the CRC of the row under the cursor."""
-    check = unpack_head if space == "batches" else unseal
-    check(key_of(cursor), cursor.value())
+    unseal(key_of(cursor), cursor.value())
 
 
 def _check_order(lower: bytes, higher: bytes, *, strict: bool) -> None:

@@ -7,13 +7,22 @@ from pathlib import Path
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.env import Environment, StoreOptions, check_identity, format_directory, read_identity
+from penstock.storage.block_rows import Segment, SegmentKey
+from penstock.storage.blocks import FIRST_SEGMENT
+from penstock.storage.checkpoints import Checkpoints
+from penstock.storage.directory import format_directory
+from penstock.storage.env import Environment, StoreOptions
 from penstock.storage.errors import DamagedStoreError
+from penstock.storage.journal import Cursor, Journal
 from penstock.storage.layout import START_ID_BYTES, LogRow
 from penstock.storage.log import Log
+from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
-from penstock.storage.room import Room
+from penstock.storage.recovery import check_files, replay
+from penstock.storage.room import Room, Usage
 from penstock.storage.rows import Rows
+from penstock.storage.segment_table import SegmentTable
+from penstock.storage.snapshots import LiveSnapshots
 from penstock.storage.types import PartitionKey, StoreIdentity
 
 
@@ -23,18 +32,26 @@ class Store:
     def __init__(self, environment: Environment, identity: StoreIdentity) -> None:
         self.environment = environment
         self.identity = identity
-        self.room = Room(environment)
-        self.next_id = 0
-        self.recorded_starts: tuple[bytes, ...] = ()
-        self.garbage: dict[int, int] = {}  # data id -> offset below which its batches are to be deleted
+        self.snapshots = LiveSnapshots(environment)
+        self.memtables = self.snapshots.memtables
+        self.pending_bytes = self.pending_batches = 0  # in all memtables
+        self.oldest_pending_ms = layout.GARBAGE_ALL  # no producer in a memtable has an earlier time
+        self.segments = SegmentTable()
+        self.locals: dict[int, int] = {}  # data id -> local id
+        self.garbage: dict[int, int] = {}  # data id -> offset below which its blocks are to be deleted
         self.producer_cache: OrderedDict[tuple[int, int], ProducerState | None] = OrderedDict()
-        self.expiry_position = b""
+        self.expiring_ms: int | None = None  # sweeps go on to forget the producers that are idle since before this
         self._logs: dict[PartitionKey, Log] = {}
-        self._rows: dict[int, LogRow] = {}  # by local id
+        self._rows = self.snapshots.rows
+        self.room = Room(environment, self.usage)
         try:
-            self._load()
+            cursor, included = self._load()
         except lmdb.Error as error:
             raise layout.damaged(str(error)) from error
+        unnamed = check_files(self)
+        self.checkpoints = Checkpoints(self, max([FIRST_SEGMENT - 1, *self.segments.files(), *unnamed]) + 1)
+        replay(self, cursor, included)
+        self.segments.unnamed += unnamed
 
     @classmethod
     def format(cls, path: Path, *, cluster_id: str, node_id: int) -> StoreIdentity:
@@ -53,13 +70,11 @@ class Store:
         """Open a store. If `cluster_id` or `node_id` is given, the store must belong to it.
 
         Raises NotFormattedError, StoreLockedError, NewerFormatError, OlderFormatError, ForeignStoreError,
-        DamagedStoreError.
+        DamagedStoreError. A store of an older format is migrated.
         """
-        environment = Environment(path, options or StoreOptions())
+        environment = Environment(path, options or StoreOptions(), cluster_id, node_id)
         try:
-            identity = read_identity(environment)
-            check_identity(environment, identity, cluster_id, node_id)
-            return cls(environment, identity)
+            return cls(environment, environment.identity)
         except BaseException:
             environment.close()
             raise
@@ -91,21 +106,40 @@ class Store:
 
     # ---- for the committer
 
-    def _load(self) -> None:
-        """Read what is kept in memory. The time depends on the number of logs, not on their size."""
+    def _load(self) -> tuple[Cursor, dict[int, int]]:
+        """Read what is kept in memory. The time depends on the number of logs and of segments.
+
+        Return the journal's cursor, and by local id the last group that each log's row includes.
+        """
+        included: dict[int, int] = {}
         with self.environment.begin() as txn:
             rows = Rows(txn, self.environment.db)
             next_id, starts = rows.get("store", b"next_id"), rows.get("store", b"start_ids") or b""
-            self.next_id = layout.LOCAL.unpack(next_id)[0] if next_id is not None else 1
-            self.recorded_starts = tuple(
+            self.next_id: int = layout.LOCAL.unpack(next_id)[0] if next_id is not None else 1
+            self.recorded_starts: tuple[bytes, ...] = tuple(
                 starts[at : at + START_ID_BYTES] for at in range(0, len(starts), START_ID_BYTES)
             )
             for key, body in rows.all("partitions"):
-                local, row = layout.LOCAL.unpack(key)[0], layout.unpack_log(body)
-                self.add_log(Log(self.environment, row.key, local, row.state))
-                self.replace({local: row})
+                local = layout.LOCAL.unpack(key)[0]
+                row, included[local] = layout.unpack_log(body)
+                self.add_log(Log(self.snapshots, row.key, local, row.state))
+                self.replace_stored({local: row})
             for key, body in rows.all("garbage"):
                 self.garbage[layout.LOCAL.unpack(key)[0]] = layout.U64.unpack(body)[0]
+            found = rows.all("segments")
+            self.segments.update({layout.OFFSET_KEY.unpack(key): Segment.unpack(body) for key, body in found})
+            salt, cursor = rows.get("store", b"salt"), rows.get("store", b"journal")
+        if salt is None or cursor is None:
+            raise layout.damaged("its identity is incomplete")
+        self.journal = Journal(self.environment.journal_file, salt, self.environment.journal_bytes)
+        return Cursor.unpack(cursor), included
+
+    def usage(self) -> Usage:
+        """Measure what the store holds. Any thread may do it."""
+        environment = self.environment
+        with environment.reading(), environment.begin() as txn:
+            state_bytes = environment.used_bytes(txn)
+        return Usage(state_bytes, self.segments.file_bytes + environment.legacy_bytes, self.pending_bytes)
 
     def row(self, local: int) -> LogRow | None:
         """Return the row of a log."""
@@ -120,14 +154,45 @@ class Store:
         self._logs[log.key] = log
 
     def replace(self, rows: Mapping[int, LogRow]) -> None:
-        """Replace the rows of logs, by local id, after they were committed."""
+        """Replace the rows of logs, by local id, after they were committed. Their data ids stay."""
         self._rows.update(rows)
         for row in rows.values():
             self._logs[row.key].state = row.state
 
+    def replace_stored(self, rows: Mapping[int, LogRow]) -> None:
+        """Like `replace`, for logs that may be new or reset."""
+        for local, row in rows.items():
+            if local in self._rows:
+                del self.locals[self._rows[local].data]
+            self.locals[row.data] = local
+        self.replace(rows)
+
+    def apply(
+        self,
+        memtables: Mapping[int, Memtable | None],
+        garbage: Mapping[int, int | None],
+        segments: Mapping[SegmentKey, Segment],
+    ) -> None:
+        """Take over what a commit of the state store has changed. See StateTransaction."""
+        for data, memtable in memtables.items():
+            if (former := self.memtables.pop(data, None)) is not None:
+                self.pending_bytes -= former.size
+                self.pending_batches -= len(former.rows)
+            if memtable is not None:
+                self.memtables[data] = memtable
+                self.pending_bytes += memtable.size
+                self.pending_batches += len(memtable.rows)
+        for data, below in garbage.items():
+            if below is None:
+                del self.garbage[data]
+            else:
+                self.garbage[data] = below
+        self.segments.update(segments)
+
     def remove(self, log: Log) -> None:
         """Remove a log that was deleted."""
-        self._rows.pop(log.local, None)
+        if (row := self._rows.pop(log.local, None)) is not None:
+            del self.locals[row.data]
         if self._logs.get(log.key) is log:
             del self._logs[log.key]
 

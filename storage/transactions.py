@@ -4,19 +4,19 @@ The open ones are in the log's row. Of those that ended only the aborted ones ar
 marker: at most one transaction of a producer is open in a log at a time, so the first marker of an abort after a batch
 tells whether the batch is part of that transaction.
 
-Invariants: `aborted` has one row for each marker of an abort in `batches`. `aborted` and `aborted_known` have the same
-keys. A transaction counts as committed only if both say so. Otherwise a damaged page that hides a row would show its
-records.
+Invariants: `aborted` has one row for each marker of an abort in the blocks; later ones are in the memtable. `aborted`
+and `aborted_known` have the same keys. A transaction counts as committed only if both say so. Otherwise a damaged page
+that hides a row would show its records.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 
 from penstock.protocol.batch import BatchHeader
 from penstock.protocol.markers import is_commit
 from penstock.storage import layout
-from penstock.storage.errors import NoTransactionsError
-from penstock.storage.layout import MAX_OPEN_TRANSACTIONS, BatchHead, LogRow
+from penstock.storage.layout import MAX_OPEN_TRANSACTIONS, BatchHead
+from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
 from penstock.storage.rows import Rows
 from penstock.storage.types import LogBatch, OpenTransaction, TransactionEnd
@@ -26,19 +26,17 @@ Open = Mapping[int, OpenTransaction]
 _PREFIX = layout.MARKER_KEY.size - layout.U64.size
 
 
-def follow(rows: Rows, data: int, known: Open, batch: LogBatch) -> tuple[Open, int]:
+def follow(added: Memtable, known: Open, batch: LogBatch) -> tuple[Open, int]:
     """Return the open transactions after a transactional batch or a marker, and where its transaction began.
 
     A marker ends exactly its epoch's transaction. If that one is not open, nothing is.
     """
-    if "aborted" not in rows.databases:
-        raise NoTransactionsError
     header, base = batch.header, batch.base_offset
     found = known.get(header.producer_id)
     first = found.first_offset if found is not None and found.producer_epoch == header.producer_epoch else base
     if header.control:
         if not is_commit(header):
-            _put(rows, layout.marker_key(data, header.producer_id, base), first)
+            added.aborts.setdefault(header.producer_id, []).append((base, first))
         return (_without(known, header.producer_id), first) if first < base else (known, first)
     if found is not None:
         return known, first
@@ -47,8 +45,10 @@ def follow(rows: Rows, data: int, known: Open, batch: LogBatch) -> tuple[Open, i
     return {**known, header.producer_id: OpenTransaction(header.producer_id, header.producer_epoch, base)}, first
 
 
-def unfollow(rows: Rows, row: LogRow, known: Open, base: int, head: BatchHead) -> Open:
+def unfollow(known: Open, base: int, head: BatchHead, heads_from: Callable[[int], Iterator[BatchHead]]) -> Open:
     """Return the open transactions before a batch that is cut off, when all later ones are gone.
+
+    `heads_from` gives the batches that stay, from an offset on.
 
     Compaction rewrites a marker after the batches of its transaction, so that nothing is undecided without it. But
     their step may have been refused. Then the transaction is open again.
@@ -57,21 +57,13 @@ def unfollow(rows: Rows, row: LogRow, known: Open, base: int, head: BatchHead) -
     found = known.get(header.producer_id)
     if not header.control:
         return known if found is None or found.first_offset < base else _without(known, header.producer_id)
-    if not is_commit(header):
-        forget_aborted(rows, layout.marker_key(row.data, header.producer_id, base))
     first = layout.unpack_marker_undo(head.undo)[1] if head.undo else base
     if first == base or found is not None:
         return known
-    if head.tombstones_since_ms != layout.NO_TIME and not _has_batches(rows, row, first, header):
+    is_rewritten = head.tombstones_since_ms != layout.NO_TIME
+    if is_rewritten and not any(is_of_transaction(other.header, header) for other in heads_from(first)):
         return known
     return {**known, header.producer_id: OpenTransaction(header.producer_id, header.producer_epoch, first)}
-
-
-def _has_batches(rows: Rows, row: LogRow, first: int, marker: BatchHeader) -> bool:
-    """Return whether the log has batches of the marker's transaction that compaction has not rewritten."""
-    found = rows.scan("batches", layout.offset_key(row.data, max(first, row.state.first_offset)))
-    headers = (layout.unpack_head(key, value).header for key, value in found)
-    return any(is_of_transaction(header, marker) for header in headers)
 
 
 def is_of_transaction(header: BatchHeader, marker: BatchHeader) -> bool:
@@ -81,9 +73,7 @@ def is_of_transaction(header: BatchHeader, marker: BatchHeader) -> bool:
 
 
 def is_aborted(rows: Rows, data: int, producer_id: int, base_offset: int) -> bool:
-    """Whether the transaction of a transactional batch was aborted. Raises DamagedStoreError."""
-    if "aborted" not in rows.databases:
-        return False
+    """Whether a stored marker has aborted the transaction of a transactional batch. Raises DamagedStoreError."""
     key = layout.marker_key(data, producer_id, base_offset)
     row, known = (next(islice(rows.scan(space, key), 1), None) for space in layout.TRANSACTION_DATABASES)
     if (row and row[0]) != (known and known[0]):
@@ -110,15 +100,19 @@ def is_marker_of_abort(header: BatchHeader) -> bool:
     return header.control and not is_commit(header)
 
 
-def forget_aborted(rows: Rows, key: bytes) -> None:
-    """Forget an aborted transaction, because its marker goes."""
-    for space in layout.TRANSACTION_DATABASES:
-        rows.delete(space, key)
-
-
-def _put(rows: Rows, key: bytes, first_offset: int) -> None:
+def put_aborted(rows: Rows, data: int, producer_id: int, marker: int, first_offset: int) -> None:
+    """Store an aborted transaction. `marker`: the offset of its marker."""
+    key = layout.marker_key(data, producer_id, marker)
     rows.put("aborted", key, layout.U64.pack(first_offset))
     rows.put("aborted_known", key, b"")
+    rows.put("aborts", layout.abort_key(data, marker, producer_id), b"")
+
+
+def forget_aborted(rows: Rows, data: int, producer_id: int, marker: int) -> None:
+    """Forget an aborted transaction, because its marker goes."""
+    for space in layout.TRANSACTION_DATABASES:
+        rows.delete(space, layout.marker_key(data, producer_id, marker))
+    rows.delete("aborts", layout.abort_key(data, marker, producer_id))
 
 
 def _without(known: Open, producer_id: int) -> Open:

@@ -9,17 +9,17 @@ from typing import Any
 import google_crc32c
 
 from penstock.protocol.compiled import check_wanted
-from penstock.storage import layout
-from penstock.storage.layout import LogRow
+from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.producer_rows import ProducerRows
 from penstock.storage.producers import ProducerBatch, ProducerState
-from penstock.storage.rows import Rows
 from penstock.storage.types import LogState
 from penstock.storage.writes import Append
 
+_TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
+
 
 def decline(row: object, leader_epoch: int, batches: object, changed: object, cache: object, tools: object, /) -> Any:
-    """Return the log's new row, keys and rows of `batches` and of `times`, and the producers that change. Or None."""
+    """Return the log's new row, keys and rows of the batches, and the producers that change. Or None."""
     del row, leader_epoch, batches, changed, cache, tools
 
 
@@ -30,24 +30,10 @@ except ImportError:
     prepare_append = decline
 
 
-class UsualAppends:
-    """Of one transaction."""
-
-    def __init__(self, rows: Rows, producers: ProducerRows) -> None:
-        self._put = rows.txn.put
-        self._databases = rows.databases
-        self._changed, self._cache = producers.changed, producers.cache
-        self._tools = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend, layout.INDEX_BYTES)
-
-    def perform(self, row: LogRow, write: Append) -> LogRow | None:
-        """Return the log's new row. None: the append is not usual, and nothing has changed."""
-        prepared = prepare_append(row, write.leader_epoch, write.batches, self._changed, self._cache, self._tools)
-        if prepared is None:
-            return None
-        row, batches, times, producers = prepared
-        for key, value in batches:
-            self._put(key, value, db=self._databases["batches"])
-        for key, value in times:
-            self._put(key, value, db=self._databases["times"])
-        self._changed |= producers
-        return row
+def perform_usual(row: LogRow, write: Append, producers: ProducerRows) -> tuple[LogRow, list[BatchRow]] | None:
+    """Return the log's new row and the rows of the batches. None: the append is not usual, and nothing has changed."""
+    prepared = prepare_append(row, write.leader_epoch, write.batches, producers.changed, producers.cache, _TOOLS)
+    if prepared is None:
+        return None
+    producers.changed |= prepared[2]
+    return prepared[0], prepared[1]

@@ -1,10 +1,14 @@
-"""Performs one group of writes inside its transaction, and collects what changes in the store.
+"""Performs one group of writes, and collects what changes in the store.
 
-Works on copies of the rows and producers that it touches. After the commit, `publish` hands them to the store. How a
+Works on copies of the rows and producers that it touches, and hands them to the store when they are durable. How a
 write changes its log is defined in `changes`.
+
+Appends, and writes that change only a log's row, become records for the journal. Every other write is performed in the
+state store, and takes its log along: memtable, row, and all that the group does to it. The row names the journal's last
+group, so that a recovery skips what it includes. So a replay neither brings back nor overwrites anything.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from penstock.protocol.tuples import new
@@ -17,13 +21,15 @@ from penstock.storage.errors import (
     StaleEpochError,
     StoreFullError,
 )
-from penstock.storage.layout import GARBAGE_ALL, NO_MAXIMUM, LogRow
+from penstock.storage.journal_records import ACT_IN, APPEND, HIGH_WATERMARK, MOVE_START, RECORD
+from penstock.storage.layout import GARBAGE_ALL, BatchRow, LogRow
 from penstock.storage.log import Log
-from penstock.storage.producer_rows import ProducerRows
+from penstock.storage.memtable import Memtable
+from penstock.storage.producer_rows import Identity, ProducerRows, take_expired, write_producer
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
-from penstock.storage.rows import Rows
+from penstock.storage.state_transaction import StateTransaction
 from penstock.storage.types import LogState, PartitionKey
-from penstock.storage.usual_appends import UsualAppends
+from penstock.storage.usual_appends import perform_usual
 from penstock.storage.writes import (
     ActIn,
     Append,
@@ -32,6 +38,7 @@ from penstock.storage.writes import (
     CreateLog,
     DropLog,
     ExpireProducers,
+    Flush,
     ForgetStarts,
     MoveStart,
     Outcome,
@@ -45,16 +52,20 @@ if TYPE_CHECKING:
     from penstock.storage.store import Store
 
 EXPIRE_ROWS = 512
-"""Number of producers that one ExpireProducers checks."""
+"""Number of stored producers that one ExpireProducers checks."""
 MAX_STARTS = 4_096
 """Number of start ids kept until a registration is accepted. Without the older ones, the store counts as a new one."""
 
 
 class WriteGroup:
-    """Performs writes in a transaction. Used once."""
+    """Performs writes. Used once: `perform_all`, `records`, `commit_state`, then the journal is written, `publish`."""
 
     def __init__(
-        self, store: "Store", txn: Any, failed: frozenset[int] = frozenset(), refused: StoreFullError | None = None
+        self,
+        store: "Store",
+        state: StateTransaction,
+        failed: frozenset[int] = frozenset(),
+        refused: StoreFullError | None = None,
     ) -> None:
         """`failed`: local ids of logs to which an earlier write failed.
 
@@ -63,28 +74,32 @@ class WriteGroup:
         self.failed = set(failed)
         self._refused = refused
         self._store = store
-        self._rows = Rows(txn, store.environment.db)
-        self._producers = ProducerRows(self._rows, store.producer_cache)
-        self._usual = UsualAppends(self._rows, self._producers)
+        self._state = state
+        self._producers = ProducerRows(state, store.producer_cache, store.memtables)
         self._former = store.rows()
-        self._logs: dict[int, LogRow] = {}  # by local id
+        self._logs: dict[int, LogRow] = {}  # by local id, as are the next two
+        self._added: dict[int, Memtable] = {}
+        self._stored: dict[
+            int, LogRow | None
+        ] = {}  # logs that go to the state store, and the rows that they have there
+        self._records: list[tuple[int, bytes, Sequence[BatchRow]]] = []
         self._dropped: dict[Log, None] = {}
         self._created: dict[PartitionKey, Log] = {}
-        self._garbage: dict[int, int] = {}
         self._starts: list[bytes] | None = None
         self._next_id = store.next_id
-        self._expiry_position = store.expiry_position
+        self._expiring_ms = store.expiring_ms
+        self._has_expired = False
 
     def perform_all(self, writes: Sequence[Write]) -> list[Outcome]:
         """Perform writes in order. As long as nothing is amiss, usual appends go a shorter way."""
         outcomes: list[Outcome] = []
-        logs, former, usual = self._logs, self._former, self._usual.perform
+        logs, former, producers = self._logs, self._former, self._producers
         for write in writes:
             if type(write) is Append and not (self.failed or self._dropped or self._refused):
                 log = write.log
                 row = logs.get(log.local) or former.get(log.local)
-                if row is not None and (row := usual(row, write)) is not None:
-                    logs[log.local] = row
+                if row is not None and (usual := perform_usual(row, write, producers)) is not None:
+                    self._appended(write, row, *usual)
                     outcomes.append(new(Outcome, (write, log, None)))
                     continue
             outcomes.append(self.perform(write))
@@ -103,35 +118,74 @@ class WriteGroup:
             return Outcome(write, refused, error)
         return Outcome(write, log, None)
 
-    def flush(self) -> None:
-        """Write the changed rows and producers. This is the last step before the commit."""
-        rows = self._rows
-        put, database = rows.txn.put, rows.databases["partitions"]
-        for local, row in self._logs.items():
-            key = layout.LOCAL.pack(local)
-            put(key, layout.seal(key, layout.pack_log(row)), db=database)
-        self._producers.flush()
-        for data, below in self._garbage.items():
-            rows.put("garbage", layout.LOCAL.pack(data), layout.U64.pack(below))
-        if self._next_id != self._store.next_id:
-            rows.put("store", b"next_id", layout.LOCAL.pack(self._next_id))
-        if self._starts is not None:
-            rows.put("store", b"start_ids", b"".join(self._starts))
+    def bypass_journal(self) -> None:
+        """Let all that was performed go to the state store."""
+        for local in self._logs:
+            self._to_state_store(local)
 
-    def publish(self) -> None:
-        """Update the store in memory. Called after the commit."""
+    def records(self) -> list[bytes]:
+        """Return the parts of the group for the journal."""
+        parts: list[bytes] = []
+        for local, record, rows in self._records:
+            if local not in self._stored:
+                parts.append(record)
+                for row in rows:
+                    parts += row
+        return parts
+
+    def commit_state(self) -> None:
+        """Commit and publish what goes to the state store, if anything does."""
+        store, state = self._store, self._state
+        if not self._stored and self._starts is None and not self._has_expired:
+            return
+        rows = {local: self._logs[local] for local in self._stored if local in self._logs}
+        for local, row in rows.items():
+            self._to_state_store(local)
+            state.put_log(local, row, self._stored[local], store.journal.last)
+        datas = {row.data for row in rows.values()}
+        for (data, producer_id), producer in self._producers.changed.items():
+            if data in datas:
+                write_producer(state.rows, data, producer_id, producer)
+        if self._next_id != store.next_id:
+            state.rows.put("store", b"next_id", layout.LOCAL.pack(self._next_id))
+        if self._starts is not None:
+            state.rows.put("store", b"start_ids", b"".join(self._starts))
+        state.commit(lambda: self._publish_stored(rows))
+
+    def _publish_stored(self, rows: dict[int, LogRow]) -> None:
         store = self._store
         for log in self._created.values():
             store.add_log(log)
-        store.replace(self._logs)
+        store.replace_stored(rows)
         for log in self._dropped:
             store.remove(log)
-        store.remember_producers(self._producers.changed)
-        store.garbage.update(self._garbage)
         store.next_id = self._next_id
-        store.expiry_position = self._expiry_position
         if self._starts is not None:
             store.recorded_starts = tuple(self._starts)
+
+    def publish(self, group: int) -> None:
+        """Update the store in memory with what is in the journal, under the number `group`."""
+        store, former, memtables = self._store, self._former, self._store.memtables
+        rows = {local: row for local, row in self._logs.items() if local not in self._stored}
+        added = {row.data: self._added.get(local) or Memtable(local, former[local]) for local, row in rows.items()}
+        for (data, producer_id), producer in self._producers.changed.items():
+            if data in added:
+                added[data].producers[producer_id] = producer
+                if producer is not None and producer.timestamp_ms < store.oldest_pending_ms:
+                    store.oldest_pending_ms = producer.timestamp_ms
+        for data, later in added.items():
+            later.since = group
+            memtable = memtables.setdefault(data, later)
+            if memtable is not later:
+                memtable.extend(later)
+            store.pending_bytes += later.size
+            store.pending_batches += len(later.rows)
+            store.checkpoints.note(memtable)
+            if rows[later.local].state.first_offset > memtable.stored.state.first_offset:
+                store.checkpoints.trimmed[data] = None
+        store.replace(rows)
+        store.remember_producers(self._producers.changed)
+        store.expiring_ms = self._expiring_ms
 
     # ---- helpers
 
@@ -161,46 +215,96 @@ class WriteGroup:
         self._next_id += 1
         return self._next_id - 1
 
-    # ---- changes to a log
+    def _added_to(self, local: int, row: LogRow) -> Memtable:
+        added = self._added.get(local)
+        if added is None:
+            added = self._added[local] = Memtable(local, self._former.get(local, row))
+        return added
+
+    def _memtables_of(self, local: int, data: int) -> list[Memtable]:
+        """Return what a log has that is not in the state store's transaction, in order."""
+        published = None if local in self._stored else self._store.memtables.get(data)
+        return [each for each in (published, self._added.get(local)) if each is not None]
+
+    def _to_state_store(self, local: int, *, discard: bool = False) -> None:
+        """Let a log go to the state store, and put its memtable there, or `discard` it."""
+        row = self._logs[local] = self._logs.get(local) or self._former[local]
+        memtables = self._memtables_of(local, row.data)
+        for memtable in () if discard else memtables:
+            self._state.put_memtable(row, memtable)
+        self._stored.setdefault(local, memtables[0].stored if memtables else self._former.get(local))
+        self._added.pop(local, None)
+        self._state.memtables[row.data] = None
+
+    def _give_up_data(self, log: Log) -> None:
+        self._to_state_store(log.local, discard=True)
+        self._state.put_garbage(self._logs[log.local].data, GARBAGE_ALL)
+
+    # ---- changes to a log that go to the journal
 
     def _append(self, write: Append) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         changes.check_append(write, row.state)
         if self._refused is not None:
             raise self._refused
-        self._logs[write.log.local] = changes.append_batches(self._rows, self._producers, row, write.batches)
+        added = self._added_to(write.log.local, row)
+        self._appended(write, row, *changes.append_batches(added, self._producers, row, write.batches))
         return write.log
+
+    def _appended(self, write: Append, before: LogRow, row: LogRow, batches: list[BatchRow]) -> None:
+        local = write.log.local
+        added = self._added_to(local, before)
+        added.rows += batches
+        added.size += row.end_position - before.end_position
+        self._logs[local] = row
+        self._records.append((local, RECORD.pack(APPEND, local, write.leader_epoch, len(batches)), batches))
+
+    def _change_row(self, log: Log, row: LogRow, kind: int, leader_epoch: int, offset: int) -> Log:
+        if row is not self._row(log):
+            self._records.append((log.local, RECORD.pack(kind, log.local, leader_epoch, offset), ()))
+            self._logs[log.local] = row
+        return log
+
+    def _move_start(self, write: MoveStart) -> Log:
+        row = self._acting_row(write.log, write.leader_epoch)
+        pending: list[BatchRow] = []
+        for memtable in self._memtables_of(write.log.local, row.data):
+            pending += memtable.rows
+        row = changes.move_start(self._state.batches(row, pending), row, write.log_start_offset)
+        return self._change_row(write.log, row, MOVE_START, write.leader_epoch, row.state.log_start_offset)
+
+    def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
+        row = changes.checkpoint(self._row(write.log), write.high_watermark)
+        return self._change_row(write.log, row, HIGH_WATERMARK, 0, row.state.high_watermark)
+
+    def _act_in(self, write: ActIn) -> Log:
+        row = self._acting_row(write.log, write.leader_epoch)
+        return self._change_row(write.log, row, ACT_IN, write.leader_epoch, 0)
+
+    # ---- changes to a log that go to the state store
 
     def _truncate(self, write: Truncate) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
-        self._logs[write.log.local] = changes.truncate(self._rows, self._producers, row, write.end_offset)
+        self._to_state_store(write.log.local)
+        self._logs[write.log.local] = changes.truncate(self._state, self._producers, row, write.end_offset)
         return write.log
 
     def _reset(self, write: ResetLog) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         changes.check_seed(write)
-        self._garbage[row.data] = GARBAGE_ALL
-        self._logs[write.log.local] = changes.reset(self._rows, self._producers, row, self._new_id(), write.seed)
-        return write.log
-
-    def _move_start(self, write: MoveStart) -> Log:
-        row = self._acting_row(write.log, write.leader_epoch)
-        moved = self._logs[write.log.local] = changes.move_start(self._rows, row, write.log_start_offset)
-        if moved.state.first_offset > row.state.first_offset:
-            self._garbage[row.data] = moved.state.first_offset
+        self._give_up_data(write.log)
+        self._logs[write.log.local] = changes.reset(self._state.rows, self._producers, row, self._new_id(), write.seed)
         return write.log
 
     def _compact(self, write: Compact) -> Log:
-        self._logs[write.log.local] = rewrite(self._rows, self._row(write.log), write)
-        return write.log
-
-    def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
         row = self._row(write.log)
-        self._logs[write.log.local] = changes.checkpoint(row, write.high_watermark)
+        self._to_state_store(write.log.local)
+        self._logs[write.log.local] = rewrite(self._state, row, write)
         return write.log
 
-    def _act_in(self, write: ActIn) -> Log:
-        self._logs[write.log.local] = self._acting_row(write.log, write.leader_epoch)
+    def _flush(self, write: Flush) -> Log:
+        if self._row(write.log).data in self._store.memtables or write.log.local in self._logs:
+            self._to_state_store(write.log.local)
         return write.log
 
     # ---- creating and deleting logs, and the store itself
@@ -213,24 +317,57 @@ class WriteGroup:
     def _create(self, write: CreateLog) -> Log:
         log = self._find(write.key)
         if log is None:
-            log = Log(self._store.environment, write.key, self._new_id(), LogState())
+            log = Log(self._store.snapshots, write.key, self._new_id(), LogState())
             self._created[write.key] = log
-            self._logs[log.local] = LogRow(write.key, self._new_id(), log.state, 0, NO_MAXIMUM, 0, 0)
+            self._logs[log.local] = LogRow(write.key, self._new_id(), log.state, 0)
+            self._stored[log.local] = None
         return log
 
     def _drop(self, write: DropLog) -> Log | None:
         log = self._find(write.key)
         if log is not None:
-            self._garbage[self._row(log).data] = GARBAGE_ALL
+            self._give_up_data(log)
             self._dropped[log] = None
-            self._logs.pop(log.local, None)
-            self._rows.delete("partitions", layout.LOCAL.pack(log.local))
+            del self._logs[log.local]
+            self._state.rows.delete("partitions", layout.LOCAL.pack(log.local))
         return log
 
     def _expire_producers(self, write: ExpireProducers) -> None:
-        rows = {**self._store.rows(), **self._logs}.values()
-        kept = {(row.data, producer_id) for row in rows if row.open for producer_id in row.open}
-        self._expiry_position = self._producers.expire(self._expiry_position, write.before_ms, EXPIRE_ROWS, kept)
+        before_ms, rows = write.before_ms, self._state.rows
+        listed = take_expired(rows, before_ms, EXPIRE_ROWS)
+        self._expiring_ms = before_ms if len(listed) == EXPIRE_ROWS else None
+        self._has_expired |= bool(listed)
+        changed = {row.data: local for local, row in self._logs.items()}
+        for data, producer_id in dict.fromkeys([*listed, *self._pending_producers(before_ms)]):
+            local = changed.get(data) or self._store.locals.get(data)
+            row = None if local is None else self._logs.get(local) or self._former.get(local)
+            state = self._producers.get(data, producer_id) if row is not None and row.data == data else None
+            if local is None or row is None or state is None or self._state.garbage.get(data) == GARBAGE_ALL:
+                continue
+            if state.timestamp_ms >= before_ms or producer_id in row.open:
+                rows.put("expiry", layout.expiry_key(max(state.timestamp_ms, before_ms), data, producer_id), b"")
+                continue
+            memtable = self._store.memtables.get(data)
+            if (data, producer_id) in self._producers.changed or (memtable and producer_id in memtable.producers):
+                self._to_state_store(local)  # otherwise a replay would bring it back
+            self._producers.set(data, producer_id, None)
+            write_producer(rows, data, producer_id, None)
+            self._has_expired = True
+
+    def _pending_producers(self, before_ms: int) -> Iterator[Identity]:
+        """Yield the producers that are idle since before a time, and may not be in the state store yet."""
+        store = self._store
+        changed = self._producers.changed.items()
+        yield from (identity for identity, state in changed if state is not None and state.timestamp_ms < before_ms)
+        if store.oldest_pending_ms < before_ms:
+            pending = [
+                (state.timestamp_ms, data, producer_id)
+                for data, memtable in store.memtables.items()
+                for producer_id, state in memtable.producers.items()
+                if state is not None
+            ]
+            store.oldest_pending_ms = min(pending, default=(GARBAGE_ALL,))[0]
+            yield from ((data, producer_id) for time_ms, data, producer_id in pending if time_ms < before_ms)
 
     def _record_start(self, write: RecordStart) -> None:
         check_start_id(write.start_id)
@@ -253,6 +390,7 @@ class WriteGroup:
         ResetLog: _reset,
         MoveStart: _move_start,
         Compact: _compact,
+        Flush: _flush,
         DropLog: _drop,
         RecordStart: _record_start,
         ForgetStarts: _forget_starts,

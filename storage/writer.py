@@ -10,6 +10,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from penstock.storage.backlog import Backlog
 from penstock.storage.commit import Committer
@@ -21,6 +22,8 @@ _log = logging.getLogger(__name__)
 ROOM_INTERVAL_S = 1.0
 """How often the store's free space is measured, even if nothing is written."""
 SLOW_S = 0.25
+SEGMENT_THREADS = 4
+"""They write the segments of a checkpoint. Each waits for its syncs most of the time."""
 
 
 class Writer:
@@ -48,8 +51,8 @@ class Writer:
         self._on_commit = on_commit
         self._on_fatal = on_fatal
         self._sync_interval_s = sync_interval_ms / 1000
-        self._queue: queue.SimpleQueue[Write | None] = queue.SimpleQueue()
-        """None tells the thread to stop."""
+        self._queue: queue.SimpleQueue[Write | tuple[()] | None] = queue.SimpleQueue()
+        """None tells the thread to stop. An empty tuple only wakes it."""
         self.submit: Callable[[Write], None] = self._queue.put
         """Queue a write. Any thread may call this. It never blocks; the callers' credits limit the queue."""
         self._backlog = Backlog()
@@ -92,29 +95,39 @@ class Writer:
         return took_s
 
     def _run(self) -> None:
+        executor = ThreadPoolExecutor(SEGMENT_THREADS, "penstock-segments")
         try:
-            more = True
-            synced = updated = time.monotonic()
-            self._committer.update_room()
-            while (writes := self._next(idle_wait=not more)) is not None:
-                if writes:
-                    began = self._begin()
-                    outcomes = self._committer.commit(writes)
-                    self.commits.add(self._ended(began))
-                    self._on_commit(outcomes)
-                more = self._committer.sweep()
-                if time.monotonic() - updated >= ROOM_INTERVAL_S:
-                    self._committer.update_room()
-                    updated = time.monotonic()
-                if self._sync_interval_s and time.monotonic() - synced >= self._sync_interval_s:
-                    began = self._begin()
-                    self._committer.sync()
-                    synced = began + self._ended(began)
+            self._committer.use_threads(executor, lambda: self._queue.put(()))
+            self._write()
             self._committer.sync()  # at every durability level, because the mark of a clean stop promises it
             self._is_durable = True
         except BaseException as error:  # noqa: BLE001  nothing may be written after an unexpected error
             _log.critical("the store's writer thread has failed, nothing more is written: %s", error, exc_info=True)
             self._on_fatal(error)
+        finally:
+            executor.shutdown()
+            self._committer.use_threads(None)
+
+    def _write(self) -> None:
+        more = True
+        synced = updated = time.monotonic()
+        self._committer.update_room()
+        while (writes := self._next(idle_wait=not more)) is not None:
+            if writes:
+                began = self._begin()
+                outcomes = self._committer.commit(writes)
+                self.commits.add(self._ended(began))
+                self._on_commit(outcomes)
+            began = self._begin()
+            more = self._committer.sweep()
+            self._ended(began)
+            if time.monotonic() - updated >= ROOM_INTERVAL_S:
+                self._committer.update_room()
+                updated = time.monotonic()
+            if self._sync_interval_s and time.monotonic() - synced >= self._sync_interval_s:
+                began = self._begin()
+                self._committer.sync()
+                synced = began + self._ended(began)
 
     def _next(self, *, idle_wait: bool) -> list[Write] | None:
         """Take what to commit next. With `idle_wait`, wait for a write first. None: stopped, and nothing is left."""
@@ -126,7 +139,7 @@ class Writer:
                 waits = False
                 if write is None:
                     self._stopping = True
-                else:
+                elif write:
                     taken.append(write)
         group = self._backlog.next_group(taken)
         return None if self._stopping and not group else group

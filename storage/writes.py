@@ -98,6 +98,13 @@ class ActIn:
 
 
 @dataclass(frozen=True, slots=True)
+class Flush:
+    """Move what the log has in the journal to the state store, where a compaction's process can read it."""
+
+    log: Log
+
+
+@dataclass(frozen=True, slots=True)
 class DropLog:
     """Delete a log. Its data is deleted in the background."""
 
@@ -120,7 +127,7 @@ class ForgetStarts:
 
 @dataclass(frozen=True, slots=True)
 class ExpireProducers:
-    """Check the next few producers of the store, and forget those that have been idle since `before_ms` (wall time).
+    """Forget the producers that have been idle since `before_ms` (wall time). If they are many, sweeps forget the rest.
 
     A producer with an open transaction stays.
     """
@@ -137,6 +144,7 @@ Write = (
     | Compact
     | CheckpointHighWatermark
     | ActIn
+    | Flush
     | DropLog
     | RecordStart
     | ForgetStarts

@@ -27,7 +27,7 @@ from penstock.storage import (
     compact,
     figures,
 )
-from penstock.storage.env import COPY, DATA_FILE
+from penstock.storage.directory import COPY, DATA_FILE
 
 _log = logging.getLogger(__name__)
 

@@ -93,7 +93,7 @@ class Limits:
     store_bytes."""
     store_watermark_percent: int = 85
     """The store counts as nearly full when it uses this share of its capacity."""
-    store_map_bytes: int = 1 << 40
+    store_map_bytes: int = 0
     """Address space reserved for the store's memory map (sparse)."""
     compaction_interval_ms: int = 15_000
     """Time between two checks which logs need compaction."""
@@ -248,7 +248,7 @@ class _Reader:
         table = self.table.get("limits", {})
         self.known(table, {f.name: int for f in fields(Limits)}, "limits.")
         for key, value in table.items():
-            if value < 0 or (value == 0 and key not in {"store_bytes", "copy_bytes_per_second"}):
+            if value < 0 or (value == 0 and key not in {"store_bytes", "store_map_bytes", "copy_bytes_per_second"}):
                 raise self.problem(f"limits.{key}", f"must be above 0, not {value}")
         limits = Limits(**table)
         if limits.election_timeout_max_ms <= limits.election_timeout_min_ms:

@@ -15,7 +15,7 @@ from types import FrameType
 from typing import Any
 
 from penstock.storage import copying, env, meta_pages
-from penstock.storage.env import COPY, DATA_FILE
+from penstock.storage.directory import COPY, DATA_FILE
 from tests.storage.damage_run import answers
 from tests.storage.support import options
 

@@ -30,7 +30,7 @@ from penstock.storage import (
     Store,
 )
 from penstock.storage.copying import compact
-from penstock.storage.env import DATA_FILE, LOCK_FILE
+from penstock.storage.directory import DATA_FILE, LOCK_FILE
 from tests.storage.support import append, batch, done, formatted, key, new_log, options
 
 PAGE = 4096

@@ -1,13 +1,17 @@
 """Batches and stores for the tests of storage."""
 
+import contextlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.payload import to_kafka
-from penstock.storage import LogBatch, PartitionKey, Store
+from penstock.storage import LogBatch, PartitionKey, Store, block_rows, blocks, checkpoints, moves, segment_table
+from penstock.storage import commit as commit_module
 from penstock.storage.commit import Committer
 from penstock.storage.env import StoreOptions
 from penstock.storage.log import Log
@@ -105,26 +109,32 @@ class SimulatedCrash(BaseException):
 
 
 def crash_at_commit(store: Store, act: Callable[[], object]) -> None:
-    """Run `act`, but end before its first transaction is committed."""
-    environment: Any = store.environment
-    begin = environment.begin
+    """Run `act`, but end before it first makes anything durable in the journal or the state store."""
 
-    class Doomed:
-        def __init__(self, txn: Any) -> None:
-            self._txn = txn
+    def crash(*_: object) -> None:
+        raise SimulatedCrash
 
-        def __enter__(self) -> Any:
-            return self._txn
-
-        def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-            self._txn.abort()
-            if error is None:
-                raise SimulatedCrash
-
-    environment.begin = lambda *, write=False: Doomed(begin(write=True)) if write else begin()
-    try:
+    with pytest.MonkeyPatch.context() as patch, contextlib.suppress(SimulatedCrash):
+        patch.setattr(store.journal, "append", crash)
+        patch.setattr(store.snapshots, "publishing", crash)
         act()
-    except SimulatedCrash:
-        return
-    finally:
-        environment.begin = begin
+
+
+def settle(store: Store) -> None:
+    """Move all that is in the journal to the state store and the segments, and delete all that is to be deleted."""
+    store.checkpoints.empty_journal()
+    while Committer(store).sweep():
+        pass
+
+
+def use_small_limits(patch: pytest.MonkeyPatch) -> None:
+    """Let few and small batches meet all that many and large ones do: several blocks, segments, sweeps."""
+    patch.setattr(blocks, "BLOCK_BYTES", 2_000)
+    patch.setattr(blocks, "BLOCK_BATCHES", 5)
+    for module in (segment_table, moves, checkpoints):
+        patch.setattr(module, "SEGMENT_FROM_BYTES", 600)
+    patch.setattr(moves, "MOVE_BYTES", 6_000)
+    patch.setattr(checkpoints, "LARGE_BYTES", 5_000)
+    patch.setattr(checkpoints, "SEGMENT_BYTES", (40_000, 200_000))
+    patch.setattr(block_rows, "SOON_MS", 0)
+    patch.setattr(commit_module, "SWEEP_ROWS", 3)

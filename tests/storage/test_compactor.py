@@ -22,7 +22,7 @@ from penstock.storage import (
     Truncate,
 )
 from penstock.storage.compaction_run import Run, Task
-from penstock.storage.env import READERS_FILE
+from penstock.storage.directory import READERS_FILE
 from penstock.storage.errors import DamagedStoreError, StorageError
 from penstock.storage.layout import offset_key
 from penstock.storage.log import Log

@@ -28,7 +28,8 @@ from penstock.storage import (
     env,
 )
 from penstock.storage.copying import Figures, check_room, compact, figures
-from penstock.storage.env import COPY, DATA_FILE, LOCK_FILE, StoreOptions
+from penstock.storage.directory import COPY, DATA_FILE, LOCK_FILE
+from penstock.storage.env import StoreOptions
 from penstock.storage.meta_pages import DamagedMetaPagesError, read_meta_page, renumber
 from tests.storage.damage_run import answers, fill
 from tests.storage.support import append, batch, done, formatted, key, new_log, new_store, options

@@ -14,7 +14,7 @@ import pytest
 
 from penstock.protocol.batch import ProducerStamp
 from penstock.storage import DamagedStoreError, Log, LogDroppedError, RecordStart, StorageError, Store, Truncate
-from penstock.storage.env import DATA_FILE
+from penstock.storage.directory import DATA_FILE
 from penstock.storage.layout import (
     LOCAL,
     producer_key,

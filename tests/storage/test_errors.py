@@ -24,7 +24,7 @@ from penstock.storage import (
 )
 from penstock.storage import env as env_module
 from penstock.storage.ballast import AHEAD_BYTES
-from penstock.storage.env import DATA_FILE
+from penstock.storage.directory import DATA_FILE
 from penstock.storage.layout import FIRST_FORMAT, FORMAT_VERSION, LOCAL, seal
 from tests.storage.support import CLUSTER, NODE, append, batch, done, formatted, key, new_log, new_store, options
 from tests.storage.test_damage import raw_put

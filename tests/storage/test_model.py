@@ -32,13 +32,13 @@ from penstock.storage import (
     StaleEpochError,
     StorageError,
     Store,
-    commit,
 )
 from penstock.storage.commit import Committer
 from penstock.storage.compaction import ENTRY_BYTES, Step
 from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.errors import StaleCompactionError
-from penstock.storage.layout import BATCH_ROW_BYTES, DATABASES, INDEX_BYTES
+from penstock.storage.integrity import check_integrity
+from penstock.storage.layout import BATCH_ROW_BYTES, DATABASES
 from penstock.storage.log import Log
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.storage.types import EpochStart, ReplicaSeed
@@ -60,7 +60,7 @@ from penstock.storage.writes import (
 )
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
 from tests.storage.model import ModelLog, ModelRecord
-from tests.storage.support import as_kafka, batch, crash_at_commit, formatted, key, options
+from tests.storage.support import as_kafka, batch, crash_at_commit, formatted, key, options, use_small_limits
 from tests.storage.test_transactions import ended
 
 KEYS = [key(1, 0), key(1, 1), key(2, 0)]
@@ -75,7 +75,9 @@ OF_KAFKA = (2, 3)
 """Numbers of records in batches of Kafka's clients."""
 DELETE_RETENTION_MS = 100
 
-OPTIONS = options(durability="os")  # the file is abandoned, never the power: fsync would only take time
+OPTIONS = options(
+    durability="os", journal_bytes=256 * 1024
+)  # the file is abandoned, never the power: fsync would only take time
 
 timestamps = st.lists(st.integers(-50, 400), min_size=1, max_size=4)
 key_index = st.integers(0, len(KEYS) - 1)
@@ -92,7 +94,6 @@ class StoreMachine(RuleBasedStateMachine):
         self.logs: dict[PartitionKey, ModelLog] = {}
         self.starts: list[bytes] = []
         self.begin_group()
-        self.appended_bytes = 0
         self.now_ms = 0
         self.to_compare = set(KEYS)
         """Logs that something was done to since they were compared; all of them are compared at the end."""
@@ -106,18 +107,20 @@ class StoreMachine(RuleBasedStateMachine):
     def check_rows_left(self) -> None:
         """Once all is swept there is nothing but the logs' own."""
         committer = Committer(self.store)
+        self.store.checkpoints.empty_journal()
         while committer.sweep():
             pass
+        check_integrity(self.store)
         logs = self.logs.values()
         with self.store.environment.begin() as txn:
             rows = {space: txn.stat(self.store.environment.db[space])["entries"] for space in DATABASES}
         assert (rows["partitions"], rows["garbage"]) == (len(logs), 0)
-        assert rows["batches"] == sum(len(model.batches) for model in logs)
+        assert rows["blocks"] <= sum(len(model.batches) for model in logs)
+        assert self.store.environment.segments.lengths() == self.store.segments.files()
         assert rows["known"] == rows["producers"] == sum(len(model.producers()) for model in logs)
-        assert rows["times"] <= self.appended_bytes // INDEX_BYTES + 3
         assert rows["epochs"] <= sum(len(model.epochs()) for model in logs)
         aborts = [b for model in logs for b in model.batches if b.header.control and not is_commit(b.header)]
-        assert self.rows_of("aborted") == self.rows_of("aborted_known") == len(aborts)
+        assert self.rows_of("aborted") == self.rows_of("aborted_known") == self.rows_of("aborts") == len(aborts)
 
     def rows_of(self, space: str) -> int:
         database = self.store.environment.db.get(space)
@@ -229,7 +232,6 @@ class StoreMachine(RuleBasedStateMachine):
                 )
                 if len(times) in OF_KAFKA and stamp.producer_id >= -1:
                     new = as_kafka(new)
-            self.appended_bytes += len(new.payload) + BATCH_ROW_BYTES
             draft.history.append(new)
             draft.end = new.last_offset + 1
             made.append(new)
@@ -563,7 +565,6 @@ class StoreMachine(RuleBasedStateMachine):
         self.queue(ResetLog(ours[0], epoch, seed))
         if model.batches:
             self.queue(Append(ours[0], epoch, tuple(model.batches)))
-            self.appended_bytes += sum(len(b.payload) + BATCH_ROW_BYTES for b in model.batches)
         self.queue(MoveStart(ours[0], epoch, model.start))
         model.cleaned = model.first
         sparse = [b.last_offset + 1 for b in model.batches if b.header.record_count <= b.last_offset - b.base_offset]
@@ -729,7 +730,7 @@ def check_epochs(log: Log, model: ModelLog) -> None:
 
 @pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.long)])
 def test_store_is_what_the_model_says(monkeypatch: pytest.MonkeyPatch, examples: int) -> None:
-    monkeypatch.setattr(commit, "SWEEP_ROWS", 3)
+    use_small_limits(monkeypatch)
     run_state_machine_as_test(
         StoreMachine,
         settings=settings(

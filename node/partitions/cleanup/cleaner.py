@@ -119,7 +119,7 @@ class Cleaner:
             return choose(islice(batches, AT_ONCE), size_bytes, mark, known.retention, wall_ms)
 
         try:
-            choice = await asyncio.to_thread(log.look_at_oldest, mark, look)
+            choice = await asyncio.to_thread(log.look_at_oldest, mark, look, merged=True)
         except StorageError as error:
             LOG.warning("partition %s: cannot apply retention, will retry: %s", partition.name, error)
             return

@@ -17,7 +17,7 @@ from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
 from penstock.node.partitions.cleanup.schedule import Candidate, next_log
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
-from penstock.storage import Compact, DamagedStoreError, Log, Outcome, PartitionKey, StorageError, Write
+from penstock.storage import Compact, DamagedStoreError, Flush, Log, Outcome, PartitionKey, StorageError, Write
 from penstock.storage.compaction_run import Task
 
 LOG = logging.getLogger(__name__)
@@ -97,7 +97,7 @@ class Compactor:
         if not self._waiting:
             return
         for outcome in outcomes:
-            if isinstance(outcome.write, Compact):
+            if isinstance(outcome.write, Compact | Flush):
                 waiting = self._waiting.pop(id(outcome.write), None)
                 if waiting is not None and not waiting.done():
                     waiting.set_result(outcome)
@@ -195,6 +195,7 @@ class Compactor:
         began_s, before = asyncio.get_running_loop().time(), log.state
         group: list[Compact] = []
         size, end = 0, None
+        await self._commit([Flush(log)])  # the planning process does not see the journal
         async with contextlib.aclosing(self._plan(log, task)) as planned:  # type: ignore[type-var]
             async for item in planned:
                 group.append(item.write)
@@ -239,7 +240,7 @@ class Compactor:
         await asyncio.sleep(min(MAX_REST_S, loop.time() - began_s))
         return True
 
-    async def _commit(self, group: Sequence[Compact]) -> None:
+    async def _commit(self, group: Sequence[Compact | Flush]) -> None:
         loop = asyncio.get_running_loop()
         waiting = []
         for write in group:

@@ -25,7 +25,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import Store, copying
-from penstock.storage.env import COPY, DATA_FILE
+from penstock.storage.directory import COPY, DATA_FILE
 from tests.node.parts.compacting_node import HANGS
 from tests.node.test_main import Node, penstockd
 from tests.storage.support import new_store

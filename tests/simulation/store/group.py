@@ -21,6 +21,7 @@ from penstock.storage import (
     DropLog,
     EpochStart,
     ExpireProducers,
+    Flush,
     ForgetStarts,
     Log,
     LogBatch,
@@ -337,6 +338,10 @@ class MemoryGroup:
             self._put(row, state, forgotten=max(row.forgotten, high_watermark))
         return write.log
 
+    def _flush(self, write: Flush) -> Log:
+        self._row(write.log)
+        return write.log
+
     def _act_in(self, write: ActIn) -> Log:
         row = self._acting_row(write.log, write.leader_epoch)
         if write.leader_epoch > row.state.acted_epoch:
@@ -407,6 +412,7 @@ class MemoryGroup:
         Append: _append,
         CheckpointHighWatermark: _checkpoint,
         ActIn: _act_in,
+        Flush: _flush,
         Truncate: _truncate,
         CreateLog: _create,
         ResetLog: _reset,

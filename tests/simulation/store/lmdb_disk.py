@@ -32,22 +32,16 @@ from penstock.storage import (
     StoreOptions,
     Write,
 )
-from penstock.storage.env import DATA_FILE
+from penstock.storage.ballast import AHEAD_BYTES
+from penstock.storage.directory import DATA_FILE, READERS_FILE, SEGMENTS
 from penstock.storage.layout import seal
 from penstock.storage.producer_rows import scan_producers
 from penstock.storage.room import Room, RoomState
-from penstock.storage.rows import Rows
 from tests.simulation.store.disk import Disk, FaultyCommitter, check_format
 from tests.simulation.store.memory import Row, Undo
 
-MAP_BYTES = 1 << 30
-
-
-class LmdbCopy(NamedTuple):
-    """A data file: its content up to the hole at its end, and its length."""
-
-    content: bytes
-    length: int
+LmdbCopy = dict[Path, bytes]
+"""The content of each file."""
 
 
 class _Written(NamedTuple):
@@ -73,7 +67,7 @@ class _Room(Room):
 
     def __init__(self, store: Store, is_full: Callable[[], bool]) -> None:
         self._is_full = is_full
-        super().__init__(store.environment)
+        super().__init__(store.environment, store.usage)
 
     @property
     def state(self) -> RoomState:
@@ -83,10 +77,10 @@ class _Room(Room):
     def state(self, state: RoomState) -> None:
         self._state = state
 
-    def check(self, appended: int, count_used: Callable[[], int]) -> None:
+    def check(self, appended: int) -> None:
         if self._is_full():
             raise StoreFullError("the simulated disk is full")
-        super().check(appended, count_used)
+        super().check(appended)
 
 
 class _Committer(Committer):
@@ -118,7 +112,7 @@ class LmdbDisk(Disk[LmdbCopy | None]):
         self._groups: list[_Written] = []  # committed since the last sync
 
     def _options(self) -> StoreOptions:
-        return StoreOptions(durability=self.durability, map_bytes=MAP_BYTES, reserve_bytes=0, ballast_bytes=0)
+        return StoreOptions(durability=self.durability, reserve_bytes=0, ballast_bytes=0)
 
     def format(self, cluster_id: str, node_id: int, unique: Callable[[], bytes]) -> StoreIdentity:
         """See Disk. The real format draws the store's id itself; this puts the caller's in its place."""
@@ -196,11 +190,8 @@ class LmdbDisk(Disk[LmdbCopy | None]):
         """See Disk."""
         if not self._is_formatted:
             return None
-        with (self._path / DATA_FILE).open("rb") as file:
-            length = file.seek(0, os.SEEK_END)
-            end = _end_of_data(file.fileno(), length)
-            file.seek(0)
-            return LmdbCopy(file.read(end), length)
+        files = (file for file in self._path.rglob("*") if file.is_file() and file.name != READERS_FILE)
+        return {file.relative_to(self._path): _content(file) for file in files}
 
     def restore(self, copy: LmdbCopy | None) -> None:
         """See Disk."""
@@ -211,14 +202,22 @@ class LmdbDisk(Disk[LmdbCopy | None]):
     def _put(self, copy: LmdbCopy | None) -> None:
         shutil.rmtree(self._path, ignore_errors=True)
         if copy is not None:
-            self._path.mkdir(parents=True)
-            with (self._path / DATA_FILE).open("wb") as file:
-                file.write(copy.content)
-                file.truncate(copy.length)
+            (self._path / SEGMENTS).mkdir(parents=True)
+            for name, content in copy.items():
+                (self._path / name).write_bytes(content)
+            os.truncate(self._path / DATA_FILE, len(copy[Path(DATA_FILE)]) + AHEAD_BYTES)
 
     def wipe(self) -> None:
         """See Disk."""
         self.restore(None)
+
+
+def _content(path: Path) -> bytes:
+    with path.open("rb") as file:
+        length = file.seek(0, os.SEEK_END)
+        end = _end_of_data(file.fileno(), length) if path.name == DATA_FILE else length
+        file.seek(0)
+        return file.read(end)
 
 
 def _end_of_data(descriptor: int, length: int) -> int:
@@ -235,8 +234,9 @@ def _row(store: Store, log: Log) -> Row:
     state, found = log.state, store.row(log.local)
     data = 0 if found is None else found.data
     batches = log.read(state.log_start_offset, state.log_end_offset, 2**62)
-    with store.environment.begin() as txn:
-        producers = dict(scan_producers(Rows(txn, store.environment.db), data))
+    with store.snapshots.of(log.local) as snapshot:
+        known = dict(scan_producers(snapshot.rows, data)) | (snapshot.memtable.producers if snapshot.memtable else {})
+    producers = {producer_id: state for producer_id, state in sorted(known.items()) if state is not None}
     undo: list[Undo | None] = [None] * len(batches)
     epochs = tuple(log.epochs())
     row = Row(log.key, log.local, data, state, batches, undo, 0, len(batches), epochs, producers, state.log_end_offset)

@@ -221,7 +221,7 @@ class MemoryLog(Log):
         row = self._present()
         return list(islice(_summaries(row, max(start, row.state.first_offset), end), limit))
 
-    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T]) -> T:
+    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False) -> T:
         """See Log."""
         row = self._present()
         batches = row.batches[row.first : row.stop]

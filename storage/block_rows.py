@@ -1,0 +1,186 @@
+"""The index of blocks in the state store, the blocks that are inline, and what each segment still holds.
+
+Invariants: the blocks of a log do not overlap, and cover its stored offsets from its first batch on. A segment has a
+row as long as a block is in it; the file may be removed when that row's deletion is committed. The inline blocks of a
+log and its part of the legacy file have such a row too, under INLINE and LEGACY.
+
+An inline block is cut into rows of at most a page. LMDB needs adjacent pages for a larger one, and the search for them
+takes the square of the free pages.
+"""
+
+import struct
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from penstock.storage import layout
+from penstock.storage.blocks import FIRST_SEGMENT, INLINE, LEGACY, Block, Encoded, pack_block, unpack_block
+from penstock.storage.layout import NO_MAXIMUM
+from penstock.storage.rows import Rows
+
+PIECE_BYTES = 4096 - 16 - layout.CRC_BYTES
+"""With LMDB's header and the CRC, a piece fills a page."""
+NEVER = 2**63 - 1
+SOON_MS = 20_000
+"""A segment that is mostly deleted is rewritten after this time. Often the rest of it is deleted by then."""
+AT_LATEST_MS = 24 * 3600 * 1000
+"""Any other segment is rewritten when it has held deleted records for this long."""
+
+_PIECE_KEY = struct.Struct(">IQI")
+_SEGMENT = struct.Struct(">QQQQq")
+
+SegmentKey = tuple[int, int]
+"""Data id and segment id."""
+
+
+class Segment(NamedTuple):
+    """A row of `segments`."""
+
+    file_bytes: int = 0  # the file is at least this long. Of LEGACY: the size that the log had there
+    written: int = 0  # weight of all blocks that were ever in it
+    live: int = 0  # weight of those that are still in the index
+    start: int = NEVER  # none of them begins before this offset
+    due_ms: int = NEVER  # wall time at which they are moved, so that the file can go
+
+    def pack(self) -> bytes:
+        """Return the content of its row."""
+        return _SEGMENT.pack(*self)
+
+    @classmethod
+    def unpack(cls, body: bytes) -> "Segment":
+        """Read the content of its row."""
+        return cls._make(_SEGMENT.unpack(body))
+
+
+def read_segment_row(rows: Rows, data: int, segment: int) -> Segment | None:
+    """Return the row of a segment. Raises DamagedStoreError."""
+    body = rows.get("segments", layout.offset_key(data, segment))
+    return None if body is None else Segment.unpack(body)
+
+
+def block_before(rows: Rows, data: int, offset: int) -> Block | None:
+    """Return the last block that begins before an offset. Raises DamagedStoreError."""
+    found = rows.last("blocks", data, layout.offset_key(data, offset))
+    return None if found is None else unpack_block(found[0], layout.unseal(*found))
+
+
+def scan_blocks(rows: Rows, data: int, start: int) -> Iterator[Block]:
+    """Yield the blocks that begin at or after an offset. The index must not change meanwhile."""
+    for key, row in rows.scan("blocks", layout.offset_key(data, start)):
+        yield unpack_block(key, layout.unseal(key, row))
+
+
+def inline_blocks(rows: Rows, data: int) -> Iterator[Block]:
+    """Yield the blocks of a log that are inline. Raises DamagedStoreError."""
+    start = 0
+    while (piece := next(rows.scan("inline", layout.offset_key(data, start)), None)) is not None:
+        key = piece[0][: layout.OFFSET_KEY.size]
+        body = rows.get("blocks", key)
+        if body is None:
+            raise layout.damaged(f"the block with key {key.hex()} is missing in the index")
+        block = unpack_block(key, body)
+        yield block
+        start = block.end
+
+
+def read_inline(rows: Rows, data: int, block: Block, *, payloads: bool) -> tuple[bytes, bytes]:
+    """Return the heads of an inline block, and its payloads if they are wanted. Raises DamagedStoreError."""
+    pieces = []
+    for key in _piece_keys(data, block.base, block.weight if payloads else block.heads_bytes):
+        piece = rows.get("inline", key)
+        if piece is None:
+            raise layout.damaged(f"a part of the block at offset {block.base} of local partition {data} is missing")
+        pieces.append(piece)
+    content = b"".join(pieces)
+    return content[: block.heads_bytes], content[block.heads_bytes :] if payloads else b""
+
+
+def _piece_keys(data: int, base: int, size: int) -> Iterator[bytes]:
+    return (_PIECE_KEY.pack(data, base, at) for at in range(0, size, PIECE_BYTES))
+
+
+class BlockRows:
+    """Changes the index in a write transaction. `flush` is the last step before its commit."""
+
+    def __init__(self, rows: Rows, segments: Mapping[SegmentKey, Segment]) -> None:
+        self.changed: dict[SegmentKey, Segment] = {}
+        """Segments as they are after the commit. One without live blocks is gone."""
+        self._rows = rows
+        self._segments = segments
+
+    def segment(self, data: int, segment: int) -> Segment:
+        """Return the row of a segment, or an empty one."""
+        return self.changed.get((data, segment)) or self._segments.get((data, segment)) or Segment()
+
+    def insert(self, data: int, blocks: Iterable[Encoded]) -> None:
+        """Add blocks, in order. Those that name a segment are in it already."""
+        end, so_far_ms = None, NO_MAXIMUM
+        for block, heads, payloads in blocks:
+            if block.base != end:
+                before = block_before(self._rows, data, block.base)
+                so_far_ms = NO_MAXIMUM if before is None else before.max_so_far_ms
+            end, so_far_ms = block.end, max(so_far_ms, block.max_time_ms)
+            self.put(data, block._replace(max_so_far_ms=so_far_ms))
+            if block.segment == INLINE:
+                content = b"".join((heads, payloads))
+                for at, key in enumerate(_piece_keys(data, block.base, len(content))):
+                    self._rows.put("inline", key, content[at * PIECE_BYTES : (at + 1) * PIECE_BYTES])
+
+    def put(self, data: int, block: Block) -> None:
+        """Add a row to the index, as it is."""
+        self._rows.put("blocks", layout.offset_key(data, block.base), pack_block(block))
+        file_bytes, written, live, start, due_ms = self.segment(data, block.segment)
+        written = max(written, live + block.weight) if block.segment < FIRST_SEGMENT else written + block.weight
+        start = min(start, block.base) if live else block.base
+        self.changed[data, block.segment] = Segment(file_bytes, written, live + block.weight, start, due_ms)
+
+    def remove(self, data: int, block: Block) -> None:
+        """Remove a block."""
+        self._rows.delete("blocks", layout.offset_key(data, block.base))
+        if block.segment == INLINE:
+            for key in _piece_keys(data, block.base, block.weight):
+                self._rows.delete("inline", key)
+        segment = self.segment(data, block.segment)
+        if segment.live < block.weight:
+            raise layout.damaged(f"the row of segment {block.segment} of local partition {data} is missing")
+        start = block.end if block.base <= segment.start else segment.start
+        self.changed[data, block.segment] = segment._replace(live=segment.live - block.weight, start=start)
+
+    def cut_legacy(self, data: int, block: Block, start: int, end: int) -> None:
+        """Remove the batches of [start, end) from a block in the legacy file."""
+        self.remove(data, block)
+        for rest in (block._replace(end=start), block._replace(base=end)):
+            if rest.base < rest.end:
+                self.put(data, rest)
+
+    def note_length(self, data: int, segment: int, file_bytes: int) -> None:
+        """Record how long a segment's file is."""
+        self.changed[data, segment] = self.segment(data, segment)._replace(file_bytes=file_bytes)
+
+    def drop_segment(self, data: int, segment: int) -> None:
+        """Give up a segment of a log that is deleted, whose blocks nothing reads or counts any more."""
+        self.changed[data, segment] = self.segment(data, segment)._replace(live=0)
+
+    def note_deleted(self, data: int, segment: int, now_ms: int, log_bytes: int | None) -> None:
+        """Say when a segment is rewritten, of which records were deleted.
+
+        `log_bytes`: the log's size, if they were at its start. Then retention usually deletes the rest before long, and
+        copying it is worthwhile only if the log has become much smaller.
+        """
+        if segment in (INLINE, LEGACY):
+            return
+        found = self.segment(data, segment)
+        if log_bytes is None:
+            is_soon = 2 * found.live <= found.written
+        else:
+            is_soon = 4 * found.live <= found.written and 4 * (found.written - found.live) > log_bytes
+        due_ms = now_ms + (SOON_MS if is_soon else AT_LATEST_MS)
+        if due_ms < found.due_ms:
+            self.changed[data, segment] = found._replace(due_ms=due_ms)
+
+    def flush(self) -> None:
+        """Write the rows of the segments that have changed."""
+        for (data, segment), row in self.changed.items():
+            if row.live:
+                self._rows.put("segments", layout.offset_key(data, segment), row.pack())
+            else:
+                self._rows.delete("segments", layout.offset_key(data, segment))

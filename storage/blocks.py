@@ -1,0 +1,176 @@
+"""Blocks: consecutive batches of one log, which are stored and read together. Pure.
+
+A block has two parts, so that heads can be read without payloads:
+
+    heads      1 byte: 0 plain, 1 Zstandard. Then: the number of batches (u32), their base offsets (u64), where each
+               head ends and where each payload ends (u32), and the heads with their undo data, as in `layout`
+    payloads   one after the other
+
+Its row in the index (`Block`) has the CRC of the first part, and each head that of its payload. So a block that is
+damaged, or another one in its place, is noticed. A block is never changed.
+"""
+
+import struct
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from typing import NamedTuple
+
+import cramjam
+import google_crc32c
+
+from penstock.protocol.batch import NO_TIMESTAMP
+from penstock.storage import layout
+from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM, NO_TIME, OFFSET_KEY, BatchHead, BatchRow
+from penstock.storage.types import APPEND_TIME, LogBatch
+
+BLOCK_BYTES = 256 * 1024
+"""A block ends with the batch that reaches this size. A batch of this size or more is a block of its own."""
+BLOCK_BATCHES = 1024
+COMPRESSED_FROM = 4
+"""Heads of at least this many batches are compressed. They shrink to a fifth."""
+INLINE = 0
+"""In place of a segment's id: the block is in the state store."""
+LEGACY = 1
+"""In place of a segment's id: the batches are in the file of format 3 to 5. Such a block has any size, and no sums."""
+FIRST_SEGMENT = 2
+
+_PLAIN, _ZSTD = b"\0", b"\1"
+_COUNT = struct.Struct(">I")
+_BLOCK = struct.Struct(">QQIIIIQQqqq")
+
+
+class Block(NamedTuple):
+    """A row of `blocks`: where the batches of [base, end) are, and their sums."""
+
+    base: int
+    end: int
+    segment: int = INLINE
+    number: int = 0  # within the segment
+    heads_bytes: int = 0
+    payload_bytes: int = 0
+    heads_crc: int = 0
+    size_bytes: int = 0  # as the log's size counts them
+    record_count: int = 0
+    max_time_ms: int = NO_MAXIMUM
+    max_so_far_ms: int = NO_MAXIMUM  # no record of this block or of an earlier one is later
+    tombstones_since_ms: int = NO_TIME  # the earliest of its batches
+
+    @property
+    def weight(self) -> int:
+        """What it counts for in its segment: bytes as stored. In the legacy file: offsets."""
+        return self.end - self.base if self.segment == LEGACY else self.heads_bytes + self.payload_bytes
+
+
+class Encoded(NamedTuple):
+    """A block that is yet to be stored."""
+
+    block: Block
+    heads: bytes
+    payloads: "bytes | memoryview"
+
+
+def pack_block(block: Block) -> bytes:
+    """Return the content of a row of `blocks`."""
+    return _BLOCK.pack(*block[1:])
+
+
+def unpack_block(key: bytes, body: bytes) -> Block:
+    """Read a row of `blocks`."""
+    return Block._make((OFFSET_KEY.unpack(key)[1], *_BLOCK.unpack(body)))
+
+
+def encode(rows: Iterable[BatchRow]) -> list[Encoded]:
+    """Return blocks with these batches, in order. Where offsets leave a gap, a new block begins."""
+    encoded: list[Encoded] = []
+    builder = _Builder()
+    for key, row in rows:
+        base = OFFSET_KEY.unpack(key)[1]
+        if builder.bases and (base != builder.end or builder.is_full() or len(row) >= BLOCK_BYTES):
+            encoded.append(builder.build())
+            builder = _Builder()
+        builder.add(base, row)
+    return [*encoded, builder.build()] if builder.bases else encoded
+
+
+class _Builder:
+    def __init__(self) -> None:
+        self.bases: list[int] = []
+        self.end = 0
+        self._heads: list[bytes] = []
+        self._payloads: list[memoryview] = []
+        self._size = self._records = 0
+        self._max_time_ms = NO_MAXIMUM
+        self._since_ms = NO_TIME
+
+    def is_full(self) -> bool:
+        return self._size >= BLOCK_BYTES or len(self.bases) >= BLOCK_BATCHES
+
+    def add(self, base: int, row: bytes) -> None:
+        last, appended_ms, time_type, since_ms, records, time_ms, payload_bytes = layout.SUMS.unpack_from(row)
+        at = len(row) - payload_bytes
+        self.bases.append(base)
+        self._heads.append(row[:at])
+        self._payloads.append(memoryview(row)[at:])
+        self.end = last + 1
+        self._size += BATCH_ROW_BYTES + payload_bytes
+        self._records += records
+        if time_type == APPEND_TIME or time_ms == NO_TIMESTAMP:
+            time_ms = appended_ms
+        self._max_time_ms = max(self._max_time_ms, time_ms)
+        if since_ms != NO_TIME and (self._since_ms == NO_TIME or since_ms < self._since_ms):
+            self._since_ms = since_ms
+
+    def build(self) -> Encoded:
+        count = len(self.bases)
+        ends = (*accumulate(map(len, self._heads)), *accumulate(map(len, self._payloads)))
+        plain = b"".join([struct.pack(f">I{count}Q{2 * count}I", count, *self.bases, *ends), *self._heads])
+        heads = _PLAIN + plain if count < COMPRESSED_FROM else _ZSTD + bytes(cramjam.zstd.compress(plain, level=1))
+        payloads = self._payloads[0] if count == 1 else b"".join(self._payloads)
+        place = (self.bases[0], self.end, INLINE, 0, len(heads), len(payloads), google_crc32c.value(heads))
+        sums = (self._size, self._records, self._max_time_ms, self._max_time_ms, self._since_ms)
+        return Encoded(Block(*place, *sums), heads, payloads)
+
+
+class Decoded:
+    """A block that was read. Each method yields the batches from the one that contains `start` on, below `end`."""
+
+    def __init__(self, data: int, block: Block, heads: bytes, payloads: bytes = b"") -> None:
+        """Without `payloads`, only `heads` may be called. Raises DamagedStoreError."""
+        if len(heads) != block.heads_bytes or google_crc32c.value(heads) != block.heads_crc:
+            text = f"the checksum of the block at offset {block.base} of local partition {data} is wrong"
+            raise layout.damaged(text)
+        plain = heads[1:] if heads[:1] == _PLAIN else bytes(cramjam.zstd.decompress(heads[1:]))
+        (count,) = _COUNT.unpack_from(plain)
+        numbers = struct.unpack_from(f">{count}Q{2 * count}I", plain, _COUNT.size)
+        self._data = data
+        self._bases = numbers[:count]
+        self._head_bounds = (0, *numbers[count : 2 * count])
+        self._payload_bounds = (0, *numbers[2 * count :])
+        self._heads = plain[_COUNT.size + 16 * count :]
+        self._payloads = payloads
+
+    def heads(self, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
+        """Yield base offsets and heads."""
+        for index in self._indexes(start, end):
+            yield self._bases[index], layout.head_of(self._head(index))
+
+    def batches(self, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
+        """Yield batches with their heads. Raises DamagedStoreError."""
+        for index in self._indexes(start, end):
+            head = layout.head_of(self._head(index))
+            yield layout.batch_of(self._data, self._bases[index], head, self._payload(index)), head
+
+    def rows(self, start: int, end: int) -> Iterator[BatchRow]:
+        """Yield the rows from which the block was made. Raises DamagedStoreError: no damage is copied."""
+        for index, (batch, _) in zip(self._indexes(start, end), self.batches(start, end), strict=True):
+            yield OFFSET_KEY.pack(self._data, batch.base_offset), self._head(index) + batch.payload
+
+    def _indexes(self, start: int, end: int) -> range:
+        return range(max(0, bisect_right(self._bases, start) - 1), bisect_right(self._bases, end - 1))
+
+    def _head(self, index: int) -> bytes:
+        return self._heads[self._head_bounds[index] : self._head_bounds[index + 1]]
+
+    def _payload(self, index: int) -> bytes:
+        return self._payloads[self._payload_bounds[index] : self._payload_bounds[index + 1]]

@@ -1,0 +1,329 @@
+"""Checkpoints: moving batches from the journal, and from wherever they should not stay, to segments.
+
+A checkpoint takes some logs. Other threads write their segments (`moves`) while commits go on. Then one commit of the
+state store names the new blocks, and only then are the journal's groups freed and files removed. What a write has
+changed meanwhile is found out there, and the log's move is dropped. One checkpoint is under way at a time.
+
+    what is moved                        when
+    the oldest memtables                 the journal is half full, or memtables have very many batches
+    a large memtable                     at once
+    the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
+    inline blocks                        a log has SEGMENT_FROM_BYTES of them
+    the rest of a segment with deleted records   see `block_rows`
+    batches in the legacy file           while all of them fit
+
+Only segments that this process has created are appended to, and none after a failed or dropped move. So what a crash
+has left at the end of a file is never built upon.
+"""
+
+import heapq
+import logging
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future, wait
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from penstock.storage import layout
+from penstock.storage.blocks import INLINE, LEGACY, pack_block
+from penstock.storage.errors import StoreFullError
+from penstock.storage.memtable import Memtable
+from penstock.storage.moves import MOVE_BYTES, ROW_WEIGHT, Move, Moved, Target, perform
+from penstock.storage.room import RoomState
+from penstock.storage.segment_table import SEGMENT_FROM_BYTES
+from penstock.storage.state_transaction import StateTransaction
+
+if TYPE_CHECKING:
+    from penstock.storage.store import Store
+
+_log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
+SEGMENT_SHARE = 8
+"""A segment is closed at one part in this many of its log, within SEGMENT_BYTES. Retention leaves at most so much."""
+LARGE_BYTES = 4 * 1024 * 1024
+"""A memtable is large from here on, with ROW_WEIGHT for each batch."""
+MAX_BATCHES = 100_000
+"""From this many batches in all memtables on, the oldest are moved."""
+CHECKPOINT_LOGS = 128
+CHECKPOINT_BYTES = 8 * 1024 * 1024
+"""The most that one checkpoint takes, so that its commit does not delay appends for long."""
+_SEGMENT_WEIGHT = 256 * 1024  # what the syncs of a segment count for
+
+
+class _Running(NamedTuple):
+    move: Move
+    memtable: Memtable | None  # of which the move has a copy
+    group: int  # the journal's last one when that was taken
+    result: "Future[Moved]"
+
+
+class Checkpoints:
+    """Only the thread that commits may use it. Without `background`, that thread does all the work."""
+
+    def __init__(self, store: "Store", next_segment: int) -> None:
+        self.release_ms = 0
+        self.trimmed: dict[int, None] = {}
+        """Data ids whose first batch has moved since their row was stored."""
+        self.large: dict[int, None] = {}
+        """Data ids with a large memtable."""
+        self.is_paused = False
+        """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
+        self._store = store
+        self._next_segment = next_segment
+        self._targets: dict[tuple[int, bool], Target] = {}
+        """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
+        self._running: list[_Running] = []
+        self._releasing: list[int] = []
+        self._released_ms = 0
+        self._due: list[tuple[int, int]] = []
+        self._may_migrate = False
+        self._looked_ms: int | None = None
+        self._executor: Executor | None = None
+        self._wake: Callable[[], None] = lambda: None
+
+    def background(self, executor: Executor | None, wake: Callable[[], None]) -> None:
+        """Let an executor write and remove files. `wake` is called on any thread when `step` has something to do."""
+        self._executor, self._wake = executor, wake
+
+    def note(self, memtable: Memtable) -> None:
+        """A memtable has grown."""
+        if memtable.size + ROW_WEIGHT * len(memtable.rows) >= LARGE_BYTES:
+            self.large[memtable.stored.data] = None
+
+    def step(self) -> bool:
+        """Finish a checkpoint or begin one. Return whether there may be more to do now.
+
+        Raises CommitFailedError, DamagedStoreError, StoreFullError.
+        """
+        self.remove_files()
+        if not self._running:
+            self._begin(is_urgent=False)
+        if not self._running or not all(each.result.done() for each in self._running):
+            return False
+        self.finish()
+        self.remove_files()
+        return True
+
+    def make_room(self, length: int) -> bool:
+        """Run checkpoints until the journal can take a group of this length. False: it cannot."""
+        while not self._store.journal.reserve(length):
+            if not self._running and not self._store.memtables:
+                return False
+            if not self._running:
+                self._begin(is_urgent=True)
+            try:
+                self.finish()
+            except StoreFullError:
+                return False
+        return True
+
+    def empty_journal(self) -> None:
+        """Run checkpoints until no log has a memtable. Raises as `step`."""
+        self.finish()
+        while self._store.memtables:
+            self._begin(is_urgent=True)
+            self.finish()
+
+    def is_moving(self, local: int) -> bool:
+        """Whether the checkpoint under way has this log."""
+        return any(each.move.local == local for each in self._running)
+
+    def remove_files(self) -> None:
+        """Remove the files that the state store has stopped naming."""
+        table, environment = self._store.segments, self._store.environment
+        if table.unnamed:
+            gone = set(table.unnamed)
+            self._targets = {key: target for key, target in self._targets.items() if target.segment not in gone}
+            while table.unnamed:
+                self._submit(partial(_remove, partial(environment.segments.remove, table.unnamed.pop())))
+        if environment.legacy_bytes and not table.legacy:
+            self._submit(partial(_remove, environment.drop_legacy()))
+
+    def _submit(self, work: Callable[[], T]) -> "Future[T]":
+        if self._executor is not None:
+            return self._executor.submit(work)
+        future: Future[T] = Future()
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001  as an executor does: whoever takes the result gets it
+            future.set_exception(error)
+        return future
+
+    # ---- beginning
+
+    def _begin(self, *, is_urgent: bool) -> None:
+        store, weight = self._store, 0
+        moves: dict[int, Move] = {}
+        for data, source in self._wanted(is_urgent=is_urgent):
+            move = None if data in moves else self._move(data, source)
+            if move is not None:
+                moves[data] = move
+                weight += _weight(move)
+                if weight >= CHECKPOINT_BYTES or len(moves) >= CHECKPOINT_LOGS:
+                    break
+        for data, move in moves.items():
+            result = self._submit(partial(perform, move, store.snapshots, store.environment.segments))
+            memtable = move.memtable and store.memtables[data]
+            self._running.append(_Running(move, memtable, store.journal.last, result))
+        running = self._running
+        for each in running:
+            each.result.add_done_callback(lambda _: all(other.result.done() for other in running) and self._wake())
+
+    def _wanted(self, *, is_urgent: bool) -> Iterator[tuple[int, int]]:
+        """Yield data ids, the most pressing first, each with its source. INLINE includes the memtable."""
+        store, journal = self._store, self._store.journal
+        if is_urgent or 2 * journal.used >= journal.capacity or store.pending_batches >= MAX_BATCHES:
+            middle = (journal.first + journal.last + 1) // 2
+            oldest = heapq.nsmallest(CHECKPOINT_LOGS, store.memtables.values(), key=lambda each: each.since)
+            yield from ((each.stored.data, INLINE) for each in oldest if each.since <= max(middle, oldest[0].since))
+        if is_urgent:
+            return
+        yield from _drain(self.large)
+        yield from self._to_release()
+        if not self.is_paused:
+            yield from ((data, INLINE) for data in store.segments.inline_full)
+            yield from self._to_rewrite()
+
+    def _to_release(self) -> Iterator[tuple[int, int]]:
+        if self.trimmed and not self._releasing:
+            now_ms = self._store.environment.now_ms()
+            if abs(now_ms - self._released_ms) >= self.release_ms or self._store.room.state is not RoomState.OK:
+                self._releasing, self.trimmed, self._released_ms = list(self.trimmed), {}, now_ms
+        while self._releasing:
+            yield self._releasing.pop(), INLINE
+
+    def _to_rewrite(self) -> Iterator[tuple[int, int]]:
+        table, room = self._store.segments, self._store.room
+        if not table.due and not table.legacy:
+            return
+        now_ms = self._store.environment.now_ms()
+        if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
+            self._looked_ms = now_ms
+            self._due = [key for key, due_ms in table.due.items() if due_ms <= now_ms]
+            self._may_migrate = bool(table.legacy) and room.fits(table.legacy_bytes())
+        while self._due and self._due[-1] not in table.due:
+            self._due.pop()
+        yield from self._due[-1:]
+        if self._may_migrate:
+            yield from ((data, LEGACY) for data in table.legacy if data in self._store.locals)
+
+    def _move(self, data: int, source: int) -> Move | None:
+        store = self._store
+        local = store.locals.get(data)
+        if local is None:  # dropped or reset; sweeps delete what it had
+            return None
+        row, memtable = store.rows()[local], store.memtables.get(data)
+        if source != INLINE:
+            stored = row if memtable is None else memtable.stored
+            return Move(local, stored, None, source, self._target(row, source))
+        inline = store.segments.rows.get((data, INLINE))
+        size = (0 if memtable is None else memtable.size) + (0 if inline is None else inline.live)
+        if size >= SEGMENT_FROM_BYTES and not self.is_paused:
+            return Move(local, row, memtable and memtable.copy(), inline and INLINE, self._target(row, INLINE))
+        return None if memtable is None else Move(local, row, memtable.copy(), None, None)
+
+    def _target(self, row: layout.LogRow, source: int) -> Target:
+        """Take the log's open segment. It is given back when its move has been committed."""
+        limit = min(max(row.state.size_bytes // SEGMENT_SHARE, SEGMENT_BYTES[0]), SEGMENT_BYTES[1])
+        if source != INLINE and self._targets.get((row.data, False), (None,))[0] == source:
+            del self._targets[row.data, False]
+        target = self._targets.pop((row.data, source != INLINE), None)
+        is_named = target is not None and (row.data, target.segment) in self._store.segments.rows
+        if target is not None and is_named and target.file_bytes < limit and target.segment != source:
+            return target
+        self._next_segment += 1
+        return Target(self._next_segment - 1)
+
+    # ---- finishing
+
+    def finish(self) -> None:
+        """Wait for the checkpoint under way, if there is one, and commit it. Raises as `step`."""
+        running, self._running = self._running, []
+        if not running:
+            return
+        wait([each.result for each in running])
+        committed: list[tuple[Move, Moved]] = []
+        try:
+            results = [(each, each.result.result()) for each in running]
+            self.is_paused |= any(moved.is_refused for _, moved in results)
+            with StateTransaction(self._store) as state:
+                valid = [(each, moved) for each, moved in results if self._is_valid(state, each, moved)]
+                for each, moved in valid:
+                    self._apply(state, each, moved)
+                state.commit()
+            committed = [(each.move, moved) for each, moved in valid]
+        except StoreFullError:
+            self.is_paused = True
+            self._tidy(running, committed)
+            raise
+        self._tidy(running, committed)
+
+    def _is_valid(self, state: StateTransaction, running: _Running, moved: Moved) -> bool:
+        store, move, data = self._store, running.move, running.move.row.data
+        if data not in store.locals or (
+            move.memtable is not None and store.memtables.get(data) is not running.memtable
+        ):
+            return False
+        is_appended = moved.target is not None and move.target is not None and move.target.file_bytes
+        if is_appended and moved.target is not None and (data, moved.target.segment) not in store.segments.rows:
+            return False
+        found = (state.rows.get("blocks", layout.offset_key(data, block.base)) for block in moved.replaced)
+        return all(body == pack_block(block) for body, block in zip(found, moved.replaced, strict=True))
+
+    def _apply(self, state: StateTransaction, running: _Running, moved: Moved) -> None:
+        move, data = running.move, running.move.row.data
+        for block in moved.replaced:
+            if block.segment == LEGACY:
+                state.blocks.cut_legacy(data, block, block.base, moved.legacy_end or block.end)
+            else:
+                state.blocks.remove(data, block)
+        if move.memtable is None or running.memtable is None:
+            state.blocks.insert(data, moved.blocks)
+        else:
+            state.put_memtable(move.row, move.memtable, moved.blocks)
+            state.put_log(move.local, move.row, move.memtable.stored, running.group)
+            is_same = self._store.rows()[move.local] is move.row
+            rest = None if is_same else running.memtable.after(move.memtable, move.row, running.group + 1)
+            state.memtables[data] = rest
+        if moved.target is not None:
+            state.blocks.note_length(data, moved.target.segment, moved.target.file_bytes)
+
+    def _tidy(self, running: list[_Running], committed: list[tuple[Move, Moved]]) -> None:
+        """Give the open segments back, and give up the files that were created in vain."""
+        store = self._store
+        for move, moved in committed:
+            target = moved.target or move.target
+            if target is not None and target.file_bytes and not moved.is_refused:
+                self._targets[move.row.data, move.source not in (None, INLINE)] = target
+        for move, *_ in running:
+            data, target = move.row.data, move.target
+            if target is not None and not target.file_bytes and (data, target.segment) not in store.segments.rows:
+                store.segments.unnamed.append(target.segment)
+            memtable = store.memtables.get(data)
+            self.large.pop(data, None)
+            if memtable is not None:
+                self.note(memtable)
+                if memtable.stored.state.first_offset < store.rows()[memtable.local].state.first_offset:
+                    self.trimmed[data] = None
+
+
+def _weight(move: Move) -> int:
+    if move.source not in (None, INLINE):
+        return MOVE_BYTES
+    size = 0 if move.memtable is None else move.memtable.size + ROW_WEIGHT * len(move.memtable.rows)
+    return size + (0 if move.target is None else _SEGMENT_WEIGHT)
+
+
+def _drain(listed: dict[int, None]) -> Iterator[tuple[int, int]]:
+    while listed:
+        data = next(iter(listed))
+        del listed[data]
+        yield data, INLINE
+
+
+def _remove(remove: Callable[[], None]) -> None:
+    try:
+        remove()
+    except OSError as error:
+        _log.warning("cannot remove a file that the store does not need; the next start tries again: %s", error)

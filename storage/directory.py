@@ -1,0 +1,180 @@
+"""The store's directory: its files, its lock, and how a new store or a migrated one comes into being.
+
+    data.mdb, lock.mdb   the state store, and LMDB's table of its readers
+    journal              see `journal`
+    segments/            see `segment_files`
+    legacy.mdb           after a migration, the former data.mdb (`legacy`)
+    penstock.lock        held by the process that uses the store. Notes the last commits (`meta_pages`)
+
+The state store gets its name last. So a crash leaves a complete store, or what was there before.
+"""
+
+import fcntl
+import os
+import secrets
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import lmdb
+
+from penstock.storage.errors import NotFormattedError, StorageError, StoreLockedError
+from penstock.storage.journal import SALT_BYTES, Cursor
+from penstock.storage.layout import DATABASES, FORMAT_VERSION, LOCAL, U64, damaged
+from penstock.storage.legacy import LEGACY_FILE
+from penstock.storage.meta_pages import NEW_FILE
+from penstock.storage.migration import copy_state
+from penstock.storage.rows import STRUCTURE_ERRORS, Rows
+from penstock.storage.segment_files import sync_directory
+from penstock.storage.types import StoreIdentity
+
+DATA_FILE = "data.mdb"
+READERS_FILE = "lock.mdb"
+JOURNAL_FILE = "journal"
+SEGMENTS = "segments"
+LOCK_FILE = "penstock.lock"
+UNFINISHED = "format.tmp"
+"""A state store that is being made. If a crash leaves it behind, it is worthless."""
+COPY = "copy.tmp"
+"""Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it is worthless."""
+_FIRST_MAP_BYTES = 64 * 1024 * 1024
+
+
+def lock_directory(path: Path) -> int:
+    """Return the descriptor of the lock file, and undo what a crash has left unfinished.
+
+    Raises NotFormattedError, StoreLockedError, DamagedStoreError.
+    """
+    if not any((path / name).exists() for name in (DATA_FILE, LEGACY_FILE)):
+        raise NotFormattedError(
+            f"{path} holds no store; format it with `penstockd format` (if this node had data before, its disk is "
+            "lost or not mounted: mount it, or use --join)"
+        )
+    descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(descriptor)
+        raise StoreLockedError(f"{path} is in use by another process; stop that one first") from error
+    try:
+        remove_copy(path)
+        _undo_migration(path)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def remove_copy(path: Path) -> None:
+    """Remove an unfinished copy of the state store in `path`, if there is one."""
+    copy = path / COPY
+    if copy.is_dir():
+        for file in copy.iterdir():
+            file.unlink()
+        copy.rmdir()
+
+
+def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity:
+    """Create a new, empty store in an empty directory and return its identity. After a crash this can be repeated."""
+    if not cluster_id or not 1 <= node_id < 2**32:
+        raise StorageError("a store needs a cluster id and a node id of 1 or more")
+    path.mkdir(parents=True, exist_ok=True)
+    found = sorted(entry.name for entry in path.iterdir() if not _is_unused(entry))
+    if DATA_FILE in found:
+        raise StorageError(f"{path} is formatted already; to give up its data, move the directory away first")
+    if found:
+        raise StorageError(f"{path} is not empty: it holds {', '.join(found[:5])}")
+    identity = StoreIdentity(cluster_id, node_id, secrets.token_bytes(16))
+
+    def fill(rows: Rows) -> None:
+        rows.put("store", b"cluster_id", cluster_id.encode())
+        rows.put("store", b"node_id", LOCAL.pack(node_id))
+        rows.put("store", b"store_id", identity.store_id)
+
+    _prepare(path, fill)
+    (path / UNFINISHED).rename(path / DATA_FILE)
+    sync_directory(path)
+    sync_directory(path.parent)
+    return identity
+
+
+def _is_unused(entry: Path) -> bool:
+    """Whether this is left from formatting that was interrupted."""
+    if entry.name == JOURNAL_FILE:
+        return entry.stat().st_size == 0
+    if entry.name == SEGMENTS:
+        return entry.is_dir() and not any(entry.iterdir())
+    return entry.name in (UNFINISHED, f"{UNFINISHED}-lock")
+
+
+def prepare_migration(path: Path, old: Any, length: int) -> None:
+    """Make a state store from the open store of format 3 to 5, whose pages have this length.
+
+    Raises DamagedStoreError, StorageError. The old store is then as good as before.
+    """
+    if not all(_is_unused(path / name) for name in (JOURNAL_FILE, SEGMENTS) if (path / name).exists()):
+        raise damaged(f"{path / DATA_FILE} is older than the journal and the segments beside it")
+    os.truncate(path / DATA_FILE, length)  # its ballast makes room on a full disk
+
+    def fill(rows: Rows) -> None:
+        if copy_state(old, rows):
+            rows.put("store", b"legacy", U64.pack(length))
+
+    try:
+        _prepare(path, fill)
+    except BaseException:
+        (path / UNFINISHED).unlink(missing_ok=True)
+        raise
+
+
+def finish_migration(path: Path) -> None:
+    """Let the new state store take the place of the old store, which is closed."""
+    with (path / DATA_FILE).open("rb") as old:
+        os.fsync(old.fileno())  # below durability `commit`, it may not be on the disk yet
+    (path / DATA_FILE).rename(path / LEGACY_FILE)
+    sync_directory(path)
+    (path / UNFINISHED).rename(path / DATA_FILE)
+    sync_directory(path)
+
+
+def _undo_migration(path: Path) -> None:
+    if not (path / DATA_FILE).exists():
+        if not (path / UNFINISHED).exists():
+            raise damaged(f"{path / DATA_FILE} is missing")
+        (path / LEGACY_FILE).rename(path / DATA_FILE)
+        sync_directory(path)
+
+
+def _prepare(path: Path, fill: Callable[[Rows], None]) -> None:
+    """Make all files of a store, durably. The state store is UNFINISHED."""
+    map_bytes = _FIRST_MAP_BYTES
+    try:
+        (path / f"{UNFINISHED}-lock").unlink(missing_ok=True)
+        while not _write_state(path / UNFINISHED, fill, map_bytes):
+            map_bytes *= 8
+        (path / SEGMENTS).mkdir(mode=0o700, exist_ok=True)
+        (path / JOURNAL_FILE).touch(mode=0o600)
+        sync_directory(path)
+    except (*STRUCTURE_ERRORS, lmdb.NotFoundError) as error:
+        raise damaged(str(error)) from error
+    except (OSError, lmdb.Error) as error:
+        raise StorageError(f"{path}: the store could not be created: {error}") from error
+
+
+def _write_state(file: Path, fill: Callable[[Rows], None], map_bytes: int) -> bool:
+    """Return False if the map is too small."""
+    file.unlink(missing_ok=True)
+    options: dict[str, Any] = {"max_dbs": len(DATABASES), "subdir": False, "lock": False, "mode": 0o600}
+    try:
+        with lmdb.open(str(file), map_size=map_bytes, lib_version=NEW_FILE, **options) as environment:
+            with environment.begin(write=True, buffers=True) as txn:
+                rows = Rows(txn, {name: environment.open_db(name.encode(), txn=txn) for name in DATABASES})
+                rows.put("store", b"format", LOCAL.pack(FORMAT_VERSION))
+                rows.put("store", b"salt", secrets.token_bytes(SALT_BYTES))
+                rows.put("store", b"journal", Cursor().pack())
+                fill(rows)
+            os.truncate(file, (environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
+            environment.sync(True)  # noqa: FBT003  lmdb's own parameter, by position only
+    except lmdb.MapFullError:
+        return False
+    return True

@@ -1,0 +1,217 @@
+"""The journal: a ring of groups in one file, each made durable by one write and one sync. Pure but for its file.
+
+A group begins at a multiple of ALIGN, so that a torn write touches no other. It follows the one before it, or begins at
+position 0. The file grows until it has its capacity. A group is:
+
+    salt (16 bytes), CRC-32C of all that follows (u32), its number, the number of the group before it, the number of the
+    last group that was synced when this one was written (u64 each), length of the body (u32), body
+
+The salt is the store's secret, so that neither another store's group nor bytes of a record pass for a group. The state
+store says where the groups begin that are still needed (`Cursor`). Recovery follows the chain from there.
+
+Where the chain ends, a group is torn or was never written. That is damage if anything says that it had been synced: a
+later group, the state store, or the note in the lock file. Otherwise it was never acknowledged as durable.
+"""
+
+import struct
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple, Protocol
+
+import google_crc32c
+
+from penstock.storage.layout import damaged
+
+ALIGN = 4096
+SALT_BYTES = 16
+GROWTH_BYTES = (64 * 1024, 1024 * 1024)
+"""The file is written in advance by its own length, within these bounds. A sync of written blocks is faster."""
+
+_CRC = struct.Struct(">I")
+_NUMBERS = struct.Struct(">QQQI")
+_CHECKED_AT = SALT_BYTES + _CRC.size
+_HEADER_BYTES = _CHECKED_AT + _NUMBERS.size
+_CURSOR = struct.Struct(">QQQQ")
+
+
+class File(Protocol):
+    """What is needed of the journal's file. Positions and lengths are multiples of ALIGN."""
+
+    def read(self) -> bytes:
+        """Return all of it."""
+        ...
+
+    def grow(self, length: int, zeros_from: int) -> bool:
+        """Allocate it up to `length`, and write zeros from `zeros_from` on. False: there is no space."""
+        ...
+
+    def write(self, position: int, data: bytes) -> None:
+        """Write, and fill up with zeros to a multiple of ALIGN. Raises CommitFailedError."""
+        ...
+
+    def sync(self) -> None:
+        """Make all writes durable. Raises CommitFailedError."""
+        ...
+
+
+class Cursor(NamedTuple):
+    """What the state store knows of the journal."""
+
+    position: int = 0  # where the first group that is needed begins, unless it begins at 0
+    previous: int = 0  # number of the group before that one
+    last: int = 0  # highest number that was given; rows of logs may name it
+    synced: int = 0
+
+    def pack(self) -> bytes:
+        """Return the content of its row."""
+        return _CURSOR.pack(*self)
+
+    @classmethod
+    def unpack(cls, body: bytes) -> "Cursor":
+        """Read the content of its row."""
+        return cls._make(_CURSOR.unpack(body))
+
+
+class _Group(NamedTuple):
+    position: int
+    size: int  # with header and padding
+    number: int
+    previous: int
+
+
+class Journal:
+    """The ring. `recover` comes first. Only the thread that commits may use it."""
+
+    def __init__(self, file: File, salt: bytes, capacity: int) -> None:
+        self.capacity = capacity - capacity % ALIGN
+        self.used = 0
+        """Size of the groups that are still needed."""
+        self.last = 0
+        """Highest number that was given."""
+        self.synced = 0
+        """All groups up to this number are durable, or are gone for good."""
+        self._file = file
+        self._salt = salt
+        self._groups: deque[_Group] = deque()
+        self._length = 0
+        self._end = 0
+        self._previous = 0  # number of the last group in the chain; below `last` if unsynced groups were lost
+
+    def recover(self, cursor: Cursor, noted: int) -> list[tuple[int, memoryview]]:
+        """Return number and body of each group that is needed, and make them durable. Raises DamagedStoreError.
+
+        `noted`: a group that is known to have been synced.
+        """
+        content = self._file.read()
+        self._length = len(content) - len(content) % ALIGN
+        self.capacity = max(self.capacity, self._length)
+        self._end, self._previous = cursor.position, cursor.previous
+        bodies = list(self._follow(content))
+        strays = [position for position in range(0, self._length, ALIGN) if self._is_stray(content, position)]
+        witnesses = [found[2] for position in strays if (found := self._read(content, position)) is not None]
+        if max(noted, cursor.synced, *witnesses) > self._previous:
+            raise damaged(f"the group after number {self._previous} is missing in the journal")
+        for position in strays:  # so that none is taken for the group that gets its number next
+            self._file.write(position, bytes(ALIGN))
+        self.last = max(self._previous, cursor.last)
+        self.sync()  # the process that wrote them may have ended before its sync
+        return bodies
+
+    def _follow(self, content: bytes) -> Iterator[tuple[int, memoryview]]:
+        while True:
+            candidates = (self._read(content, position) for position in (self._end, 0))
+            found = next((each for each in candidates if each and each[0].previous == self._previous), None)
+            if found is None:
+                return
+            self._add(found[0])
+            yield found[0].number, found[1]
+
+    def _read(self, content: bytes, position: int) -> tuple[_Group, memoryview, int] | None:
+        """Return the intact group at a position, its body, and which group was synced before it."""
+        if position + _HEADER_BYTES > len(content) or not content.startswith(self._salt, position):
+            return None
+        number, previous, synced, length = _NUMBERS.unpack_from(content, position + _CHECKED_AT)
+        end = position + _HEADER_BYTES + length
+        if _CRC.unpack_from(content, position + SALT_BYTES)[0] != google_crc32c.value(
+            content[position + _CHECKED_AT : end]
+        ):
+            return None
+        group = _Group(position, size_of(length), number, previous)
+        return group, memoryview(content)[position + _HEADER_BYTES : end], synced
+
+    def _is_stray(self, content: bytes, position: int) -> bool:
+        """Whether a group begins here, intact or not, that is later than the chain's last one."""
+        if not content.startswith(self._salt, position):
+            return False
+        return bool(_NUMBERS.unpack_from(content, position + _CHECKED_AT)[0] > self._previous)
+
+    def reserve(self, length: int) -> bool:
+        """Return whether a body of this length can be appended now. Lets the file grow for it."""
+        return self._place(size_of(length)) is not None
+
+    def _place(self, size: int) -> int | None:
+        start = self._groups[0].position if self._groups else None
+        if start is not None and self._end <= start:  # the ring has wrapped
+            return self._end if self._end + size <= start else None
+        if self._reaches(self._end + size):
+            return self._end
+        return 0 if (size <= start if start is not None else self._reaches(size)) else None
+
+    def _reaches(self, end: int) -> bool:
+        if self._length < end <= self.capacity:
+            length = min(end + min(max(self._length, GROWTH_BYTES[0]), GROWTH_BYTES[1]), self.capacity)
+            if self._file.grow(length, end):
+                self._length = length
+        return end <= self._length
+
+    def append(self, parts: Sequence[bytes], length: int) -> int:
+        """Write a group for which `reserve` has just found room. Return its number. Raises CommitFailedError."""
+        size, number = size_of(length), self.last + 1
+        position = self._place(size)
+        if position is None:
+            raise OverflowError(f"the journal has no room for {size} bytes")
+        checked = [_NUMBERS.pack(number, self._previous, self.synced, length), *parts]
+        crc = 0
+        for part in checked if length > len(parts) * ALIGN else (b"".join(checked),):  # a call costs as much as a page
+            crc = google_crc32c.extend(crc, part)
+        self._file.write(position, b"".join([self._salt, _CRC.pack(crc), *checked]))
+        self._add(_Group(position, size, number, self._previous))
+        self.last = number
+        return number
+
+    def _add(self, group: _Group) -> None:
+        self._groups.append(group)
+        self.used += group.size
+        self._end, self._previous = group.position + group.size, group.number
+
+    def sync(self) -> None:
+        """Make all groups durable. Raises CommitFailedError."""
+        self._file.sync()
+        self.synced = self._previous
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether all groups are durable."""
+        return self.synced == self._previous
+
+    @property
+    def first(self) -> int:
+        """Number of the oldest group that is needed, or of the next one."""
+        return self._groups[0].number if self._groups else self.last + 1
+
+    def cursor(self, needed: int) -> Cursor:
+        """Return what the state store must know if no group below the number `needed` is needed any more."""
+        first = next((group for group in self._groups if group.number >= needed), None)
+        if first is None:
+            return Cursor(self._end, self._previous, self.last, self.synced)
+        return Cursor(first.position, first.previous, self.last, self.synced)
+
+    def release(self, cursor: Cursor) -> None:
+        """Free the groups before a cursor, which is durable in the state store now."""
+        while self._groups and self._groups[0].number <= cursor.previous:
+            self.used -= self._groups.popleft().size
+
+
+def size_of(length: int) -> int:
+    """Return what a body of this length takes in the journal."""
+    return -(-(_HEADER_BYTES + length) // ALIGN) * ALIGN

@@ -1,0 +1,107 @@
+"""The file of the store's journal (`journal`).
+
+Where every group is synced, writes bypass the page cache if the file system allows it: nothing reads them again, and
+the kernel would write back whole folios for a page. Otherwise they go to the cache, so that a commit waits for no disk.
+"""
+
+import errno
+import mmap
+import os
+from pathlib import Path
+
+from penstock.storage.errors import CommitFailedError
+from penstock.storage.journal import ALIGN
+from penstock.storage.layout import damaged
+
+BUFFER_BYTES = 2 * 1024 * 1024
+_ZEROS = bytes(ALIGN)
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+class JournalFile:
+    """See journal.File. Only the thread that commits may use it."""
+
+    def __init__(self, path: Path, *, direct: bool) -> None:
+        """Raises DamagedStoreError if there is no such file."""
+        self._path = path
+        self._buffer = mmap.mmap(-1, BUFFER_BYTES)  # aligned, as direct writes need it
+        self._is_direct = direct
+        try:
+            self._descriptor = self._open()
+        except FileNotFoundError as error:
+            raise damaged(f"{path} is missing") from error
+
+    def _open(self) -> int:
+        try:
+            return os.open(self._path, os.O_RDWR | os.O_CLOEXEC | (os.O_DIRECT if self._is_direct else 0))
+        except OSError as error:
+            if not self._is_direct or error.errno != errno.EINVAL:
+                raise
+        self._is_direct = False
+        return self._open()
+
+    def read(self) -> bytes:
+        """See journal.File."""
+        with self._path.open("rb", buffering=0) as file:
+            content = file.readall()
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        return content
+
+    def grow(self, length: int, zeros_from: int) -> bool:
+        """See journal.File."""
+        try:
+            begin = min(os.fstat(self._descriptor).st_size, zeros_from)
+            self._allocate(begin, length)
+            if self._is_direct:
+                self._write(zeros_from, bytes(length - zeros_from))
+        except OSError as error:
+            if error.errno in _NO_SPACE:
+                return False
+            raise CommitFailedError(f"the disk failed a write to {self._path}: {error}") from error
+        return True
+
+    def _allocate(self, begin: int, end: int) -> None:
+        """Use a descriptor that is not direct: where the file system cannot allocate, the C library writes bytes."""
+        descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
+        try:
+            os.posix_fallocate(descriptor, begin, end - begin)
+        finally:
+            os.close(descriptor)
+
+    def write(self, position: int, data: bytes) -> None:
+        """See journal.File."""
+        try:
+            self._write(position, data)
+        except OSError as error:
+            raise CommitFailedError(f"the disk failed a write to {self._path}: {error}") from error
+
+    def _write(self, position: int, data: bytes) -> None:
+        for at in range(0, len(data), BUFFER_BYTES):
+            part = memoryview(data)[at : at + BUFFER_BYTES]
+            size = len(part) + -len(part) % ALIGN
+            self._buffer[: len(part)] = part
+            self._buffer[len(part) : size] = _ZEROS[: size - len(part)]
+            self._write_buffer(position + at, size)
+
+    def _write_buffer(self, position: int, size: int) -> None:
+        done = 0
+        while done < size:
+            try:
+                done += os.pwrite(self._descriptor, memoryview(self._buffer)[done:size], position + done)
+            except OSError as error:
+                if not self._is_direct or error.errno != errno.EINVAL:
+                    raise
+                self._is_direct = False  # the device has larger blocks than ALIGN
+                former, self._descriptor = self._descriptor, self._open()
+                os.close(former)
+
+    def sync(self) -> None:
+        """See journal.File."""
+        try:
+            os.fdatasync(self._descriptor)
+        except OSError as error:
+            raise CommitFailedError(f"the disk failed a sync of {self._path}: {error}") from error
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._descriptor)

@@ -1,0 +1,61 @@
+"""What a log has in the journal alone, kept in memory until its next checkpoint. Pure.
+
+The thread that commits only adds to a memtable, and only what is durable. So other threads read it without a lock, and
+ignore what lies beyond the log end that they know. A checkpoint puts another memtable in its place.
+"""
+
+from penstock.storage.layout import BatchRow, LogRow
+from penstock.storage.producers import ProducerState
+
+Epoch = tuple[int, int, int]
+"""A leader epoch, its start offset, and the epoch before it."""
+Abort = tuple[int, int]
+"""Of an aborted transaction: the offset of its marker, and its first offset."""
+
+
+class Memtable:
+    """The changes of one log since its row was last stored."""
+
+    __slots__ = ("aborts", "epochs", "local", "producers", "rows", "since", "size", "stored")
+
+    def __init__(self, local: int, stored: LogRow, since: int = 0) -> None:
+        self.local = local
+        self.stored = stored
+        """The log's row before these changes."""
+        self.since = since
+        """No group of the journal with a lower number has a part in it."""
+        self.size = 0
+        """Of the batches, as the log's size counts them."""
+        self.rows: list[BatchRow] = []
+        self.epochs: list[Epoch] = []
+        self.producers: dict[int, ProducerState | None] = {}
+        self.aborts: dict[int, list[Abort]] = {}
+        """By producer id, in order."""
+
+    def extend(self, later: "Memtable") -> None:
+        """Add changes that follow these."""
+        self.size += later.size
+        self.rows += later.rows
+        self.epochs += later.epochs
+        self.producers.update(later.producers)
+        for producer_id, aborts in later.aborts.items():
+            self.aborts.setdefault(producer_id, []).extend(aborts)
+
+    def copy(self) -> "Memtable":
+        """Return the changes so far."""
+        copy = Memtable(self.local, self.stored, self.since)
+        copy.extend(self)
+        return copy
+
+    def after(self, copy: "Memtable", stored: LogRow, since: int) -> "Memtable":
+        """Return what was added since `copy` was taken, when the log's row was `stored`."""
+        rest, end = Memtable(self.local, stored, since), stored.state.log_end_offset
+        rest.size = self.size - copy.size
+        rest.rows = self.rows[len(copy.rows) :]
+        rest.epochs = self.epochs[len(copy.epochs) :]
+        known = copy.producers
+        rest.producers = {key: state for key, state in self.producers.items() if known.get(key, ()) is not state}
+        for producer_id, aborts in self.aborts.items():
+            if aborts[-1][0] >= end:
+                rest.aborts[producer_id] = [abort for abort in aborts if abort[0] >= end]
+        return rest

@@ -1,0 +1,180 @@
+"""The segments of a store: LMDB files with blocks of one log, in one folder. Any thread may use them.
+
+A segment has two rows for each block: its heads under the key 2n, and its payloads under 2n + 1 (u32, big-endian). Rows
+are only appended. A file is open, and mapped, for one call. So the number of segments costs no descriptors and no
+address space, and each call chooses whether the kernel reads ahead.
+
+LMDB's own locks would need a second file for each segment. Instead, calls of one process take turns, and `flock` keeps
+an append away from a reader in another process.
+"""
+
+import contextlib
+import errno
+import fcntl
+import os
+import re
+import struct
+import threading
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+from weakref import WeakValueDictionary
+
+import lmdb
+
+from penstock.storage.blocks import Encoded
+from penstock.storage.errors import CommitFailedError, SegmentGoneError, SegmentRefusedError, StorageError
+from penstock.storage.layout import damaged
+from penstock.storage.meta_pages import EXISTING_FILE, NEW_FILE
+from penstock.storage.rows import STRUCTURE_ERRORS
+
+SLACK_BYTES = 1024 * 1024
+"""More than an append needs for LMDB's own pages."""
+_KEY = struct.Struct(">I")
+_NAME = re.compile(r"([0-9]{12,20})\.mdb")
+_LARGEST_PAGE = 64 * 1024
+_DAMAGE = (*STRUCTURE_ERRORS, lmdb.VersionMismatchError, lmdb.IncompatibleError)
+_SHORTAGES = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)))
+"""Errors that are not failures of the disk. lmdb gives only their text."""
+
+
+class SegmentFiles:
+    """The folder of segments."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._turns: WeakValueDictionary[int, threading.Lock] = WeakValueDictionary()
+        self._turns_lock = threading.Lock()
+
+    def file(self, segment: int) -> Path:
+        """Return the path of a segment."""
+        return self.path / f"{segment:012}.mdb"
+
+    def lengths(self) -> dict[int, int]:
+        """Return the length of each segment, by its id. Raises DamagedStoreError if the folder is missing."""
+        try:
+            with os.scandir(self.path) as entries:
+                return {int(name[1]): each.stat().st_size for each in entries if (name := _NAME.fullmatch(each.name))}
+        except FileNotFoundError as error:
+            raise damaged(f"{self.path} is missing") from error
+
+    def read(self, segment: int, length: int, number: int, *, payloads: bool) -> tuple[bytes, bytes]:
+        """Return the heads of a block, and its payloads if they are wanted. `length`: what the file must have.
+
+        Raises SegmentGoneError, DamagedStoreError, StorageError.
+        """
+        try:
+            with (
+                self._locked(segment, os.O_RDONLY, fcntl.LOCK_SH, length),
+                self._open(segment, 0, readonly=True, readahead=payloads, lib_version=EXISTING_FILE) as environment,
+            ):
+                self._check_length(segment, environment)
+                with environment.begin() as txn:
+                    found = txn.get(_KEY.pack(2 * number)), txn.get(_KEY.pack(2 * number + 1)) if payloads else b""
+        except _DAMAGE as error:
+            raise damaged(f"{self.file(segment)}: {error}") from error
+        except (OSError, lmdb.Error) as error:
+            if any(text in str(error) for text in _SHORTAGES):
+                raise StorageError(f"cannot read {self.file(segment)}: {error}") from error
+            raise damaged(f"{self.file(segment)} cannot be read: {error}") from error
+        if found[0] is None or found[1] is None:
+            raise damaged(f"{self.file(segment)} lacks its block {number}")
+        return found
+
+    def append(self, segment: int, length: int, blocks: Sequence[Encoded]) -> int:
+        """Add blocks under their numbers, durably, and return the file's length. `length` 0: create the file.
+
+        Raises SegmentRefusedError, SegmentGoneError, DamagedStoreError, CommitFailedError. Nothing may be appended to
+        the segment after an error.
+        """
+        size = sum(each.block.weight for each in blocks) + SLACK_BYTES
+        try:
+            if self._free_bytes() < size:
+                raise SegmentRefusedError(f"the file system of {self.path} is full")
+            self._append(segment, length, blocks, length + size + 4 * _LARGEST_PAGE * len(blocks))
+            if not length:
+                sync_directory(self.path)
+            return self.file(segment).stat().st_size
+        except (BlockingIOError, FileNotFoundError) as error:
+            raise SegmentGoneError(segment) from error  # another process reads it, or it has just been removed
+        except (*_DAMAGE, lmdb.KeyExistsError) as error:
+            raise damaged(f"{self.file(segment)}: {error}") from error
+        except (OSError, lmdb.Error) as error:
+            # LMDB reports a short write, as on a full disk, as EIO.
+            if any(text in str(error) for text in _SHORTAGES) or self._free_bytes() < SLACK_BYTES:
+                raise SegmentRefusedError(f"cannot write {self.file(segment)}: {error}") from error
+            raise CommitFailedError(f"the disk failed a write to {self.file(segment)}: {error}") from error
+
+    def _append(self, segment: int, length: int, blocks: Sequence[Encoded], map_bytes: int) -> None:
+        flags, version = (os.O_RDWR, EXISTING_FILE) if length else (os.O_RDWR | os.O_CREAT | os.O_EXCL, NEW_FILE)
+        with (
+            self._locked(segment, flags, fcntl.LOCK_EX | fcntl.LOCK_NB, length) as descriptor,
+            self._open(segment, map_bytes, readahead=False, lib_version=version) as environment,
+        ):
+            self._check_length(segment, environment)
+            with environment.begin(write=True) as txn:
+                for block, *parts in blocks:
+                    for key, part in enumerate(parts, 2 * block.number):
+                        if not txn.put(_KEY.pack(key), part, append=True):
+                            raise damaged(f"{self.file(segment)} has blocks that this store did not write")
+            if os.fstat(descriptor).st_size < _needed(environment):  # LMDB does not write last pages that are free
+                os.ftruncate(descriptor, _needed(environment))
+                os.fdatasync(descriptor)
+
+    def remove(self, segment: int) -> None:
+        """Remove a segment, if it is there. A power loss may bring it back."""
+        with self._turn(segment):
+            self.file(segment).unlink(missing_ok=True)
+
+    def _turn(self, segment: int) -> threading.Lock:
+        with self._turns_lock:
+            return self._turns.setdefault(segment, threading.Lock())
+
+    @contextlib.contextmanager
+    def _locked(self, segment: int, flags: int, operation: int, length: int) -> Iterator[int]:
+        turn = self._turn(segment)
+        with turn:
+            try:
+                descriptor = os.open(self.file(segment), flags | os.O_CLOEXEC, 0o600)
+            except FileNotFoundError as error:
+                raise SegmentGoneError(segment) from error
+            try:
+                fcntl.flock(descriptor, operation)
+                if (found := os.fstat(descriptor).st_size) < length:  # reading beyond the end would cause a SIGBUS
+                    raise damaged(f"{self.file(segment)} was cut short: it has {found} of {length} bytes")
+                yield descriptor
+            finally:
+                os.close(descriptor)
+
+    def _open(self, segment: int, map_bytes: int, **options: Any) -> Any:
+        """Open LMDB, which maps at least the pages in use."""
+        file = str(self.file(segment))
+        try:
+            return lmdb.open(file, map_size=max(1, map_bytes), subdir=False, lock=False, create=False, **options)
+        except lmdb.Error as error:
+            if not self.file(segment).exists():  # another process has removed it since it was locked
+                raise SegmentGoneError(segment) from error
+            raise
+
+    def _check_length(self, segment: int, environment: Any) -> None:
+        """Refuse a damaged meta page that names far more pages than there are."""
+        with contextlib.suppress(FileNotFoundError):
+            if _needed(environment) > self.file(segment).stat().st_size + SLACK_BYTES:
+                raise damaged(f"{self.file(segment)} is shorter than its pages")
+
+    def _free_bytes(self) -> int:
+        stats = os.statvfs(self.path)
+        return stats.f_bavail * stats.f_frsize
+
+
+def _needed(environment: Any) -> int:
+    return int((environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

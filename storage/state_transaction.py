@@ -1,0 +1,181 @@
+"""One write transaction of the state store, with what it changes in the store's memory when it is committed.
+
+Every commit records where the journal's groups begin that memtables still need. Only then are the others freed.
+"""
+
+from collections.abc import Callable
+from functools import cached_property
+from itertools import pairwise
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+import lmdb
+
+from penstock.storage import layout
+from penstock.storage.batches import Batches
+from penstock.storage.block_rows import BlockRows
+from penstock.storage.blocks import LEGACY, Encoded, encode
+from penstock.storage.errors import CommitFailedError, SegmentGoneError, StoreFullError
+from penstock.storage.layout import BatchRow, LogRow
+from penstock.storage.memtable import Memtable
+from penstock.storage.producer_rows import write_producer
+from penstock.storage.rows import STRUCTURE_ERRORS, Rows
+from penstock.storage.snapshots import missing_segment
+from penstock.storage.transactions import put_aborted
+
+if TYPE_CHECKING:
+    from penstock.storage.store import Store
+
+
+class StateTransaction:
+    """A context for the thread that commits. LMDB's transaction begins with the first use of `rows`.
+
+    Leaving it without `commit` changes nothing. Errors of LMDB leave it as StoreFullError, CommitFailedError or
+    DamagedStoreError.
+    """
+
+    def __init__(self, store: "Store") -> None:
+        self.memtables: dict[int, Memtable | None] = {}
+        """By data id: what takes the place of a log's memtable."""
+        self.garbage: dict[int, int | None] = {}
+        """By data id: see Store.garbage. None: nothing is left to delete."""
+        self._store = store
+        self._txn: Any = None
+
+    def __enter__(self) -> "StateTransaction":
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        if self._txn is not None:
+            self._txn.abort()
+        if isinstance(error, SegmentGoneError):  # this thread alone gives up segments
+            raise missing_segment(error.segment) from error
+        if isinstance(error, lmdb.Error) and not isinstance(error, lmdb.TxnFullError | lmdb.BadValsizeError):
+            raise self._translated(error) from error  # those two are caused by the writes, not by the disk
+
+    def _translated(self, error: lmdb.Error) -> Exception:
+        environment, room = self._store.environment, self._store.room
+        if isinstance(error, STRUCTURE_ERRORS):
+            return layout.damaged(str(error))
+        if isinstance(error, lmdb.MapFullError):
+            environment.grow_map()
+            return StoreFullError(f"the state store at {environment.path} had no address space left")
+        # A full file system can look like EIO. After a panic, an environment writes nothing any more.
+        if (isinstance(error, lmdb.DiskError) or room.is_exhausted()) and not isinstance(error, lmdb.PanicError):
+            room.on_exhausted()
+            return StoreFullError(f"the file system of {environment.path} is full: {error}")
+        return CommitFailedError(f"the disk failed a commit to {environment.path}: {error}")
+
+    @cached_property
+    def rows(self) -> Rows:
+        """The rows of the state store."""
+        self._txn = self._store.environment.begin(write=True)
+        return Rows(self._txn, self._store.environment.db)
+
+    @cached_property
+    def blocks(self) -> BlockRows:
+        """The index of blocks."""
+        return BlockRows(self.rows, self._store.segments.rows)
+
+    @property
+    def now_ms(self) -> int:
+        """Wall time."""
+        return self._store.environment.now_ms()
+
+    def batches(self, row: LogRow, pending: "list[BatchRow] | tuple[()]" = ()) -> Batches:
+        """Return a log's batches. `pending`: those that are not in its blocks."""
+        return Batches(self.rows, self._store.environment, row, pending)
+
+    # ---- changes
+
+    def put_memtable(self, row: LogRow, memtable: Memtable, blocks: list[Encoded] | None = None) -> None:
+        """Store a memtable, after which the log's row is `row`. `blocks`: its batches; by default they go inline."""
+        rows, data = self.rows, row.data
+        self.blocks.insert(data, encode(untrimmed(memtable.rows, row)) if blocks is None else blocks)
+        for epoch, start_offset, former in memtable.epochs:
+            rows.put("epochs", layout.EPOCH_KEY.pack(data, epoch), layout.pack_epoch(start_offset, former))
+        for producer_id, state in memtable.producers.items():
+            write_producer(rows, data, producer_id, state)
+        for producer_id, aborts in memtable.aborts.items():
+            for marker, first in aborts:
+                put_aborted(rows, data, producer_id, marker, first)
+
+    def put_log(self, local: int, row: LogRow, stored: LogRow | None, group: int) -> None:
+        """Store a log's row in place of `stored`. It includes the journal up to the number `group`."""
+        self.rows.put("partitions", layout.LOCAL.pack(local), layout.pack_log(row, group))
+        first = row.state.first_offset
+        if first > (stored.state.first_offset if stored is not None and stored.data == row.data else 0):
+            self.put_garbage(row.data, first)
+            self._forget_epochs(row.data, first)
+
+    def _forget_epochs(self, data: int, start: int) -> None:
+        """Drop the epochs that ended before the last record below the start."""
+        found = self.rows.scan("epochs", layout.LOCAL.pack(data))
+        epochs = [(key, layout.unpack_epoch(layout.unseal(key, row))[0]) for key, row in found]
+        for (key, _), (_, ended_at) in pairwise(epochs):
+            if ended_at < start:
+                self.rows.delete("epochs", key)
+
+    def put_garbage(self, data: int, below: int | None) -> None:
+        """Record what is to be deleted of a data id. None: nothing any more."""
+        self.garbage[data] = below
+        if below is None:
+            self.rows.delete("garbage", layout.LOCAL.pack(data))
+        else:
+            self.rows.put("garbage", layout.LOCAL.pack(data), layout.U64.pack(below))
+
+    def replace(self, row: LogRow, start: int, end: int, new: list[BatchRow]) -> None:
+        """Replace the stored batches of [start, end), which must be bounds of batches.
+
+        The new ones go inline, and so does the rest of a block that is replaced in part.
+        """
+        batches, data = self.batches(row), row.data
+        before: list[BatchRow] = []
+        after: list[BatchRow] = []
+        blocks = list(batches.blocks(start, end))
+        for block in blocks:
+            if block.segment != LEGACY:
+                before += batches.rows_of(block, row.state.first_offset, start)
+                after += batches.rows_of(block, end, block.end)
+        for block in blocks:
+            if block.segment == LEGACY:
+                self.blocks.cut_legacy(data, block, start, end)
+            else:
+                self.blocks.remove(data, block)
+                self.blocks.note_deleted(data, block.segment, self.now_ms, None)
+        self.blocks.insert(data, encode([*before, *new, *after]))
+
+    def commit(self, publish: Callable[[], None] = lambda: None) -> None:
+        """Commit durably, then update the store's memory. `publish` does the caller's part of that."""
+        store, rows = self._store, self.rows
+        self.blocks.flush()
+        memtables = (store.memtables | self.memtables).values()
+        needed = min((each.since for each in memtables if each is not None), default=store.journal.last + 1)
+        cursor = store.journal.cursor(needed)
+        rows.put("store", b"journal", cursor.pack())
+        with store.snapshots.publishing(self._txn.id()):
+            txn, self._txn = self._txn, None
+            txn.commit()
+            with irrevocable():
+                store.apply(self.memtables, self.garbage, self.blocks.changed)
+                publish()
+        with irrevocable():
+            store.journal.release(cursor)
+            store.environment.after_commit()
+
+
+class irrevocable:  # noqa: N801  used like a function
+    """Encloses what follows a durable change. Its writes must not be tried again, so any error ends the process."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        if isinstance(error, Exception) and not isinstance(error, CommitFailedError):
+            raise CommitFailedError(f"a commit could not be completed: {error!r}") from error
+
+
+def untrimmed(rows: list[BatchRow], row: LogRow) -> list[BatchRow]:
+    """Return those of a memtable's rows that are not below the log's first batch."""
+    first = layout.offset_key(row.data, row.state.first_offset)
+    return rows if not rows or rows[0][0] >= first else [each for each in rows if each[0] >= first]
