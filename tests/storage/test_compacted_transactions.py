@@ -12,6 +12,7 @@ from penstock.protocol.batch import read as read_records
 from penstock.storage import (
     CheckpointHighWatermark,
     Compact,
+    Flush,
     LogBatch,
     MoveStart,
     OpenTransaction,
@@ -23,7 +24,7 @@ from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.integrity import check_integrity
 from penstock.storage.log import Log
 from penstock.v1 import record_pb2
-from tests.storage.support import SMALL_MAP, append, batch, done, new_log, new_store
+from tests.storage.support import append, batch, done, new_log, new_store
 from tests.storage.test_transactions import ended, rows, written
 
 RETENTION_MS = 100
@@ -265,13 +266,14 @@ def test_the_log_start_may_pass_an_open_transaction(store: Store) -> None:
 
 
 def test_reads_know_the_first_transactions_of_a_store(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also when they come between the preparation of a read and its beginning."""
+    """Also when they reach the state store between the preparation of a read and its beginning."""
     log, environment = new_log(store), store.environment
     begin = environment.begin
 
     def begin_late(*, write: bool = False) -> object:
         monkeypatch.undo()
         append(store, log, written(0, 7), ended(1, 7, committed=False))
+        done(store, Flush(log))
         return begin(write=write)
 
     monkeypatch.setattr(environment, "begin", begin_late)
@@ -285,17 +287,18 @@ def test_the_process_that_compacts_knows_them_too(store: Store) -> None:
         import sys
         from pathlib import Path
         from penstock.storage.compactor import ReadOnlyEnvironment
-        environment = ReadOnlyEnvironment(Path(sys.argv[1]), int(sys.argv[2]))
+        environment = ReadOnlyEnvironment(Path(sys.argv[1]))
         print("open", flush=True)
         sys.stdin.read(1)
-        print(set(environment.log(int(sys.argv[3])).aborted([(7, 0)])))
+        print(set(environment.log(int(sys.argv[2])).aborted([(7, 0)])))
     """
     path, local = str(store.environment.path), str(log.local)
-    command = [sys.executable, "-c", textwrap.dedent(program), path, str(SMALL_MAP), local]
+    command = [sys.executable, "-c", textwrap.dedent(program), path, local]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
         assert reader.stdin is not None
         assert reader.stdout is not None
         assert reader.stdout.readline() == b"open\n"
         append(store, log, written(0, 7), ended(1, 7, committed=False))
+        done(store, Flush(log))
         reader.stdin.close()
         assert reader.stdout.read() == b"{0}\n"

@@ -16,6 +16,7 @@ from penstock.storage import (
     CheckpointHighWatermark,
     Committer,
     DropLog,
+    Flush,
     LogBatch,
     StaleCompactionError,
     Store,
@@ -24,9 +25,8 @@ from penstock.storage import (
 from penstock.storage.compaction_run import Run, Task
 from penstock.storage.directory import READERS_FILE
 from penstock.storage.errors import DamagedStoreError, StorageError
-from penstock.storage.layout import offset_key
 from penstock.storage.log import Log
-from tests.storage.support import SMALL_MAP, append, batch, commit, done, new_log, new_store
+from tests.storage.support import SMALL_MAP, append, batch, commit, done, new_log, new_store, settle, use_small_limits
 
 TASK = Task(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
 
@@ -39,11 +39,11 @@ def store(tmp_path: Path) -> Iterator[Store]:
 
 
 def filled(store: Store, batches: int = 40) -> Log:
-    """A log of batches with the same three keys each, all committed."""
+    """A log of batches with the same three keys each, all committed, where the process can read them."""
     log = new_log(store)
     made: list[LogBatch] = [batch(3 * at, [1, 2, 3], value=b"v%d" % at) for at in range(batches)]
     append(store, log, *made)
-    done(store, CheckpointHighWatermark(log, 3 * batches))
+    done(store, CheckpointHighWatermark(log, 3 * batches), Flush(log))
     return log
 
 
@@ -101,14 +101,25 @@ async def test_a_log_that_was_cut_or_dropped_is_not_compacted(store: Store) -> N
         await planned(store, log)
 
 
-async def test_damage_that_it_finds_is_told(store: Store) -> None:
+async def test_it_reads_segments_that_are_rewritten_meanwhile(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_small_limits(monkeypatch)
+    log = filled(store, 1_100)
+    settle(store)
+    former = set(store.environment.segments.lengths())
+    assert former
+    async for item in plan(store.environment.path, SMALL_MAP, log, TASK):
+        done(store, item.write)
+        settle(store)
+    assert (log.state.record_count, log.state.cleaned_offset) == (3, 3_300)
+    assert not former & store.environment.segments.lengths().keys()
+
+
+async def test_damage_that_it_finds_is_told(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_small_limits(monkeypatch)
     log = filled(store)
-    with store.environment.begin(write=True) as txn:
-        database = store.environment.db["batches"]
-        key = next(bytes(key) for key, _ in txn.cursor(database) if key[4:] == offset_key(0, 30)[4:])
-        row = bytearray(txn.get(key, db=database))
-        row[-1] ^= 1
-        txn.put(key, bytes(row), db=database)
+    settle(store)
+    for file in store.environment.segments.path.iterdir():
+        file.write_bytes(file.read_bytes().replace(b"\x03v10", b"\x03w10"))
     with pytest.raises(DamagedStoreError, match="offset 30"):
         await planned(store, log)
 
@@ -135,12 +146,12 @@ def test_a_reader_that_was_killed_pins_no_pages(store: Store) -> None:
         import sys, time
         from pathlib import Path
         from penstock.storage.compactor import ReadOnlyEnvironment
-        transaction = ReadOnlyEnvironment(Path(sys.argv[1]), int(sys.argv[2])).begin()
+        transaction = ReadOnlyEnvironment(Path(sys.argv[1])).begin()
         print("reading", flush=True)
         time.sleep(600)
         """
     )
-    command = [sys.executable, "-c", program, str(store.environment.path), str(SMALL_MAP)]
+    command = [sys.executable, "-c", program, str(store.environment.path)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as reader:
         assert reader.stdout is not None
         assert reader.stdout.readline() == b"reading\n"
