@@ -16,11 +16,11 @@ Only segments that this process has created are appended to, and none after a fa
 has left at the end of a file is never built upon.
 """
 
-import heapq
 import logging
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, wait
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from penstock.storage import layout
@@ -43,8 +43,8 @@ SEGMENT_SHARE = 8
 """A segment is closed at one part in this many of its log, within SEGMENT_BYTES. Retention leaves at most so much."""
 LARGE_BYTES = 4 * 1024 * 1024
 """A memtable is large from here on, with ROW_WEIGHT for each batch."""
-MAX_BATCHES = 100_000
-"""From this many batches in all memtables on, the oldest are moved."""
+MAX_BATCHES = 50_000
+"""From this many batches in all memtables on, the oldest are moved. A start performs them all again."""
 CHECKPOINT_LOGS = 128
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""
@@ -55,7 +55,6 @@ class _Running(NamedTuple):
     move: Move
     memtable: Memtable | None  # of which the move has a copy
     group: int  # the journal's last one when that was taken
-    result: "Future[Moved]"
 
 
 class Checkpoints:
@@ -74,6 +73,7 @@ class Checkpoints:
         self._targets: dict[tuple[int, bool], Target] = {}
         """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
         self._running: list[_Running] = []
+        self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
         self._releasing: list[int] = []
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
@@ -99,7 +99,7 @@ class Checkpoints:
         self.remove_files()
         if not self._running:
             self._begin(is_urgent=False)
-        if not self._running or not all(each.result.done() for each in self._running):
+        if not self._running or not all(job.done() for job in self._jobs):
             return False
         self.finish()
         self.remove_files()
@@ -162,21 +162,26 @@ class Checkpoints:
                 weight += _weight(move)
                 if weight >= CHECKPOINT_BYTES or len(moves) >= CHECKPOINT_LOGS:
                     break
-        for data, move in moves.items():
-            result = self._submit(partial(perform, move, store.snapshots, store.environment.segments))
-            memtable = move.memtable and store.memtables[data]
-            self._running.append(_Running(move, memtable, store.journal.last, result))
-        running = self._running
-        for each in running:
-            each.result.add_done_callback(lambda _: all(other.result.done() for other in running) and self._wake())
+        group = store.journal.last
+        running = [_Running(move, move.memtable and store.memtables[data], group) for data, move in moves.items()]
+        inline = [each for each in running if each.move.target is None]  # too short for a job each
+        jobs = [[each] for each in running if each.move.target is not None] + [inline] * bool(inline)
+        self._running = running
+        self._jobs = futures = [self._submit(partial(self._perform, job)) for job in jobs]
+        for future in futures:
+            future.add_done_callback(lambda _: all(other.done() for other in futures) and self._wake())
+
+    def _perform(self, job: list[_Running]) -> list[tuple[_Running, Moved]]:
+        """Runs on any thread."""
+        store = self._store
+        return [(each, perform(each.move, store.snapshots, store.environment.segments)) for each in job]
 
     def _wanted(self, *, is_urgent: bool) -> Iterator[tuple[int, int]]:
         """Yield data ids, the most pressing first, each with its source. INLINE includes the memtable."""
         store, journal = self._store, self._store.journal
         if is_urgent or 2 * journal.used >= journal.capacity or store.pending_batches >= MAX_BATCHES:
-            middle = (journal.first + journal.last + 1) // 2
-            oldest = heapq.nsmallest(CHECKPOINT_LOGS, store.memtables.values(), key=lambda each: each.since)
-            yield from ((each.stored.data, INLINE) for each in oldest if each.since <= max(middle, oldest[0].since))
+            newest = max((journal.first + journal.last + 1) // 2, self._oldest_since())
+            yield from ((data, INLINE) for data, memtable in store.memtables.items() if memtable.since <= newest)
         if is_urgent:
             return
         yield from _drain(self.large)
@@ -184,6 +189,9 @@ class Checkpoints:
         if not self.is_paused:
             yield from ((data, INLINE) for data in store.segments.inline_full)
             yield from self._to_rewrite()
+
+    def _oldest_since(self) -> int:
+        return min(map(attrgetter("since"), self._store.memtables.values()), default=0)
 
     def _to_release(self) -> Iterator[tuple[int, int]]:
         if self.trimmed and not self._releasing:
@@ -239,13 +247,14 @@ class Checkpoints:
 
     def finish(self) -> None:
         """Wait for the checkpoint under way, if there is one, and commit it. Raises as `step`."""
-        running, self._running = self._running, []
+        running, jobs = self._running, self._jobs
+        self._running, self._jobs = [], []
         if not running:
             return
-        wait([each.result for each in running])
+        wait(jobs)
         committed: list[tuple[Move, Moved]] = []
         try:
-            results = [(each, each.result.result()) for each in running]
+            results = [result for job in jobs for result in job.result()]
             self.is_paused |= any(moved.is_refused for _, moved in results)
             with StateTransaction(self._store) as state:
                 valid = [(each, moved) for each, moved in results if self._is_valid(state, each, moved)]

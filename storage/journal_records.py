@@ -30,12 +30,17 @@ def decode(body: memoryview, log_of: Callable[[int], Log | None]) -> Iterator[Wr
             begin = at + layout.OFFSET_KEY.size
             end = begin + layout.row_length(body, begin)
             if log is not None:
-                batches.append(layout.unpack_batch(bytes(body[at:begin]), body[begin:end]))
+                batches.append(_batch(body[at:begin], bytes(body[begin:end])))
             at = end
         if log is not None:
             yield (
                 Append(log, leader_epoch, tuple(batches)) if kind == APPEND else _other(kind, log, leader_epoch, number)
             )
+
+
+def _batch(key: memoryview, row: bytes) -> LogBatch:
+    head, (data, base_offset) = layout.head_of(row), layout.OFFSET_KEY.unpack(key)  # the group's CRC covers them
+    return layout.batch_of(data, base_offset, head, row[len(row) - head.payload_bytes :])
 
 
 def _other(kind: int, log: Log, leader_epoch: int, offset: int) -> Write:

@@ -35,6 +35,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader
+from penstock.protocol.tuples import new
 from penstock.storage.errors import DamagedStoreError
 from penstock.storage.producers import REMEMBERED_BATCHES, ProducerBatch, ProducerState
 from penstock.storage.types import APPEND_TIME, LogBatch, LogState, OpenTransaction, PartitionKey
@@ -220,15 +221,15 @@ def head_of(row: bytes) -> BatchHead:
     """Read the head of a batch's row that is known to be intact. Its payload may be missing."""
     fields = _BATCH.unpack_from(row, CRC_BYTES)
     undo = row[BATCH_ROW_BYTES : BATCH_ROW_BYTES + fields[-1]]
-    return BatchHead._make((*fields[:7], BatchHeader._make(fields[7:-2]), fields[-2], undo))
+    return new(BatchHead, (*fields[:7], new(BatchHeader, fields[7:-2]), fields[-2], undo))
 
 
 def batch_of(local: int, base_offset: int, head: BatchHead, payload: bytes) -> LogBatch:
     """Return the batch of an intact head. Raises DamagedStoreError unless the payload is its own."""
     if len(payload) != head.payload_bytes or google_crc32c.value(payload) != head.payload_crc:
         raise _damaged_batch(OFFSET_KEY.pack(local, base_offset))
-    times = (head.append_time_ms, head.header, payload, head.timestamp_type)
-    return LogBatch(base_offset, head.last_offset, head.leader_epoch, *times)
+    _, _, last_offset, leader_epoch, append_time_ms, timestamp_type, _, header, _, _ = head
+    return new(LogBatch, (base_offset, last_offset, leader_epoch, append_time_ms, header, payload, timestamp_type))
 
 
 def unpack_head(key: bytes, row: memoryview) -> BatchHead:

@@ -5,7 +5,8 @@ Every commit records where the journal's groups begin that memtables still need.
 
 from collections.abc import Callable
 from functools import cached_property
-from itertools import pairwise
+from itertools import chain, pairwise
+from operator import attrgetter
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -149,8 +150,9 @@ class StateTransaction:
         """Commit durably, then update the store's memory. `publish` does the caller's part of that."""
         store, rows = self._store, self.rows
         self.blocks.flush()
-        memtables = (store.memtables | self.memtables).values()
-        needed = min((each.since for each in memtables if each is not None), default=store.journal.last + 1)
+        staying = map(store.memtables.__getitem__, store.memtables.keys() - self.memtables.keys())
+        memtables = chain(staying, filter(None, self.memtables.values()))
+        needed = min(map(attrgetter("since"), memtables), default=store.journal.last + 1)
         cursor = store.journal.cursor(needed)
         rows.put("store", b"journal", cursor.pack())
         with store.snapshots.publishing(self._txn.id()):

@@ -77,8 +77,10 @@ class WriteGroup:
         self._state = state
         self._producers = ProducerRows(state, store.producer_cache, store.memtables)
         self._former = store.rows()
-        self._logs: dict[int, LogRow] = {}  # by local id, as are the next two
-        self._added: dict[int, Memtable] = {}
+        self._logs: dict[int, LogRow] = {}  # by local id, as are the next four
+        self._batches: dict[int, list[BatchRow]] = {}
+        self._added: dict[int, Memtable] = {}  # new epochs and aborts
+        self._trimmed: set[int] = set()
         self._stored: dict[
             int, LogRow | None
         ] = {}  # logs that go to the state store, and the rows that they have there
@@ -99,7 +101,7 @@ class WriteGroup:
                 log = write.log
                 row = logs.get(log.local) or former.get(log.local)
                 if row is not None and (usual := perform_usual(row, write, producers)) is not None:
-                    self._appended(write, row, *usual)
+                    self._appended(write, *usual)
                     outcomes.append(new(Outcome, (write, log, None)))
                     continue
             outcomes.append(self.perform(write))
@@ -165,24 +167,32 @@ class WriteGroup:
 
     def publish(self, group: int) -> None:
         """Update the store in memory with what is in the journal, under the number `group`."""
-        store, former, memtables = self._store, self._former, self._store.memtables
-        rows = {local: row for local, row in self._logs.items() if local not in self._stored}
-        added = {row.data: self._added.get(local) or Memtable(local, former[local]) for local, row in rows.items()}
+        store, former, memtables, batches = self._store, self._former, self._store.memtables, self._batches
+        rows = self._logs
+        if self._stored:
+            rows = {local: row for local, row in rows.items() if local not in self._stored}
+        journaled: dict[int, Memtable] = {}
+        for local, row in rows.items():
+            memtable = memtables.get(row.data)
+            if memtable is None:
+                memtable = memtables[row.data] = Memtable(local, former[local], group)
+            journaled[row.data] = memtable
+            if local in self._added:
+                memtable.extend(self._added[local])
+            if local in batches:
+                size = row.end_position - former[local].end_position
+                memtable.rows += batches[local]
+                memtable.size += size
+                store.pending_bytes += size
+                store.pending_batches += len(batches[local])
+                store.checkpoints.note(memtable)
+        for local in self._trimmed & rows.keys():
+            store.checkpoints.trimmed[rows[local].data] = None
         for (data, producer_id), producer in self._producers.changed.items():
-            if data in added:
-                added[data].producers[producer_id] = producer
+            if data in journaled:
+                journaled[data].producers[producer_id] = producer
                 if producer is not None and producer.timestamp_ms < store.oldest_pending_ms:
                     store.oldest_pending_ms = producer.timestamp_ms
-        for data, later in added.items():
-            later.since = group
-            memtable = memtables.setdefault(data, later)
-            if memtable is not later:
-                memtable.extend(later)
-            store.pending_bytes += later.size
-            store.pending_batches += len(later.rows)
-            store.checkpoints.note(memtable)
-            if rows[later.local].state.first_offset > memtable.stored.state.first_offset:
-                store.checkpoints.trimmed[data] = None
         store.replace(rows)
         store.remember_producers(self._producers.changed)
         store.expiring_ms = self._expiring_ms
@@ -215,25 +225,20 @@ class WriteGroup:
         self._next_id += 1
         return self._next_id - 1
 
-    def _added_to(self, local: int, row: LogRow) -> Memtable:
-        added = self._added.get(local)
-        if added is None:
-            added = self._added[local] = Memtable(local, self._former.get(local, row))
-        return added
-
-    def _memtables_of(self, local: int, data: int) -> list[Memtable]:
-        """Return what a log has that is not in the state store's transaction, in order."""
-        published = None if local in self._stored else self._store.memtables.get(data)
-        return [each for each in (published, self._added.get(local)) if each is not None]
+    def _published(self, local: int, data: int) -> Memtable | None:
+        """Return a log's memtable, unless it is in the state store's transaction."""
+        return None if local in self._stored else self._store.memtables.get(data)
 
     def _to_state_store(self, local: int, *, discard: bool = False) -> None:
         """Let a log go to the state store, and put its memtable there, or `discard` it."""
         row = self._logs[local] = self._logs.get(local) or self._former[local]
-        memtables = self._memtables_of(local, row.data)
-        for memtable in () if discard else memtables:
-            self._state.put_memtable(row, memtable)
-        self._stored.setdefault(local, memtables[0].stored if memtables else self._former.get(local))
-        self._added.pop(local, None)
+        published = self._published(local, row.data)
+        added = self._added.pop(local, None) or Memtable(local, row)
+        added.rows = self._batches.pop(local, [])
+        for memtable in () if discard else (published, added):
+            if memtable is not None:
+                self._state.put_memtable(row, memtable)
+        self._stored.setdefault(local, self._former.get(local) if published is None else published.stored)
         self._state.memtables[row.data] = None
 
     def _give_up_data(self, log: Log) -> None:
@@ -247,16 +252,14 @@ class WriteGroup:
         changes.check_append(write, row.state)
         if self._refused is not None:
             raise self._refused
-        added = self._added_to(write.log.local, row)
-        self._appended(write, row, *changes.append_batches(added, self._producers, row, write.batches))
+        added = self._added.setdefault(write.log.local, Memtable(write.log.local, row))
+        self._appended(write, *changes.append_batches(added, self._producers, row, write.batches))
         return write.log
 
-    def _appended(self, write: Append, before: LogRow, row: LogRow, batches: list[BatchRow]) -> None:
+    def _appended(self, write: Append, row: LogRow, batches: list[BatchRow]) -> None:
         local = write.log.local
-        added = self._added_to(local, before)
-        added.rows += batches
-        added.size += row.end_position - before.end_position
         self._logs[local] = row
+        self._batches.setdefault(local, []).extend(batches)
         self._records.append((local, RECORD.pack(APPEND, local, write.leader_epoch, len(batches)), batches))
 
     def _change_row(self, log: Log, row: LogRow, kind: int, leader_epoch: int, offset: int) -> Log:
@@ -267,10 +270,12 @@ class WriteGroup:
 
     def _move_start(self, write: MoveStart) -> Log:
         row = self._acting_row(write.log, write.leader_epoch)
-        pending: list[BatchRow] = []
-        for memtable in self._memtables_of(write.log.local, row.data):
-            pending += memtable.rows
+        local, first = write.log.local, row.state.first_offset
+        published = self._published(local, row.data)
+        pending = (published.rows if published else []) + self._batches.get(local, [])
         row = changes.move_start(self._state.batches(row, pending), row, write.log_start_offset)
+        if row.state.first_offset > first:
+            self._trimmed.add(local)
         return self._change_row(write.log, row, MOVE_START, write.leader_epoch, row.state.log_start_offset)
 
     def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
