@@ -1,6 +1,6 @@
 """Performing writes on a MemoryStore: a group is worked out beside the store, and becomes its image at once.
 
-Mirrors penstock.storage's `group` and `changes`, without rows on disk; what is pure there is used as it is.
+Mirrors penstock.storage's `write_group` and `changes`, without rows on disk; what is pure there is used as it is.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -75,7 +75,7 @@ class MemoryGroup:
         self._dropped: list[Log] = []
         self._starts = store.image.starts
         self._next_id = store.image.next_id
-        self._next_expiry = store.next_expiry
+        self._expiring_ms = store.expiring_ms
 
     def perform(self, write: Write) -> Outcome:
         """Perform one write; a refused one changes nothing."""
@@ -104,7 +104,7 @@ class MemoryGroup:
             changed = store.log(row.key)
             if changed is not None and changed.local == row.local:
                 changed.put(row)
-        store.next_expiry = self._next_expiry
+        store.expiring_ms = self._expiring_ms
         store.image = Image(store.identity, rows, self._next_id, self._starts)
         return store.image
 
@@ -373,31 +373,20 @@ class MemoryGroup:
         return log
 
     def _expire_producers(self, write: ExpireProducers) -> None:
-        """Of the producers that were known before this group, the next few."""
-        left = real.EXPIRE_ROWS
-        for base in sorted(self._store.image.rows.values(), key=lambda row: row.data):
-            if base.data < self._next_expiry[0]:
-                continue
-            for producer_id in sorted(base.producers):
-                if (base.data, producer_id) < self._next_expiry:
-                    continue
-                if left == 0:
-                    self._next_expiry = (base.data, producer_id)
-                    return
-                left -= 1
-                self._expire(base, producer_id, write.before_ms)
-        self._next_expiry = (0, 0)
-
-    def _expire(self, base: Row, producer_id: int, before_ms: int) -> None:
-        row = self._rows.get(base.local, base)
-        if row.data != base.data:
-            return  # reset meanwhile
-        known = self._own_producers(row)
-        state = known.get(producer_id)
-        if state is not None and state.timestamp_ms < before_ms and producer_id not in row.open:
+        """Forget those that have been idle for longest. If they are many, sweeps go on."""
+        gone = {log.local for log in self._dropped}
+        due = sorted(
+            (state.timestamp_ms, local, producer_id)
+            for local, row in {**self._store.image.rows, **self._rows}.items()
+            for producer_id, state in row.producers.items()
+            if state.timestamp_ms < write.before_ms and producer_id not in row.open and local not in gone
+        )
+        self._expiring_ms = write.before_ms if len(due) >= real.EXPIRE_ROWS else None
+        for _, local, producer_id in due[: real.EXPIRE_ROWS]:
+            row = self._rows.get(local) or self._store.image.rows[local]
+            known = self._own_producers(row)
             del known[producer_id]
-            if row.producers is not known:
-                self._put(row, row.state, producers=known)
+            self._put(row, row.state, producers=known)
 
     def _record_start(self, write: RecordStart) -> None:
         check_start_id(write.start_id)
@@ -468,7 +457,7 @@ def _place(batch: LogBatch) -> tuple[int, int, int]:
 
 def _seen(row: Row) -> LogRow:
     """The row as the real store has it, as far as a compaction is compared with it."""
-    return LogRow(row.key, row.data, row.state, 0, 0, 0, row.rewritten_end, row.cuts)
+    return LogRow(row.key, row.data, row.state, 0, row.rewritten_end, row.cuts)
 
 
 def _size(batches: Sequence[LogBatch]) -> int:

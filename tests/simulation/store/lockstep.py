@@ -22,6 +22,7 @@ from penstock.storage import (
     DropLog,
     EpochStart,
     ExpireProducers,
+    Flush,
     ForgetStarts,
     Log,
     LogBatch,
@@ -162,7 +163,7 @@ class Lockstep:
     def __init__(self, seed: int, path: Path, durability: str) -> None:
         self.rng = random.Random(seed)
         self.disks: tuple[Disk[Any], Disk[Any]] = (MemoryDisk(durability), LmdbDisk(path, durability))
-        self.sweeps_at_once = self.rng.random() < 0.6  # producers that wait to be deleted take their turn in expiring
+        self.sweeps_at_once = self.rng.random() < 0.6
         self.copies: list[tuple[Any, Any]] = []
         self.stale: list[Handles] = []
         self.sizes = SIZES if self.rng.random() < 0.5 else SIZES[:4]
@@ -325,8 +326,7 @@ class Lockstep:
                 self.handles += [(memory, lmdb)] * 4
         self.drafts: dict[Log, Draft] = {}
         makers: list[tuple[int, Callable[[], Built]]] = [(3, self.create), (1, self.drop), (1, self.start)]
-        if self.sweeps_at_once and self.disks[0].durability == "commit":  # see LmdbDisk
-            makers.append((5, self.expire))
+        makers.append((5, self.expire))
         if self.handles:
             makers += [
                 (30, self.append),
@@ -336,6 +336,7 @@ class Lockstep:
                 (9, self.checkpoint),
                 (12, self.compact),
                 (2, self.act_in),
+                (2, self.flush),
             ]
         weights = [weight for weight, _ in makers]
         count = self.rng.choice((1, 1, 2, 3, 6))
@@ -483,3 +484,7 @@ class Lockstep:
         handles, draft = self.pick()
         epoch = self.epoch(draft)
         return lambda side: ActIn(handles[side], epoch)
+
+    def flush(self) -> Built:
+        handles, _ = self.pick()
+        return lambda side: Flush(handles[side])

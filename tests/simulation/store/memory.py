@@ -5,7 +5,7 @@ and a copy or an earlier state costs nothing. Long lists are shared: a row owns 
 only the row that owns all of them may append in place. `test_contract.py` holds it to what the real store does.
 
 Left out: damage, the file's room (a world says when it is full), deleting in the background (dropped data is gone at
-once, and its producers take no turn in ExpireProducers).
+once).
 """
 
 from bisect import bisect_left
@@ -326,7 +326,7 @@ class MemoryStore(Store):
         self.room = MemoryRoom(is_full)
         self.identity = image.identity
         self.closed = False
-        self.next_expiry = (0, 0)  # data id and producer id that ExpireProducers goes on with
+        self.expiring_ms = None
         self._durability = durability
         self._handles = {row.key: MemoryLog(self, row) for row in image.rows.values()}
 

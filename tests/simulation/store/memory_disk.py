@@ -7,6 +7,7 @@ from penstock.storage import (
     Append,
     CommitFailedError,
     Committer,
+    ExpireProducers,
     ForeignStoreError,
     Outcome,
     PartitionKey,
@@ -61,8 +62,10 @@ class MemoryCommitter(Committer):
         self._synced()
 
     def sweep(self) -> bool:
-        """Nothing is left to be deleted."""
-        return False
+        """Go on forgetting producers. Nothing is left to be deleted."""
+        if self._memory.expiring_ms is not None:
+            self.commit([ExpireProducers(self._memory.expiring_ms)])
+        return self._memory.expiring_ms is not None
 
 
 class MemoryDisk(Disk[Image | None]):

@@ -27,6 +27,7 @@ from penstock.storage import (
     EpochEnd,
     EpochStart,
     ExpireProducers,
+    Flush,
     ForeignStoreError,
     ForgetStarts,
     Log,
@@ -55,7 +56,7 @@ from tests.simulation.store.disk import Disk, PowerLoss
 from tests.simulation.store.lmdb_disk import LmdbDisk
 from tests.simulation.store.lockstep import CLUSTER, NODE, Lockstep
 from tests.simulation.store.memory_disk import MAX_UNSYNCED, MemoryDisk
-from tests.storage.support import batch, key
+from tests.storage.support import batch, key, use_small_limits
 
 SHARED_MEMORY = Path("/dev/shm")
 SEEDS = 30
@@ -143,7 +144,8 @@ def weak(kind: str, directory: Path, request: pytest.FixtureRequest) -> Iterator
     "seed", [*range(ORDINARY), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(ORDINARY, SEEDS))]
 )
 def test_disks_in_lockstep(seed: int, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(write_group, "EXPIRE_ROWS", 3)
+    if seed % 2:
+        use_small_limits(monkeypatch)
     lockstep = Lockstep(seed, directory, LEVELS[seed % len(LEVELS)])
     try:
         for _ in range(STEPS):
@@ -413,26 +415,27 @@ def test_a_log_says_how_a_producers_last_transaction_has_ended(node: Node) -> No
     assert log.transaction_end(7) is None
 
 
-def test_producers_expire_a_few_at_a_time_and_in_turn(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_producers_expire_first_and_sweeps_forget_the_rest(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(write_group, "EXPIRE_ROWS", 2)
-    log = node.log()
-    stamps = [ProducerStamp(producer, 0, 0) for producer in (-3, 1, 2, 3, 4)]
-    batches = [batch(at, stamp=stamp, append_time_ms=10 * at) for at, stamp in enumerate(stamps)]
-    node.done(Append(log, 0, tuple(batches)))
-    left = []
-    for before in (15, 100, 100, 5, 100):
-        node.done(ExpireProducers(before))
-        left.append([stamp.producer_id for stamp in stamps if log.producer(stamp.producer_id)])
-    assert left == [[2, 3, 4], [4], [], [], []]
+    log, producers = node.log(), (4, -3, 3, 1, 2, 5)
+    batches = [batch(at, stamp=ProducerStamp(one, 0, 0), append_time_ms=10 * at) for at, one in enumerate(producers)]
+    node.done(Append(log, 0, tuple(batches)), Flush(log))
+    node.done(ExpireProducers(45))
+    assert [one for one in producers if log.producer(one)] == [3, 1, 2, 5]
+    while node.committer.sweep():
+        pass
+    assert [one for one in producers if log.producer(one)] == [5]
 
 
-def test_producers_of_the_same_group_do_not_expire_yet(node: Node) -> None:
+def test_producers_of_the_same_group_expire_too(node: Node) -> None:
     log = node.log()
     new = batch(0, stamp=ProducerStamp(7, 0, 0), append_time_ms=10)
     node.done(Append(log, 0, (new,)), ExpireProducers(100))
-    assert log.producer(7) is not None
-    node.done(ExpireProducers(100))
     assert log.producer(7) is None
+    node.restart()
+    assert node.log().producer(7) is None
 
 
 def test_a_cut_does_not_bring_a_producer_back_that_was_forgotten(node: Node) -> None:
