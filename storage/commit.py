@@ -69,6 +69,7 @@ class Committer:
         Raises CommitFailedError if the disk failed, so that it is unknown what is durable, and DamagedStoreError. The
         process must end after both.
         """
+        self._check_open()
         self._failed = frozenset()
         checkpoints = self._store.checkpoints
         for write in writes:
@@ -76,6 +77,10 @@ class Committer:
             if type(write) is Compact and checkpoints.is_moving(write.log.local):
                 self._unless_full(checkpoints.finish)
         return self._commit(writes)
+
+    def _check_open(self) -> None:
+        if not self._store.environment.is_open:  # its descriptors may be those of other files by now
+            raise CommitFailedError("the store is closed")
 
     def _commit(self, writes: Sequence[Write]) -> list[Outcome]:
         try:
@@ -149,6 +154,7 @@ class Committer:
 
         Raises CommitFailedError.
         """
+        self._check_open()
         journal = self._store.journal
         if not journal.is_synced:
             journal.sync()

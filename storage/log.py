@@ -306,7 +306,8 @@ class Log:
                 raise StorageError(f"too many simultaneous reads of the store: {error}") from error
             except lmdb.Error as error:
                 if not environment.is_open or isinstance(error, lmdb.MapResizedError):
-                    raise StorageError(f"cannot read partition {self.key}: the store is closed or has grown") from error
+                    why = "has grown" if environment.is_open else "is closed"
+                    raise StorageError(f"cannot read partition {self.key}: the store {why}") from error
                 raise damaged(f"reading partition {self.key}: {error}") from error
         except DamagedStoreError as error:
             environment.report_damage(error)
