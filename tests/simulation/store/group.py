@@ -262,7 +262,7 @@ class MemoryGroup:
         state = LogState(start, start, start, last_epoch, write.leader_epoch, 0, start, 0, start, seed.tombstones_below)
         producers = self._producers[data] = dict(seed.producers)
         self._rows[row.local] = Row(
-            row.key, row.local, data, state, [], [], 0, 0, tuple(seed.epochs), producers, start, start
+            row.key, row.local, data, state, [], [], 0, 0, tuple(seed.epochs[-1:]), producers, start, start
         )
         return write.log
 
