@@ -29,7 +29,10 @@ from penstock.chaos.shims.preload import NOTHING, Preload, Preloads
 DEFAULT_BYTES = 1 << 30
 """Size of a disk. Nodes keep an eighth of it free. An ext4 image is sparse and takes only what is written to it."""
 DATABASE = "data.mdb"
-"""The file in which nodes keep their data (docs/operations/configuration.md)."""
+DATA_FILES = (f"**/{DATABASE}", "store/journal", "store/segments/*.mdb")
+"""The files in which nodes keep their data (docs/operations/configuration.md). Each pattern is damaged as often."""
+UNCACHED_EVERY = 3
+"""Every third node's direct writes reach its disk at once. The disks of the others have a cache that needs power."""
 TRIAL_BYTES = 16 * 1024 * 1024
 
 
@@ -103,6 +106,8 @@ class Disks:
         if self.kind is DiskKind.TMPFS:
             mount_tmpfs(self.root(node_id), self.size_bytes)
             return
+        if (disk := self._nodes[node_id].disk) is not None and node_id % UNCACHED_EVERY:
+            disk.use_cache()
         make_image(self._image(node_id), self.size_bytes)
         mount_image(self._image(node_id), self.root(node_id))
 
@@ -186,12 +191,13 @@ class Disks:
         (self.root(node_id) / FILLING).unlink(missing_ok=True)
 
     def damage(self, node_id: int, how: Damage, rng: random.Random) -> Damaged:
-        """Damage one of the node's databases. The node must not run."""
-        files = sorted(self.data_dir(node_id).rglob(DATABASE))
-        if not files:
+        """Damage one of the node's DATA_FILES. The node must not run."""
+        found = (sorted(self.data_dir(node_id).glob(pattern)) for pattern in DATA_FILES)
+        kinds = [files for each in found if (files := [file for file in each if file.stat().st_size])]
+        if not kinds:
             raise DiskError(f"node {node_id} has no database in {self.data_dir(node_id)}")
         try:
-            done = damage(rng.choice(files), how, rng)
+            done = damage(rng.choice(rng.choice(kinds)), how, rng)
         except OSError as error:
             raise DiskError(f"the data of node {node_id} cannot be damaged: {error}") from error
         if done.count == 0:

@@ -142,6 +142,11 @@ def dropping(options: WorkloadOptions) -> WorkloadOptions:
 
 
 DROPPING_LIMITS = {"compaction_interval_ms": 500, "internal_compaction_bytes": 1}
+BULKY = WorkloadOptions(senders=(Senders(count=3), Senders(count=1, rate=60.0, sizes=(3_000, 8_000))))
+"""Partitions soon have enough for a segment."""
+SMALL_JOURNAL = {"store_bytes": 48 * 1024 * 1024}
+"""The journal is a sixteenth of this. So it wraps every few seconds, and checkpoints are frequent."""
+POWER_LOSSES = ("power-loss-node", "power-loss-all")
 GROUPS = (
     Members(count=6, at_first=4, commits=("manual", "auto", "process"), static=2),
     Members(count=3, at_first=2, group="pairs", commits=("manual",), static=0, every_s=5.0),
@@ -290,6 +295,15 @@ _ALL: tuple[Scenario, ...] = (
     _long("processes", "nodes are killed, frozen, restarted", ["process"]),
     _long("links", "links are cut, slow, broken again and again", ["link"]),
     _long("disks", "full disks, failing and slow syncs, damage, loss of power", ["disk"], disk=DiskKind.EXT4),
+    Scenario(
+        "power",
+        "a loss of power every few seconds, amid checkpoints, while records go by retention, trimming and compaction",
+        Profile(dict.fromkeys(POWER_LOSSES, 1.0), (0.5, 2.0), quiet_s=(6.0, 12.0), warm_up_s=10.0),
+        600.0,
+        dropping(WorkloadOptions(senders=(Senders(count=2), Senders(count=1, rate=20.0, sizes=(3_000, 8_000))))),
+        disk=DiskKind.EXT4,
+        limits=DROPPING_LIMITS | {"store_bytes": 256 * 1024 * 1024},
+    ),
     _long("clocks", "clocks jump", ["clock"]),
     _long("membership", "nodes are added, drained, removed; leaderships move", ["membership"], spare=1),
     _long("addresses", "nodes come back at other addresses, one or all", ["address"], direct=True),
@@ -407,15 +421,21 @@ _ALL: tuple[Scenario, ...] = (
     _quick("quick-restarts", "orderly restarts", ["rolling-restart"], 20.0),
     _quick("quick-cuts", "partitions", ["cut-node", "ring", "asymmetric", "cut-client"], 30.0),
     _quick("quick-links", "bad links", ["slow-link", "reset-links", "narrow-link", "limit-data"], 30.0),
-    _quick("quick-power", "loss of power", ["power-loss-node", "power-loss-all"], 24.0, disk=DiskKind.EXT4),
+    _quick(
+        "quick-power", "loss of power", POWER_LOSSES, 24.0, workload=BULKY, disk=DiskKind.EXT4, limits=SMALL_JOURNAL
+    ),
     _quick(
         "quick-disks",
         "full, failing and slow disks",
         ["disk-full", "fsync-errors", "slow-disk"],
         26.0,
+        workload=BULKY,
         disk=DiskKind.EXT4,
+        limits=SMALL_JOURNAL,
     ),
-    _quick("quick-damage", "damaged and lost disks", ["bit-flips", "lost-disk"], 24.0),
+    _quick(
+        "quick-damage", "damaged and lost disks", ["bit-flips", "lost-disk"], 24.0, workload=BULKY, limits=SMALL_JOURNAL
+    ),
     _quick("quick-clocks", "clocks that jump", ["clock-jump", "clock-strobe"], 16.0),
     _quick(
         "quick-dropping",

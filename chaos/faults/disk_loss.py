@@ -118,18 +118,18 @@ class _Damaged(_DiskLoss):
 
 
 class BitFlips(_Damaged):
-    """Flipped bits in a database."""
+    """Flipped bits in a data file."""
 
     name = "bit-flips"
-    summary = "kill a node, flip bits in one of its databases, and start it; later replace its disk"
+    summary = "kill a node, flip bits in one of its data files, and start it; later replace its disk"
     how = Damage.BIT_FLIPS
 
 
 class Truncation(_Damaged):
-    """A truncated database."""
+    """A truncated data file."""
 
     name = "truncation"
-    summary = "kill a node, truncate one of its databases, and start it; later replace its disk"
+    summary = "kill a node, truncate one of its data files, and start it; later replace its disk"
     how = Damage.TRUNCATION
 
 

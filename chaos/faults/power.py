@@ -5,6 +5,7 @@ synced before. Healing mounts the disks as they are then, and starts the nodes.
 """
 
 import asyncio
+import contextlib
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
@@ -77,10 +78,11 @@ class _Dark:
             await self._light(node_id)
         found = await blocking(_files, self._disks, dark)
         other = sum(found.get(path) != facts for path, facts in self._seen.items())
+        segments = sum(path.parent.name == "segments" for path in self._seen)
         await start_missing(self._site.cluster, nodes)
         evidence = (
             f"{len(self._were_there)} of {len(nodes)} nodes were running, {len(dark)} disks were without power; "
-            f"{other} of {len(self._seen)} files differ from what was seen just before"
+            f"{other} of {len(self._seen)} files differ from what was seen just before, {segments} were segments"
         )
         return Hit(bool(dark and self._were_there), evidence)
 
@@ -92,8 +94,9 @@ def _files(disks: Disks, node_ids: Iterable[int]) -> Files:
     found: dict[Path, tuple[int, int, int]] = {}
     for node_id in node_ids:
         for path in disks.data_dir(node_id).rglob("*"):
-            facts = path.stat()
-            found[path] = (facts.st_size, facts.st_blocks, facts.st_mtime_ns)
+            with contextlib.suppress(FileNotFoundError):  # a running node removes segments
+                facts = path.stat()
+                found[path] = (facts.st_size, facts.st_blocks, facts.st_mtime_ns)
     return found
 
 

@@ -4,11 +4,16 @@
  * page like this); each of these is a sync. PENSTOCK_FAULTY_DISK names the control file, which is mapped shared. The
  * fault injector can write to it at any time (chaos/shims/faulty_disk.py has the same fields). Without the file
  * nothing changes. A sync that fails is not executed: it returns -1 with errno EIO.
+ *
+ * It can also give the disk a volatile cache. A real disk loses direct writes that were not synced, but a file system
+ * that is cut off keeps them. So open ignores O_DIRECT then, and they wait in the page cache.
  */
 #define _GNU_SOURCE
+#undef _FORTIFY_SOURCE /* it defines open itself */
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -24,6 +29,7 @@ struct control {
     _Atomic int64_t calls;    /* syncs so far, including failed ones */
     _Atomic int64_t failed;
     _Atomic int64_t delayed;
+    _Atomic int64_t cache;    /* not 0: O_DIRECT is ignored */
 };
 
 static struct control *control;
@@ -108,7 +114,28 @@ ssize_t pwrite(int file, const void *data, size_t length, off_t at) {
     return fails_to_write(file) ? -1 : real_pwrite(file, data, length, at);
 }
 
-#ifdef __GLIBC__ /* the same function, by its name in programs built for large files */
+static int open_with(const char *path, int flags, va_list rest) {
+    mode_t mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, mode_t) : 0;
+    return openat(AT_FDCWD, path, control && atomic_load(&control->cache) ? flags & ~O_DIRECT : flags, mode);
+}
+
+int open(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    int file = open_with(path, flags, rest);
+    va_end(rest);
+    return file;
+}
+
+#ifdef __GLIBC__ /* the same functions, by their names in programs built for large files */
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    int file = open_with(path, flags | O_LARGEFILE, rest);
+    va_end(rest);
+    return file;
+}
+
 ssize_t pwrite64(int file, const void *data, size_t length, off64_t at) {
     return pwrite(file, data, length, (off_t)at);
 }

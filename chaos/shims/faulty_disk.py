@@ -12,8 +12,8 @@ from pathlib import Path
 VARIABLE = "PENSTOCK_FAULTY_DISK"
 SOURCE = Path(__file__).with_name("faulty_disk.c")
 FOREVER = 1 << 62
-_PASS, _FAIL, _DELAY_US, _CALLS, _FAILED, _DELAYED = range(6)
-_BYTES = 48
+_PASS, _FAIL, _DELAY_US, _CALLS, _FAILED, _DELAYED, _CACHE = range(7)
+_BYTES = 56
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +44,10 @@ class FaultyDisk:
     def delay(self, milliseconds: float) -> None:
         """Delay each sync."""
         self._fields[_DELAY_US] = int(milliseconds * 1000)
+
+    def use_cache(self) -> None:
+        """Let a power loss take direct writes too, unless they were synced. For files that are opened from now on."""
+        self._fields[_CACHE] = 1
 
     def heal(self) -> None:
         """Let all syncs succeed again, without delay."""

@@ -1,7 +1,7 @@
 """Deliberate bugs and the faults that bring each out: which load, what happens when.
 
 The bugs are those of the tables of the simulation (tests/simulation), built into real nodes or into the clients, and
-those of `broken_dropping`, `broken_groups` and `broken_members`.
+those of `broken_dropping`, `broken_groups`, `broken_members` and `broken_store`.
 Faults come by a schedule that is made for the bug, the same for every seed: a seed says what the clients do.
 
 With the rates here each shows in the first seed nearly always. Most bugs of the simulation's tables are not here, since
@@ -13,8 +13,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from penstock.chaos.disks import DiskKind
 from penstock.chaos.plan import Plan, Planned
-from penstock.chaos.scenario import DROPPING_LIMITS, GROUP_LIMITS, dropping
+from penstock.chaos.scenario import BULKY, DROPPING_LIMITS, GROUP_LIMITS, dropping
 from penstock.chaos.workload import ORDERS, Changers, EndWatchers, Members, Senders, TopicPlan, WorkloadOptions
 
 NODES = (1, 2, 3)
@@ -33,6 +34,7 @@ class Mutant:
     """Else in all nodes."""
     spare: int = 0
     limits: Mapping[str, int] = field(default_factory=dict)
+    disk: DiskKind = DiskKind.PLAIN
 
     @property
     def name(self) -> str:
@@ -112,6 +114,7 @@ KILL_AND_WAIT = _schedule(_fault(2, "kill-node", 0.5, 1), _fault(24, "kill-node"
 """Tombstones have the time to go: only while all replicas are there."""
 CUT_CONTROLLER = _schedule(*(_fault(2 + 9 * wave, "cut-node", 5, role="controller") for wave in range(2)))
 KILL_COORDINATORS = _schedule(*(_fault(at_s, "kill-coordinator", 3, group=0.0) for at_s in (7, 14)))
+LOSE_POWER = _schedule(*(_fault(at_s, "power-loss-all", 1) for at_s in (12, 26)))
 CALM = _schedule(_fault(20, "pause-all-briefly", 0.2))
 """What befalls members is enough."""
 
@@ -200,4 +203,5 @@ MUTANTS = (
     Mutant(("sessions never end",), CALM, KILLED, limits=GROUP_LIMITS),
     Mutant(("commits what was only handed out",), CALM, LEAVING, limits=GROUP_LIMITS),
     Mutant(("gives up what is being handled",), CALM, PROCESSING, limits=GROUP_LIMITS),
+    Mutant(("journal only written",), LOSE_POWER, BULKY, disk=DiskKind.EXT4),
 )

@@ -88,6 +88,7 @@ def _scenario(mutant: Mutant, of_members: Sequence[str]) -> Scenario:
         workload=replace(mutant.workload, members=members),
         spare=mutant.spare,
         limits=mutant.limits,
+        disk=mutant.disk,
         tail_s=1.0,
     )
 

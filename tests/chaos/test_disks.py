@@ -1,5 +1,6 @@
 """Disks of nodes: what a loss of power takes and what it leaves, full ones, damaged ones, and that nothing stays."""
 
+import contextlib
 import os
 import random
 import signal
@@ -14,6 +15,7 @@ from penstock.chaos.damage import PAGE_BYTES, Damage, damage
 from penstock.chaos.disks import DiskError, DiskKind, Disks, missing
 from penstock.chaos.mount_register import MountRegister, sweep
 from penstock.chaos.mounts import MountError, is_mounted
+from tests.storage.support import append, batch, new_log, new_store, settle
 
 BYTES = 32 << 20
 
@@ -210,3 +212,13 @@ def test_where_there_is_nothing_to_damage_it_is_said(tmp_path: Path) -> None:
         (disks.data_dir(1) / "data.mdb").write_bytes(bytes(8192))
         with pytest.raises(DiskError, match="nothing was ever written"):
             disks.damage(1, Damage.TRUNCATION, random.Random(1))
+
+
+def test_every_kind_of_a_real_stores_files_is_damaged(tmp_path: Path) -> None:
+    with Disks(tmp_path / "disks") as disks:
+        disks.prepare([1])
+        with contextlib.closing(new_store(disks.data_dir(1) / "store")) as store:
+            append(store, new_log(store), batch(0, value=b"v" * 100_000))
+            settle(store)
+        done = [disks.damage(1, Damage.BIT_FLIPS, random.Random(seed)) for seed in range(12)]
+        assert {each.path.name for each in done} == {"data.mdb", "journal", "000000000002.mdb"}

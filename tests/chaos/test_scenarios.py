@@ -4,6 +4,7 @@ Every run prints its seed and leaves its folder: pytest keeps the temporary fold
 """
 
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -44,6 +45,8 @@ def test_valid(name: str, tmp_path: Path) -> None:
         assert all(counts[f]["ok"] for f in ("group_commit", "handed", "group_released", "group_offset")), counts
     faults = document["measures"]["faults"]
     assert not [fault for fault in faults if fault["status"] == "failed"], tmp_path
+    if name == "quick-power" and any(fault["hit"] for fault in faults):
+        assert any(re.search(r"[1-9]\d* were segments", fault["evidence"] or "") for fault in faults), faults
     if name in {"quick-control", "quick-changes"}:
         records = document["measures"]["records"]
         assert records["unknown"] == records["failed"] == 0, records

@@ -14,14 +14,18 @@ from penstock.chaos.shims.faulty_disk import SOURCE, FaultyDisk, SyncCounts
 from penstock.chaos.shims.preload import Preload, Preloads
 
 CHILD = """
-import lmdb, os, sys
+import fcntl, lmdb, os, sys
 plain = os.open("plain", os.O_RDWR | os.O_CREAT)
 synchronous = os.open("synchronous", os.O_RDWR | os.O_CREAT | os.O_DSYNC)
 database = lmdb.open("database")
 def commit():
     with database.begin(write=True) as transaction:
         transaction.put(os.urandom(8), b"value")
+def open_direct():
+    if fcntl.fcntl(os.open("plain", os.O_RDWR | os.O_DIRECT), fcntl.F_GETFL) & os.O_DIRECT:
+        raise OSError("it is direct")
 work = {
+    "open direct": open_direct,
     "fsync": lambda: os.fsync(plain),
     "fdatasync": lambda: os.fdatasync(plain),
     "pwrite": lambda: os.pwrite(plain, b"x", 0),
@@ -94,6 +98,13 @@ def test_slow_syncs_are_counted_and_succeed(do: Do, disk: FaultyDisk) -> None:
     disk.heal()
     assert do("fsync") == "done"
     assert disk.counts().delayed == 3
+
+
+def test_a_disk_with_a_cache_has_no_direct_writes(do: Do, disk: FaultyDisk) -> None:
+    assert do("open direct") != "done"
+    disk.use_cache()
+    disk.heal()
+    assert do("open direct") == "done"
 
 
 def test_what_is_no_sync_never_fails(do: Do, disk: FaultyDisk) -> None:
