@@ -46,18 +46,16 @@ class Ballast:
         if not self.size_bytes:
             return True
         start = max(needed, self._allocated)
-        descriptor = os.open(self.file, os.O_RDWR | os.O_CLOEXEC)
         try:
             self._check_room(needed + self.size_bytes)
-            os.posix_fallocate(descriptor, start, needed + self.size_bytes - start)
+            with self.file.open("r+b", buffering=0) as file:
+                os.posix_fallocate(file.fileno(), start, needed + self.size_bytes - start)
         except OSError as error:
             if not self._failed:
                 _log.warning(
                     "cannot allocate the ballast of %s, will retry: %s; free space on the disk", self.file, error
                 )
             return False
-        finally:
-            os.close(descriptor)
         self._allocated = needed + self.size_bytes
         self._length = max(self._length, self._allocated)
         return True

@@ -46,6 +46,8 @@ def lock_directory(path: Path) -> int:
     Raises NotFormattedError, StoreLockedError, DamagedStoreError.
     """
     if not any((path / name).exists() for name in (DATA_FILE, LEGACY_FILE)):
+        if not all(_is_unused(path / name) for name in (JOURNAL_FILE, SEGMENTS) if (path / name).exists()):
+            raise damaged(f"{path / DATA_FILE} is missing")
         raise NotFormattedError(
             f"{path} holds no store; format it with `penstockd format` (if this node had data before, its disk is "
             "lost or not mounted: mount it, or use --join)"

@@ -49,7 +49,7 @@ from penstock.storage.meta_pages import (
     noted_commit,
     read_meta_page,
 )
-from penstock.storage.segment_files import SegmentFiles, sync_directory
+from penstock.storage.segment_files import SegmentFiles, is_shortage, sync_directory
 from penstock.storage.types import StoreIdentity
 
 DURABILITIES = ("commit", "interval", "os")
@@ -108,7 +108,11 @@ class Environment:
             closing.callback(os.close, self._lock)
             try:
                 self._open(closing, cluster_id, node_id)
+            except DamagedMetaPagesError as error:
+                raise damaged(str(error)) from error
             except lmdb.Error as error:
+                if is_shortage(error) and not isinstance(error, lmdb.MemoryError):  # that may be a damaged size
+                    raise StorageError(f"{path} cannot be opened: {error}") from error
                 raise damaged(f"{path} cannot be opened: {error}") from error
             self._closing = closing.pop_all()
 
@@ -137,7 +141,10 @@ class Environment:
         """Open and check DATA_FILE. Return its format."""
         file = self.path / DATA_FILE
         self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
-        commit = self._checked(lambda: read_meta_page(file).commit)
+        # Below level `commit`, a power loss may have left an older format with any meta pages; its data is lost anyway.
+        is_durable = self.options.durability == "commit"
+        if is_durable:
+            read_meta_page(file)
         readers = closing.enter_context(ExitStack())  # closed after LMDB
         self.lmdb = closing.enter_context(_open(self.path, self.options))
         self._page_bytes = int(self.lmdb.stat()["psize"])
@@ -148,22 +155,12 @@ class Environment:
             raise no_store(self.path) from error
         version = check_format(self)  # before opening other key spaces: a newer format may not have them
         note = _STATE_NOTE if version == FORMAT_VERSION else _LEGACY_NOTE
-        if commit is not None:
-            self._checked(lambda: check_commit_number(file, self._lock, commit, note))
+        if is_durable or version == FORMAT_VERSION:
+            check_commit_number(file, self._lock, read_meta_page(file).commit, note)
         self.identity = read_identity(self)
         check_identity(self, self.identity, cluster_id, node_id)
         self._allocate_readers(readers)
         return version
-
-    def _checked(self, check: Callable[[], int | None]) -> int | None:
-        """Check LMDB's meta pages.
-
-        Below level `commit` a power loss may have left mismatching ones in an older format; the data is lost anyway.
-        """
-        try:
-            return check() if self.options.durability == "commit" else None
-        except DamagedMetaPagesError as error:
-            raise damaged(str(error)) from error
 
     def _open_legacy(self) -> None:
         """Open the legacy file if the state store has named it. Whether a log still needs it, the store finds out."""

@@ -30,9 +30,14 @@ class JournalFile:
             self._buffer.madvise(mmap.MADV_HUGEPAGE)
         self._is_direct = direct
         try:
-            self._descriptor = self._open()
+            self._plain = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError as error:
             raise damaged(f"{path} is missing") from error
+        try:
+            self._descriptor = self._open()
+        except OSError:
+            os.close(self._plain)
+            raise
 
     def _open(self) -> int:
         try:
@@ -54,7 +59,8 @@ class JournalFile:
         """See journal.File."""
         try:
             begin = min(os.fstat(self._descriptor).st_size, zeros_from)
-            self._allocate(begin, length)
+            # Not direct: where the file system cannot allocate, the C library writes single bytes.
+            os.posix_fallocate(self._plain, begin, length - begin)
             if self._is_direct:
                 self._write(zeros_from, bytes(length - zeros_from))
         except OSError as error:
@@ -62,14 +68,6 @@ class JournalFile:
                 return False
             raise CommitFailedError(f"the disk failed a write to {self._path}: {error}") from error
         return True
-
-    def _allocate(self, begin: int, end: int) -> None:
-        """Use a descriptor that is not direct: where the file system cannot allocate, the C library writes bytes."""
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
-        try:
-            os.posix_fallocate(descriptor, begin, end - begin)
-        finally:
-            os.close(descriptor)
 
     def write(self, position: int, data: bytes) -> None:
         """See journal.File."""
@@ -108,3 +106,4 @@ class JournalFile:
     def close(self) -> None:
         """Close the file."""
         os.close(self._descriptor)
+        os.close(self._plain)

@@ -25,7 +25,7 @@ import lmdb
 from penstock.storage.blocks import Encoded
 from penstock.storage.errors import CommitFailedError, SegmentGoneError, SegmentRefusedError, StorageError
 from penstock.storage.layout import damaged
-from penstock.storage.meta_pages import EXISTING_FILE, NEW_FILE
+from penstock.storage.meta_pages import NEW_FILE, DamagedMetaPagesError, read_meta_page
 from penstock.storage.rows import STRUCTURE_ERRORS
 
 SLACK_BYTES = 1024 * 1024
@@ -33,9 +33,8 @@ SLACK_BYTES = 1024 * 1024
 _KEY = struct.Struct(">I")
 _NAME = re.compile(r"([0-9]{12,20})\.mdb")
 _LARGEST_PAGE = 64 * 1024
-_DAMAGE = (*STRUCTURE_ERRORS, lmdb.VersionMismatchError, lmdb.IncompatibleError)
-_SHORTAGES = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)))
-"""Errors that are not failures of the disk. lmdb gives only their text."""
+_DAMAGE = (*STRUCTURE_ERRORS, lmdb.VersionMismatchError, lmdb.IncompatibleError, DamagedMetaPagesError)
+_SHORTAGES = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOLCK)
 
 
 class SegmentFiles:
@@ -66,15 +65,14 @@ class SegmentFiles:
         try:
             with (
                 self._locked(segment, os.O_RDONLY, fcntl.LOCK_SH, length),
-                self._open(segment, 0, readonly=True, readahead=payloads, lib_version=EXISTING_FILE) as environment,
+                self._open(segment, 0, readonly=True, readahead=payloads) as environment,
+                environment.begin() as txn,
             ):
-                self._check_length(segment, environment)
-                with environment.begin() as txn:
-                    found = txn.get(_KEY.pack(2 * number)), txn.get(_KEY.pack(2 * number + 1)) if payloads else b""
+                found = txn.get(_KEY.pack(2 * number)), txn.get(_KEY.pack(2 * number + 1)) if payloads else b""
         except _DAMAGE as error:
             raise damaged(f"{self.file(segment)}: {error}") from error
         except (OSError, lmdb.Error) as error:
-            if any(text in str(error) for text in _SHORTAGES):
+            if is_shortage(error):
                 raise StorageError(f"cannot read {self.file(segment)}: {error}") from error
             raise damaged(f"{self.file(segment)} cannot be read: {error}") from error
         if found[0] is None or found[1] is None:
@@ -101,17 +99,16 @@ class SegmentFiles:
             raise damaged(f"{self.file(segment)}: {error}") from error
         except (OSError, lmdb.Error) as error:
             # LMDB reports a short write, as on a full disk, as EIO.
-            if any(text in str(error) for text in _SHORTAGES) or self._free_bytes() < SLACK_BYTES:
+            if is_shortage(error) or self._free_bytes() < SLACK_BYTES:
                 raise SegmentRefusedError(f"cannot write {self.file(segment)}: {error}") from error
             raise CommitFailedError(f"the disk failed a write to {self.file(segment)}: {error}") from error
 
     def _append(self, segment: int, length: int, blocks: Sequence[Encoded], map_bytes: int) -> None:
-        flags, version = (os.O_RDWR, EXISTING_FILE) if length else (os.O_RDWR | os.O_CREAT | os.O_EXCL, NEW_FILE)
+        flags = os.O_RDWR if length else os.O_RDWR | os.O_CREAT | os.O_EXCL
         with (
             self._locked(segment, flags, fcntl.LOCK_EX | fcntl.LOCK_NB, length) as descriptor,
-            self._open(segment, map_bytes, readahead=False, lib_version=version) as environment,
+            self._open(segment, map_bytes, readahead=False) as environment,
         ):
-            self._check_length(segment, environment)
             with environment.begin(write=True) as txn:
                 for block, *parts in blocks:
                     for key, part in enumerate(parts, 2 * block.number):
@@ -140,31 +137,45 @@ class SegmentFiles:
                 raise SegmentGoneError(segment) from error
             try:
                 fcntl.flock(descriptor, operation)
-                if (found := os.fstat(descriptor).st_size) < length:  # reading beyond the end would cause a SIGBUS
-                    raise damaged(f"{self.file(segment)} was cut short: it has {found} of {length} bytes")
+                if length:
+                    self._check(segment, os.fstat(descriptor).st_size, length)
                 yield descriptor
             finally:
                 os.close(descriptor)
 
     def _open(self, segment: int, map_bytes: int, **options: Any) -> Any:
         """Open LMDB, which maps at least the pages in use."""
-        file = str(self.file(segment))
+        options |= {"subdir": False, "lock": False, "create": False, "lib_version": NEW_FILE}
         try:
-            return lmdb.open(file, map_size=max(1, map_bytes), subdir=False, lock=False, create=False, **options)
+            return lmdb.open(str(self.file(segment)), map_size=max(1, map_bytes), **options)
         except lmdb.Error as error:
             if not self.file(segment).exists():  # another process has removed it since it was locked
                 raise SegmentGoneError(segment) from error
             raise
 
-    def _check_length(self, segment: int, environment: Any) -> None:
-        """Refuse a damaged meta page that names far more pages than there are."""
-        with contextlib.suppress(FileNotFoundError):
-            if _needed(environment) > self.file(segment).stat().st_size + SLACK_BYTES:
-                raise damaged(f"{self.file(segment)} is shorter than its pages")
+    def _check(self, segment: int, found: int, length: int) -> None:
+        """Check what LMDB relies on. It would read beyond the end, or call a damaged size a lack of memory.
+
+        After a crash, the last commit may be one that does not count, and the file may lack its last free pages.
+        """
+        file = self.file(segment)
+        if found < length:
+            raise damaged(f"{file} was cut short: it has {found} of {length} bytes")
+        try:
+            needed = read_meta_page(file).needed_bytes
+        except FileNotFoundError as error:
+            raise SegmentGoneError(segment) from error
+        if needed > found + SLACK_BYTES:
+            raise damaged(f"{file} is shorter than its pages")
 
     def _free_bytes(self) -> int:
         stats = os.statvfs(self.path)
         return stats.f_bavail * stats.f_frsize
+
+
+def is_shortage(error: Exception) -> bool:
+    """Whether space, descriptors or memory are lacking, and no file is to blame. lmdb gives only the error's text."""
+    return any(os.strerror(number) in str(error) for number in _SHORTAGES)
 
 
 def _needed(environment: Any) -> int:

@@ -1,7 +1,8 @@
-"""A program: damages copies of a store's data file, and reads each in a process of its own.
+"""A program: damages a file of copies of a store, and reads each in a process of its own.
 
     python -m tests.storage.damage_run SEED COUNT KIND [compact]
 
+KIND is done to the state store, or as `segment:KIND` or `journal:KIND` to those files.
 `compact`: a compact copy takes the store's place first. Prints one JSON object: how many reads gave the right answers,
 how many a DamagedStoreError, how many LMDB ended with the process, and each that did something else.
 """
@@ -18,11 +19,15 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from penstock.protocol.batch import ProducerStamp
 from penstock.storage import (
     Append,
     CheckpointHighWatermark,
+    Committer,
     DamagedStoreError,
+    Flush,
     Log,
     MoveStart,
     NotFormattedError,
@@ -30,8 +35,8 @@ from penstock.storage import (
     Store,
 )
 from penstock.storage.copying import compact
-from penstock.storage.directory import DATA_FILE, LOCK_FILE
-from tests.storage.support import append, batch, done, formatted, key, new_log, options
+from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, READERS_FILE, SEGMENTS
+from tests.storage.support import append, batch, done, formatted, key, new_log, options, settle, use_small_limits
 
 PAGE = 4096
 HEAD_BYTES = 152
@@ -47,27 +52,42 @@ PRODUCERS = 150
 
 
 def fill(path: Path) -> None:
-    """Some logs with batches within a page and over it, epochs, producers, times, a moved start."""
-    store = Store.open(formatted(path), options())
+    """Some logs with batches within a page and over it, epochs, producers, times, a moved start.
+
+    Most batches are in segments, some are inline, and the last ones are in the journal.
+    """
+    store = Store.open(formatted(path), options(durability="os", ballast_bytes=0))
+    tails = []
     for number in range(LOGS):
         log, end = new_log(store, number), 0
         for index in range(60):
             size = (30, 900, 5_000, 40_000)[(index + number) % 4]
             stamp = ProducerStamp(index % 7 + 1, 0, index // 7 * 2)
             new = batch(end, [index * 10, index * 10 + 5], epoch=index // 10, value=bytes([index]) * size, stamp=stamp)
-            append(store, log, new)
             end += 2
+            if index >= 56:
+                tails.append((log, new))
+                continue
+            append(store, log, new)
+            if index in (23, 47):
+                with pytest.MonkeyPatch.context() as patch:
+                    use_small_limits(patch)
+                    settle(store)
+        done(store, Flush(log))
         done(store, CheckpointHighWatermark(log, 80), RecordStart(bytes([number]) * 16))
     done(store, MoveStart(log, 9, 20))
     crowd = [batch(at, stamp=ProducerStamp(at, 0, 0)) for at in range(PRODUCERS)]
     log = new_log(store, LOGS)
-    done(store, Append(log, 0, tuple(crowd)), MoveStart(log, 0, PRODUCERS))
+    done(store, Append(log, 0, tuple(crowd)), MoveStart(log, 0, PRODUCERS), Flush(log))
+    for log, new in tails:
+        append(store, log, new, epoch=9)
+    Committer(store).sync()
     store.close()
 
 
 def answers(path: Path) -> list[object]:
     """All that a store says."""
-    with contextlib.closing(Store.open(path, options())) as store:
+    with contextlib.closing(Store.open(path, options(ballast_bytes=0))) as store:
         said: list[object] = [store.identity, store.start_ids(), sorted(log.key for log in store.logs())]
         for number in range(LOGS):
             log = store.log(key(number))
@@ -151,6 +171,15 @@ KINDS: dict[str, Callable[[bytearray, random.Random], str]] = {
 }
 
 
+FILES = {"": DATA_FILE, "segment": f"{SEGMENTS}/*", "journal": JOURNAL_FILE}
+
+
+def written(file: Path) -> bytes:
+    """The file without the pages of zeros at its end."""
+    data = file.read_bytes().rstrip(b"\0")
+    return data + bytes(-len(data) % PAGE)
+
+
 def answers_of_copy(path: Path) -> list[object]:
     """The same, after a compact copy took the store's place."""
     compact(path, options())
@@ -182,17 +211,20 @@ def main(seed: int, count: int, kind: str, ask: Callable[[Path], list[object]]) 
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "store"
         fill(path)
-        data = (path / DATA_FILE).read_bytes().rstrip(b"\0")
-        data += bytes(-len(data) % PAGE)
         expected = answers(path)
-        noted = (path / LOCK_FILE).read_bytes()
+        (path / READERS_FILE).unlink()
+        whole = {file: (written(file), file.stat().st_size) for file in path.rglob("*") if file.is_file()}
+        which, _, how = kind.rpartition(":")
+        targets = sorted(path.glob(FILES[which]))
         for _ in range(count):
-            copy = bytearray(data)
-            what = KINDS[kind](copy, chance)
-            (path / "lock.mdb").unlink(missing_ok=True)
-            (path / LOCK_FILE).write_bytes(noted)
-            with (path / DATA_FILE).open("r+b") as file:
-                file.write(copy)
+            target = chance.choice(targets)
+            copy = bytearray(whole[target][0])
+            what = f"{target.name}: {KINDS[how](copy, chance)}"
+            (path / READERS_FILE).unlink(missing_ok=True)
+            for file, (data, length) in whole.items():
+                with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT), "wb") as opened:
+                    opened.write(copy if file == target else data)
+                    opened.truncate(length)
             code = in_a_process(path, expected, ask)
             if code in {RIGHT, DAMAGED}:
                 tally["right" if code == RIGHT else "damaged"] += 1

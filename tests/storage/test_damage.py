@@ -1,9 +1,12 @@
-"""Bytes of the data file change under the store: reads give the right data or a DamagedStoreError, never other data.
+"""The files of a store change under it: reads give the right data or a DamagedStoreError, never other data.
 
 Now and then LMDB itself ends the process instead; nothing is served then, either.
 """
 
+import contextlib
 import json
+import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -13,22 +16,39 @@ import lmdb
 import pytest
 
 from penstock.protocol.batch import ProducerStamp
-from penstock.storage import DamagedStoreError, Log, LogDroppedError, RecordStart, StorageError, Store, Truncate
-from penstock.storage.directory import DATA_FILE
+from penstock.storage import (
+    Append,
+    Committer,
+    DamagedStoreError,
+    Flush,
+    Log,
+    LogBatch,
+    RecordStart,
+    StorageError,
+    Store,
+    Truncate,
+)
+from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, LOCK_FILE, SEGMENTS
+from penstock.storage.integrity import check_integrity
+from penstock.storage.journal import ALIGN
 from penstock.storage.layout import (
     LOCAL,
     producer_key,
     read_producer_key,
-    read_time_key,
     unpack_producer,
     unseal,
 )
-from tests.storage.support import append, batch, commit, done, new_log, new_store, options
+from penstock.storage.snapshots import Snapshots
+from tests.storage.damage_run import written
+from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle
 
 SEED = 7
 """Fixed, so that the suite is the same each time; other seeds: python -m tests.storage.damage_run SEED COUNT KIND."""
+LAST_PAGE_AT = 136
+"""Where the first meta page has the number of the last page, on a machine of 64 bits."""
 ROOT = Path(__file__).parents[2]
-KINDS = {"bit": 90, "head": 120, "structure": 90, "astray": 120, "zeros": 80, "sector": 40, "misplaced": 60}
+KINDS = {"bit": 48, "head": 80, "structure": 60, "astray": 80, "zeros": 48, "sector": 24, "misplaced": 40}
+KINDS |= {"segment:head": 80, "segment:structure": 48, "segment:misplaced": 24, "journal:bit": 24}
 MANY = pytest.mark.parametrize("share", [4, pytest.param(1, marks=pytest.mark.long)], ids=["some", "many"])
 """A quarter of these in the ordinary runs."""
 
@@ -50,19 +70,27 @@ def read_space(space: str, key: bytes, log: Log) -> object:
     """Read by way of a row."""
     if space == "producers":
         return log.producer(read_producer_key(key)[1])
-    if space == "times":
-        return log.find_timestamp(read_time_key(key)[1] + 1, log.state.log_end_offset)
+    if space == "partitions":  # a node has it in memory; a compaction reads it
+        with Snapshots(log._snapshots.environment).of(log.local) as snapshot:
+            return snapshot and snapshot.row
     return log.epochs() if space == "epochs" else log.read(0, log.state.log_end_offset, 2**30)
 
 
-@pytest.mark.parametrize("space", ["partitions", "batches", "epochs", "times", "producers"])
+def stored_log(store: Store) -> Log:
+    """A log of four batches with an epoch and a block each. The first two are in a segment, the others inline."""
+    log = new_log(store)
+    for index, size in enumerate((70_000, 70_000, 10, 10)):
+        stamp = ProducerStamp(1, 0, index)
+        append(store, log, batch(index, [index * 100], epoch=index, value=b"v" * size, stamp=stamp))
+        settle(store)
+    return log
+
+
+@pytest.mark.parametrize("space", ["partitions", "blocks", "inline", "segments", "epochs", "producers"])
 def test_every_row_is_under_a_checksum(tmp_path: Path, space: str) -> None:
     store = new_store(tmp_path / "store")
-    log = new_log(store)
-    for index in range(4):
-        stamp = ProducerStamp(1, 0, index)
-        append(store, log, batch(index, [index * 100], epoch=index, value=b"v" * 70_000, stamp=stamp))
-    rows = rows_of(store, space)
+    log = stored_log(store)
+    rows = [(key, row) for key, row in rows_of(store, space) if space != "segments" or any(key[4:])]  # of files
     assert rows
     for key, row in rows:
         for changed in flipped(row):
@@ -80,6 +108,7 @@ def test_identity_and_start_ids_are_under_a_checksum(tmp_path: Path) -> None:
     rows = rows_of(store, "store")
     store.close()
     assert {key for key, _ in rows} >= {b"format", b"cluster_id", b"node_id", b"store_id", b"start_ids", b"next_id"}
+    assert {key for key, _ in rows} >= {b"salt", b"journal"}
     for key, row in rows:
         for changed in flipped(row):
             raw_put(tmp_path / "store", key, changed)
@@ -114,10 +143,13 @@ def test_a_row_that_is_missing_shows(tmp_path: Path) -> None:
     log = new_log(store)
     for index in range(4):
         append(store, log, batch(index, epoch=index, stamp=ProducerStamp(index, 0, 0)))
-    local, data = LOCAL.pack(log.local), LOCAL.pack(log.local + 1)
+        settle(store)
+    data = LOCAL.pack(log.local + 1)
     for space, key in (
-        ("batches", data + (2).to_bytes(8)),
-        ("batches", data + (3).to_bytes(8)),
+        ("blocks", data + (0).to_bytes(8)),
+        ("blocks", data + (2).to_bytes(8)),
+        ("blocks", data + (3).to_bytes(8)),
+        ("inline", data + (2).to_bytes(8) + bytes(4)),
         ("epochs", data + (0).to_bytes(4)),
         ("epochs", data + (1).to_bytes(4)),
         ("epochs", data + (3).to_bytes(4)),
@@ -135,10 +167,6 @@ def test_a_row_that_is_missing_shows(tmp_path: Path) -> None:
                 log.replica_seed()
         put(store, space, key, row)
     assert len(log.read(0, 4, 2**20)) == 4
-    with store.environment.lmdb.begin(write=True) as txn:
-        txn.delete(local, db=store.environment.db["partitions"])
-    with pytest.raises(LogDroppedError):
-        log.read(0, 4, 2**20)
     store.close()
 
 
@@ -146,8 +174,10 @@ def test_a_producer_that_does_not_know_a_batch_that_is_cut_shows(tmp_path: Path)
     store = new_store(tmp_path / "store")
     log = new_log(store)
     append(store, log, batch(0, stamp=ProducerStamp(1, 0, 0)))
+    settle(store)
     key, earlier = rows_of(store, "producers")[0]
     append(store, log, batch(1, stamp=ProducerStamp(1, 0, 1)))
+    settle(store)
     put(store, "producers", key, earlier)
     store.remember_producers({(log.local + 1, 1): unpack_producer(unseal(key, earlier))})
     with pytest.raises(DamagedStoreError, match="offset 1 of producer 1"):
@@ -160,35 +190,169 @@ def put(store: Store, space: str, key: bytes, row: bytes) -> None:
         txn.put(key, row, db=store.environment.db[space])
 
 
-def test_a_data_file_of_an_earlier_commit_is_refused(tmp_path: Path) -> None:
-    """It has all that it says, and not all that was acknowledged."""
-    file = tmp_path / "store" / DATA_FILE
-    store = new_store(tmp_path / "store")
+@pytest.mark.parametrize("durability", ["commit", "interval", "os"])
+def test_a_state_store_of_an_earlier_commit_is_refused(tmp_path: Path, durability: str) -> None:
+    """It has all that it says, and not all that was acknowledged. Its commits are durable at every level."""
+    file, chosen = tmp_path / "store" / DATA_FILE, options(durability=durability, ballast_bytes=0)
+    store = new_store(tmp_path / "store", durability=durability, ballast_bytes=0)
     log = new_log(store)
-    append(store, log, batch(0))
-    earlier = file.read_bytes()
-    append(store, log, batch(1))
+    earlier = written(file)
+    done(store, Append(log, 0, (batch(0),)), Flush(log))
     store.close()
-    latest = file.read_bytes()
-    file.write_bytes(earlier)
+    latest = written(file)
+    restore(file, earlier)
     with pytest.raises(DamagedStoreError, match=r"there was a commit.*format --join"):
-        Store.open(tmp_path / "store", options())
-    file.write_bytes(latest)
-    Store.open(tmp_path / "store", options()).close()
+        Store.open(tmp_path / "store", chosen)
+    restore(file, latest)
+    Store.open(tmp_path / "store", chosen).close()
+
+
+def restore(file: Path, content: bytes | bytearray) -> None:
+    length = file.stat().st_size
+    file.write_bytes(content)
+    os.truncate(file, length)
 
 
 @pytest.mark.parametrize("durability", ["interval", "os"])
-def test_below_commit_a_store_may_go_back(tmp_path: Path, durability: str) -> None:
-    """Its commits are not durable: a loss of power takes some, and the controller is told."""
-    file = tmp_path / "store" / DATA_FILE
+def test_below_commit_the_journal_may_go_back_to_its_last_sync(tmp_path: Path, durability: str) -> None:
+    """Its groups are not durable: a loss of power takes some, and the controller is told."""
+    file = tmp_path / "store" / JOURNAL_FILE
     store = new_store(tmp_path / "store", durability=durability)
     log = new_log(store)
-    earlier = file.read_bytes()
     append(store, log, batch(0))
+    Committer(store).sync()
+    earlier = file.read_bytes()
+    append(store, log, batch(1))
     store.close()
     file.write_bytes(earlier)
     for now in (durability, "commit"):
-        Store.open(tmp_path / "store", options(durability=now)).close()
+        assert batches_of(tmp_path / "store", durability=now) == [batch(0)]
+
+
+def batches_of(path: Path, **changes: object) -> list[LogBatch]:
+    with contextlib.closing(Store.open(path, options(ballast_bytes=0, **changes))) as store:
+        return [each for log in store.logs() for each in log.read(0, log.state.log_end_offset, 2**30)]
+
+
+# ---- whole files
+
+FIRST, SECOND = f"{SEGMENTS}/000000000002.mdb", f"{SEGMENTS}/000000000003.mdb"
+
+
+def grow(store: Store, value: bytes) -> None:
+    """Give each of two logs a block in a segment, and a batch in the journal."""
+    logs = [new_log(store, number) for number in (1, 2)]
+    for log in logs:
+        append(store, log, batch(log.state.log_end_offset, value=(value + bytes([log.local])) * 40_000))
+        settle(store)
+    for log in logs:
+        append(store, log, batch(log.state.log_end_offset, value=value))
+
+
+@pytest.fixture(scope="module")
+def stores(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with the stores `own`, `older`, which is a copy from before, and `other`, which has the same shape."""
+    folder = tmp_path_factory.mktemp("stores")
+    for name, value in (("other", b"b"), ("own", b"a")):
+        with contextlib.closing(new_store(folder / name, ballast_bytes=0)) as store:
+            grow(store, value)
+            if name == "own":
+                copy(folder / name, folder / "older")
+            grow(store, value)
+    return folder
+
+
+def copy(source: Path, target: Path) -> None:
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
+
+
+@pytest.fixture
+def own(stores: Path, tmp_path: Path) -> Path:
+    copy(stores / "own", tmp_path / "own")
+    return tmp_path / "own"
+
+
+@pytest.mark.parametrize("name", [DATA_FILE, JOURNAL_FILE, SEGMENTS, FIRST])
+def test_a_missing_file_is_noticed_at_the_start(own: Path, name: str) -> None:
+    (own / name).rename(own.parent / "away")
+    with pytest.raises(DamagedStoreError, match=r"is missing.*format --join"):
+        Store.open(own, options())
+    (own.parent / "away").rename(own / name)
+    assert len(batches_of(own)) == 8
+
+
+@pytest.mark.parametrize("name", [JOURNAL_FILE, FIRST])
+@pytest.mark.parametrize("share", [0, 0.5, 0.8])
+def test_a_file_that_was_cut_short_is_noticed_at_the_start(own: Path, name: str, share: float) -> None:
+    os.truncate(own / name, int(share * len(written(own / name))))
+    with pytest.raises(DamagedStoreError, match="format --join"):
+        Store.open(own, options())
+
+
+@pytest.mark.parametrize("name", [DATA_FILE, JOURNAL_FILE, FIRST])
+@pytest.mark.parametrize("source", ["older", "other"])
+def test_an_older_file_or_one_of_another_store_is_noticed(stores: Path, own: Path, source: str, name: str) -> None:
+    length = (own / name).stat().st_size
+    copy(stores / source / name, own / name)
+    os.truncate(own / name, max(length, (own / name).stat().st_size))  # the length alone shall not tell
+    with pytest.raises(DamagedStoreError, match="format --join"):
+        batches_of(own)
+
+
+def test_an_older_state_store_costs_no_segment_when_it_is_refused(stores: Path, own: Path) -> None:
+    (own / DATA_FILE).rename(own.parent / "away")
+    copy(stores / "older" / DATA_FILE, own / DATA_FILE)
+    with pytest.raises(DamagedStoreError):
+        Store.open(own, options())
+    (own.parent / "away").rename(own / DATA_FILE)
+    assert batches_of(own) == batches_of(stores / "own")
+
+
+RUNNING: dict[str, Callable[[Path], object]] = {
+    "missing": lambda path: (path / FIRST).unlink(),
+    "cut short": lambda path: os.truncate(path / FIRST, 3 * ALIGN),
+    "empty": lambda path: os.truncate(path / FIRST, 0),
+    "another segment": lambda path: shutil.copy(path / SECOND, path / FIRST),
+    "noise": lambda path: (path / FIRST).write_bytes(b"noise" * 100_000),
+}
+
+
+@pytest.mark.parametrize("how", RUNNING)
+def test_a_segment_that_is_damaged_under_a_running_store(own: Path, how: str) -> None:
+    with contextlib.closing(Store.open(own, options(ballast_bytes=0))) as store:
+        told: list[DamagedStoreError] = []
+        store.on_damage(told.append)
+        RUNNING[how](own)
+        with pytest.raises(DamagedStoreError, match="format --join") as raised:
+            store.logs()[0].read(0, 1, 1)
+        assert told == [raised.value]
+        with pytest.raises(DamagedStoreError):
+            check_integrity(store)
+
+
+@pytest.mark.parametrize("bit", [12, 24, 40, 50, 63])
+def test_a_segment_that_claims_a_huge_size_is_damage_and_no_lack_of_memory(own: Path, bit: int) -> None:
+    content = bytearray((own / FIRST).read_bytes())
+    content[LAST_PAGE_AT + bit // 8] ^= 1 << bit % 8
+    (own / FIRST).write_bytes(content)
+    with pytest.raises(DamagedStoreError, match="shorter than its pages"):
+        batches_of(own)
+
+
+@pytest.mark.parametrize("group", [-2, -1], ids=["before a later one", "the last"])
+@pytest.mark.parametrize("noted", [True, False], ids=["noted", "after a loss of power"])
+def test_only_a_last_group_that_nobody_calls_synced_may_be_torn(own: Path, group: int, *, noted: bool) -> None:
+    whole = batches_of(own)
+    content = bytearray(written(own / JOURNAL_FILE))
+    content[group * ALIGN + 100] ^= 1
+    restore(own / JOURNAL_FILE, content)
+    if not noted:
+        (own / LOCK_FILE).unlink()
+    if noted or group == -2:
+        with pytest.raises(DamagedStoreError, match=r"missing in the journal.*format --join"):
+            batches_of(own)
+    else:
+        assert batches_of(own) == whole[:-1]
 
 
 READS: dict[str, Callable[[Log], object]] = {
@@ -203,11 +367,8 @@ READS: dict[str, Callable[[Log], object]] = {
 @pytest.mark.parametrize("read", READS)
 def test_who_owns_the_store_is_told_of_damage_that_any_read_finds(tmp_path: Path, read: str) -> None:
     store = new_store(tmp_path / "store")
-    log = new_log(store)
-    for index in range(4):
-        stamp = ProducerStamp(1, 0, index)
-        append(store, log, batch(index, [index * 100], epoch=index, value=b"v" * 70_000, stamp=stamp))
-    for space in ("batches", "times", "producers", "epochs"):
+    log = stored_log(store)
+    for space in ("blocks", "producers", "epochs"):
         for key, row in rows_of(store, space):
             put(store, space, key, row[:-1] + bytes([row[-1] ^ 1]))
     told: list[DamagedStoreError] = []

@@ -12,6 +12,7 @@ import pytest
 from penstock.storage import (
     Append,
     DamagedStoreError,
+    Flush,
     ForeignStoreError,
     NewerFormatError,
     NotFormattedError,
@@ -22,7 +23,8 @@ from penstock.storage import (
     StoreOptions,
     Truncate,
 )
-from penstock.storage import env as env_module
+from penstock.storage import directory as directory_module
+from penstock.storage import rows as rows_module
 from penstock.storage.ballast import AHEAD_BYTES
 from penstock.storage.directory import DATA_FILE
 from penstock.storage.layout import FIRST_FORMAT, FORMAT_VERSION, LOCAL, seal
@@ -30,12 +32,12 @@ from tests.storage.support import CLUSTER, NODE, append, batch, done, formatted,
 from tests.storage.test_damage import raw_put
 
 TEXT = "the text of somebody else"
+STEPS = 20
 
 
 def files(path: Path) -> dict[str, bytes]:
-    return {
-        entry.name: entry.read_bytes() for entry in path.iterdir() if entry.name not in {"lock.mdb", "penstock.lock"}
-    }
+    found = (entry for entry in path.rglob("*") if entry.is_file() and entry.name not in {"lock.mdb", "penstock.lock"})
+    return {entry.name: entry.read_bytes() for entry in found}
 
 
 @pytest.mark.parametrize("exists", [True, False])
@@ -123,6 +125,7 @@ def test_file_cut_short(tmp_path: Path) -> None:
     log = new_log(store)
     for index in range(4):
         append(store, log, batch(index, value=b"v" * 500_000))
+    done(store, Flush(log))
     pages = (store.environment.lmdb.info()["last_pgno"] + 1) * 4096
     store.close()
     data = (tmp_path / "store" / DATA_FILE).read_bytes()
@@ -153,10 +156,11 @@ def test_pages_at_the_end_that_were_never_written_are_no_cut(tmp_path: Path) -> 
 
 
 def test_the_file_stays_ahead_of_its_pages(tmp_path: Path) -> None:
-    store = new_store(tmp_path / "store")
+    store = new_store(tmp_path / "store", ballast_bytes=0)
     log = new_log(store)
     for index in range(5):
         append(store, log, batch(index, value=b"v" * (AHEAD_BYTES // 4)))
+        done(store, Flush(log))
         pages = (store.environment.lmdb.info()["last_pgno"] + 1) * 4096
         assert (tmp_path / "store" / DATA_FILE).stat().st_size >= pages + AHEAD_BYTES // 2
     assert store.environment.disk_bytes() < 2 * 5 * AHEAD_BYTES // 4  # a hole takes no room
@@ -204,7 +208,7 @@ class Crash(BaseException):
     """The process is gone."""
 
 
-@pytest.mark.parametrize("step", range(20))
+@pytest.mark.parametrize("step", range(STEPS))
 def test_a_crash_while_formatting_leaves_nothing_or_a_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
@@ -222,14 +226,15 @@ def test_a_crash_while_formatting_leaves_nothing_or_a_store(
         return call
 
     with monkeypatch.context() as patch:
-        for name in ("mkdir", "unlink", "rename", "iterdir"):
+        for name in ("mkdir", "unlink", "rename", "iterdir", "touch"):
             patch.setattr(Path, name, doomed(getattr(Path, name)))
-        patch.setattr(env_module, "_sync_directory", doomed(env_module._sync_directory))
-        patch.setattr(env_module, "_open", doomed(env_module._open))
+        patch.setattr(directory_module, "sync_directory", doomed(directory_module.sync_directory))
+        patch.setattr(lmdb, "open", doomed(lmdb.open))
         patch.setattr(os, "truncate", doomed(os.truncate))
-        patch.setattr(env_module, "seal", doomed(seal))
+        patch.setattr(rows_module, "seal", doomed(seal))
         with contextlib.suppress(Crash):
             Store.format(path, cluster_id=CLUSTER, node_id=NODE)
+    assert step < STEPS - 1 or calls <= step, "the last one must not crash"
     if (path / DATA_FILE).exists():
         with pytest.raises(StorageError, match="formatted already"):
             Store.format(path, cluster_id=CLUSTER, node_id=NODE)

@@ -1,0 +1,145 @@
+"""Segments on a real disk: after crashes, beside other processes, and without file descriptors."""
+
+import contextlib
+import fcntl
+import os
+import resource
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from penstock.storage import Committer, DamagedStoreError, StorageError, Store, Truncate
+from penstock.storage.blocks import INLINE, Block, Encoded
+from penstock.storage.errors import SegmentGoneError
+from penstock.storage.integrity import check_integrity
+from penstock.storage.segment_files import SegmentFiles
+from tests.storage.support import append, batch, done, error_of, formatted, new_log, new_store, options, settle
+
+PAGE = 4096
+LARGE = b"v" * 100_000
+"""Enough for a segment."""
+
+
+def block(number: int, size: int = 10_000) -> Encoded:
+    heads, payloads = b"heads %d" % number, bytes([number]) * size
+    return Encoded(Block(0, 0, number=number, heads_bytes=len(heads), payload_bytes=size), heads, payloads)
+
+
+def test_blocks_are_read_by_number_and_no_file_stays_open(tmp_path: Path) -> None:
+    segments, length = SegmentFiles(tmp_path), 0
+    written = [block(number, size) for number, size in enumerate((0, 1, PAGE, 3_000_000, 5))]
+    for each in written:
+        length = segments.append(2, length, [each])
+    assert segments.lengths() == {2: length}
+    for number, (_, heads, payloads) in enumerate(written):
+        assert segments.read(2, length, number, payloads=True) == (heads, payloads)
+        assert segments.read(2, length, number, payloads=False) == (heads, b"")
+    assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+    assert not [link for link in Path("/proc/self/fd").iterdir() if link.resolve().parent == tmp_path]
+    with pytest.raises(DamagedStoreError, match="lacks its block 5"):
+        segments.read(2, length, 5, payloads=False)
+    with pytest.raises(DamagedStoreError, match="did not write"):
+        segments.append(2, length, [block(4)])
+    segments.remove(2)
+    with pytest.raises(SegmentGoneError):
+        segments.read(2, length, 0, payloads=False)
+    with pytest.raises(SegmentGoneError):
+        segments.append(2, length, [block(5)])
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_an_append_that_a_crash_interrupts_harms_no_earlier_block(tmp_path: Path) -> None:
+    """LMDB writes its pages in any order, also into free ones in the middle, then syncs, then writes a meta page."""
+    segments, length = SegmentFiles(tmp_path), 0
+    for number in range(6):
+        length = segments.append(2, length, [block(number)])
+    file = segments.file(2)
+    before = file.read_bytes()
+    segments.append(2, length, [block(6)])
+    after = file.read_bytes()
+    reused = [at for at in range(2 * PAGE, length, PAGE) if before[at : at + PAGE] != after[at : at + PAGE]]
+    assert reused
+    torn = [before[:at] + b"\xff" * PAGE + before[at + PAGE :] for at in reused]
+    for content in (*torn, before[: 2 * PAGE] + after[2 * PAGE : -100], after):
+        file.write_bytes(content)
+        for number in range(6):
+            assert segments.read(2, length, number, payloads=True) == block(number)[1:]
+
+
+def test_a_segment_that_another_process_reads_is_not_appended_to(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path, ballast_bytes=0)) as store:
+        log, segments = new_log(store), store.environment.segments
+        append(store, log, batch(0, value=LARGE))
+        settle(store)
+        with segments.file(2).open("rb") as reader:
+            fcntl.flock(reader, fcntl.LOCK_SH)
+            before = reader.read()
+            append(store, log, batch(1, value=LARGE))
+            settle(store)
+            assert (log.local + 1, INLINE) in store.segments.rows
+            assert log.read(0, 2, 2**20) == [batch(0, value=LARGE), batch(1, value=LARGE)]
+        Committer(store).update_room()
+        settle(store)
+        assert (segments.file(2).read_bytes(), sorted(segments.lengths())) == (before, [2, 3])
+        check_integrity(store)
+
+
+@contextlib.contextmanager
+def descriptors_left(count: int) -> Iterator[None]:
+    limits, taken = resource.getrlimit(resource.RLIMIT_NOFILE), []
+    highest = max(int(entry.name) for entry in Path("/proc/self/fd").iterdir())
+    resource.setrlimit(resource.RLIMIT_NOFILE, (highest + 20, limits[1]))
+    try:
+        with contextlib.suppress(OSError):
+            while True:
+                taken.append(os.open(os.devnull, os.O_RDONLY))
+        for _ in range(count):
+            os.close(taken.pop())
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        for descriptor in taken:
+            os.close(descriptor)
+
+
+@pytest.mark.parametrize("left", range(3))
+def test_a_lack_of_descriptors_is_neither_damage_nor_a_loss(tmp_path: Path, left: int) -> None:
+    """The journal, the state store and its ballast grow meanwhile, and checkpoints cannot write their segments."""
+    sent = [batch(at, value=LARGE) for at in range(12)]
+    with contextlib.closing(new_store(tmp_path, ballast_bytes=2**16, journal_bytes=2**19)) as store:
+        log, committer, told = new_log(store), Committer(store), list[DamagedStoreError]()
+        store.on_damage(told.append)
+        append(store, log, *sent[:2])
+        settle(store)
+        with descriptors_left(left):
+            for each in sent[2:]:
+                append(store, log, each)
+                committer.update_room()
+                committer.sweep()
+            if left < 2:
+                with pytest.raises(StorageError, match="Too many open files") as raised:
+                    log.read(0, 1, 1)
+                assert type(raised.value) is StorageError
+                assert error_of(store, Truncate(log, 0, 1)) is not None
+        assert (log.read(0, 12, 2**30), told) == (sent, [])
+        committer.update_room()
+        settle(store)
+        assert (log.local + 1, INLINE) not in store.segments.rows
+        assert store.environment.segments.lengths() == store.segments.files()
+        done(store, Truncate(log, 0, 11))
+    with contextlib.closing(Store.open(tmp_path, options(ballast_bytes=0))) as store:
+        assert store.logs()[0].read(0, 11, 2**30) == sent[:11]
+
+
+def test_a_start_without_enough_descriptors_is_no_damage(tmp_path: Path) -> None:
+    formatted(tmp_path)
+    refusals = []
+    for left in range(12):
+        try:
+            with descriptors_left(left):
+                Store.open(tmp_path, options(ballast_bytes=0)).close()
+        except (StorageError, OSError) as error:
+            refusals.append(str(error))
+    assert 0 < len(refusals) < 12
+    assert [text for text in refusals if "damaged" in text or "Too many open files" not in text] == []
