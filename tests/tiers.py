@@ -129,6 +129,7 @@ LONG = (
     "storage/test_compactor.py",
     "storage/test_copying.py",
     "storage/test_damage.py",
+    "storage/test_durability.py",
     "storage/test_errors.py",
     "storage/test_garbage.py",
     "storage/test_layout.py",

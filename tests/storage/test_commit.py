@@ -22,7 +22,8 @@ from penstock.storage import (
     Store,
     Truncate,
 )
-from tests.storage.support import append, batch, commit, done, key, new_log, new_store
+from penstock.storage.integrity import row_counts
+from tests.storage.support import append, batch, commit, done, key, new_log, new_store, settle
 
 
 @pytest.fixture
@@ -118,6 +119,7 @@ def test_expiry_looks_at_all_in_turn(store: Store, monkeypatch: pytest.MonkeyPat
     log = new_log(store)
     new = [batch(at, stamp=ProducerStamp(at, 0, 0), append_time_ms=at) for at in range(10)]
     append(store, log, *new)
+    settle(store)
     known = []
     for _ in range(4):
         done(store, ExpireProducers(before_ms=8))
@@ -136,15 +138,13 @@ def test_start_ids_are_bounded_and_of_one_size(store: Store, monkeypatch: pytest
     assert store.start_ids() == tuple(ids[2:])
 
 
-@pytest.mark.parametrize(("name", "limit", "expected"), [("SWEEP_ROWS", 4, 4), ("SWEEP_BYTES", 30_000, 2)])
-def test_a_sweep_deletes_a_bounded_part(
-    store: Store, monkeypatch: pytest.MonkeyPatch, name: str, limit: int, expected: int
-) -> None:
-    monkeypatch.setattr(f"penstock.storage.commit.{name}", limit)
+def test_a_sweep_deletes_a_bounded_part(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.storage.commit.SWEEP_ROWS", 4)
     log = new_log(store)
-    append(store, log, *(batch(at, value=b"v" * 10_000) for at in range(10)))
+    for at in range(10):
+        append(store, log, batch(at))
+        settle(store)
+    assert row_counts(store)["blocks"] == 10
     done(store, DropLog(log.key))
     assert Committer(store).sweep()
-    with store.environment.begin() as txn:
-        left = txn.stat(store.environment.db["batches"])["entries"]
-    assert left in {10 - expected, 10 - expected - 1}
+    assert row_counts(store)["blocks"] in {6, 7}

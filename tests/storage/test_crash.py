@@ -1,4 +1,4 @@
-"""kill -9 in the middle of committing rounds: every acknowledged round is there, and the store is whole."""
+"""kill -9 in the middle of commits and checkpoints: every acknowledged round is there, and the store is whole."""
 
 import contextlib
 import random
@@ -9,14 +9,15 @@ from pathlib import Path
 
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.batch import read as read_records
-from penstock.storage import Store
+from penstock.storage import Committer, Store
+from penstock.storage.integrity import check_integrity
 from penstock.storage.producers import ProducerBatch
 from penstock.v1 import record_pb2
 from tests.storage.crash_run import LOGS
 from tests.storage.support import append, batch, formatted, key, options
 
 ROOT = Path(__file__).parents[2]
-KILLS = 6
+KILLS = 5
 
 
 def run_until_killed(path: Path, rounds: int) -> list[int]:
@@ -24,13 +25,13 @@ def run_until_killed(path: Path, rounds: int) -> list[int]:
     command = [sys.executable, "-m", "tests.storage.crash_run", str(path)]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        for _ in range(rounds):
-            assert process.stdout.readline(), "the program ended by itself"
+        lines = [process.stdout.readline() for _ in range(rounds)]
+        assert all(lines), "the program ended by itself"
         process.send_signal(signal.SIGKILL)
         rest = process.stdout.read()
         assert process.wait() == -signal.SIGKILL
-    whole = [line for line in rest.splitlines(keepends=True) if line.endswith("\n")]
-    return [int(end) for end in whole[-1].split()] if whole else []
+    whole = [line for line in lines + rest.splitlines(keepends=True) if line.endswith("\n")]
+    return [int(end) for end in whole[-1].split()]
 
 
 def test_kill_9_loses_no_acknowledged_round(tmp_path: Path) -> None:
@@ -40,9 +41,13 @@ def test_kill_9_loses_no_acknowledged_round(tmp_path: Path) -> None:
     chance = random.Random(seed)
     for _ in range(KILLS):
         acknowledged = run_until_killed(path, chance.randrange(5, 60))
-        with contextlib.closing(Store.open(path, options())) as store:
+        with contextlib.closing(Store.open(path, options(journal_bytes=256 * 1024, ballast_bytes=0))) as store:
+            check_integrity(store)
             for number in range(LOGS):
-                check_log(store, number, acknowledged[number] if acknowledged else 0)
+                check_log(store, number, acknowledged[number])
+            Committer(store).sweep()
+            assert store.environment.segments.lengths().keys() == store.segments.files().keys()
+    assert store.segments.files()
 
 
 def check_log(store: Store, number: int, acknowledged: int) -> None:

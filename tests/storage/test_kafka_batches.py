@@ -1,4 +1,4 @@
-"""Kafka's batches in a store: kept as they came, found by time, and in a format of their own."""
+"""Kafka's batches in a store: kept as they came, and found by time."""
 
 import contextlib
 from collections.abc import Iterator
@@ -7,12 +7,10 @@ from pathlib import Path
 import pytest
 
 from penstock.protocol.batch import ProducerStamp
-from penstock.storage import Append, Log, Store, Truncate
-from penstock.storage.copying import compact
+from penstock.storage import Append, Store, Truncate
 from penstock.storage.integrity import check_integrity
-from penstock.storage.layout import FIRST_FORMAT, KAFKA_FORMAT, TRANSACTION_FORMAT
 from penstock.v1 import common_pb2
-from tests.storage.support import as_kafka, batch, done, new_log, new_store, options
+from tests.storage.support import as_kafka, batch, done, new_log, new_store, options, settle
 
 APPEND = common_pb2.TIMESTAMP_TYPE_APPEND
 
@@ -58,35 +56,14 @@ def test_a_record_is_found_by_its_time(store: Store, timestamp_type: int) -> Non
         assert log.find_offset(offset, 12) == other.find_offset(offset, 12)
 
 
-def test_the_first_one_raises_the_format_of_the_store(tmp_path: Path) -> None:
-    path = tmp_path / "store"
-
-    def reopened() -> tuple[Store, Log]:
-        store = Store.open(path, options())
-        return store, store.logs()[0]
-
-    with contextlib.closing(new_store(path)) as store:
-        done(store, Append(new_log(store), 0, (batch(0),)))
-        assert store.environment.format == FIRST_FORMAT
-    store, log = reopened()
-    with contextlib.closing(store):
-        assert store.environment.format == FIRST_FORMAT, "earlier versions read it"
-        done(store, Append(log, 0, (as_kafka(batch(1)),)))
-        assert store.environment.format == KAFKA_FORMAT
-    store, log = reopened()
-    with contextlib.closing(store):
-        assert store.environment.format == KAFKA_FORMAT
-        sent = as_kafka(batch(2, stamp=ProducerStamp(7, 0, 0), transactional=True))
-        done(store, Append(log, 0, (sent,)))
+@pytest.mark.parametrize("settled", [False, True], ids=["from the journal", "from a block"])
+def test_they_and_their_transactions_are_there_after_a_restart(tmp_path: Path, *, settled: bool) -> None:
+    sent = (batch(0), as_kafka(batch(1)), as_kafka(batch(2, stamp=ProducerStamp(7, 0, 0), transactional=True)))
+    with contextlib.closing(new_store(tmp_path)) as store:
+        done(store, Append(new_log(store), 0, sent))
+        if settled:
+            settle(store)
+    with contextlib.closing(Store.open(tmp_path, options())) as store:
+        (log,) = store.logs()
         assert [found.producer_id for found in log.open_transactions()] == [7]
-        assert log.read(1, 3, 2**20) == [as_kafka(batch(1)), sent]
-    compact(path, options())
-
-
-def test_a_store_with_transactions_gets_it_too(store: Store) -> None:
-    log = new_log(store)
-    done(store, Append(log, 0, (batch(0, stamp=ProducerStamp(7, 0, 0), transactional=True),)))
-    assert store.environment.format == TRANSACTION_FORMAT
-    done(store, Append(log, 0, (as_kafka(batch(1)),)))
-    assert store.environment.format == KAFKA_FORMAT
-    assert [found.producer_id for found in log.open_transactions()] == [7]
+        assert tuple(log.read(0, 3, 2**20)) == sent

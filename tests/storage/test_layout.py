@@ -29,7 +29,7 @@ open_transactions = st.lists(
 ).map(lambda found: {one.producer_id: one for one in found})
 states = st.builds(LogState, i64, i64, i64, i32, i32, u64, i64, u64, i64, i64)
 keys = st.builds(PartitionKey, st.binary(min_size=16, max_size=16), u32)
-rows = st.builds(LogRow, keys, u32, states, u64, i64, u64, i64, u32, open_transactions)
+rows = st.builds(LogRow, keys, u32, states, u64, i64, u32, open_transactions)
 
 
 @given(u32, batches, u64, undo)
@@ -59,9 +59,9 @@ def test_a_changed_bit_of_a_batch_shows(local: int, batch: LogBatch, undo: bytes
         layout.unpack_batch(key, memoryview(row)[:-1])
 
 
-@given(rows)
-def test_logs(row: LogRow) -> None:
-    assert layout.unpack_log(layout.pack_log(row)) == row
+@given(rows, u64)
+def test_logs(row: LogRow, group: int) -> None:
+    assert layout.unpack_log(layout.pack_log(row, group)) == (row, group)
 
 
 @given(producers)
@@ -97,7 +97,8 @@ def test_a_row_that_seems_to_reach_out_of_the_file_is_not_read() -> None:
 
 PAIRS: list[tuple[Any, Any, Any]] = [
     (layout.offset_key, st.tuples(u32, offset), None),
-    (layout.time_key, st.tuples(u32, i64, offset), layout.read_time_key),
+    (layout.expiry_key, st.tuples(i64, u32, i64), layout.read_expiry_key),
+    (layout.abort_key, st.tuples(u32, offset, i64), layout.read_abort_key),
     (layout.producer_key, st.tuples(u32, i64), layout.read_producer_key),
 ]
 

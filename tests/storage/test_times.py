@@ -4,18 +4,22 @@ import contextlib
 import random
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from penstock.protocol.batch import crc_of
 from penstock.protocol.batch import read as read_records
-from penstock.storage import Append, Log, LogBatch, MoveStart, Store, Truncate, layout
-from penstock.storage import log as log_module
-from penstock.storage.layout import INDEX_BYTES
+from penstock.storage import Append, Log, LogBatch, MoveStart, Store, Truncate
 from penstock.v1 import record_pb2
-from tests.storage.support import batch, commit, done, new_log, new_store
+from tests.storage.support import batch, commit, done, new_log, new_store, settle, use_small_limits
 
 ENDLESS = 2**40
+
+
+@pytest.fixture(autouse=True)
+def _many_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_small_limits(monkeypatch)
 
 
 def scan(log: Log, timestamp_ms: int, end: int) -> tuple[int, int] | None:
@@ -28,12 +32,16 @@ def scan(log: Log, timestamp_ms: int, end: int) -> tuple[int, int] | None:
     return None
 
 
-def fill(store: Store, log: Log, times: list[list[int]], size: int = 10_000) -> None:
+def fill(store: Store, log: Log, times: list[list[int]], size: int = 300) -> None:
+    """Append. The first two thirds go to blocks, the rest stays in the journal."""
     end, made = log.state.log_end_offset, []
     for timestamps in times:
         made.append(batch(end, timestamps, value=b"v" * (size // len(timestamps))))
         end += len(timestamps)
-    done(store, Append(log, 0, tuple(made)))
+    stored = 2 * len(made) // 3
+    done(store, Append(log, 0, tuple(made[:stored])))
+    settle(store)
+    done(store, Append(log, 0, tuple(made[stored:])))
 
 
 def check(log: Log, asked: range) -> None:
@@ -56,10 +64,13 @@ def test_exact_also_after_cuts(tmp_path: Path, shape: str) -> None:
     with contextlib.closing(new_store(tmp_path / "store")) as store:
         log = new_log(store)
         fill(store, log, times)
+        assert store.segments.files()
         check(log, range(-10, 260, 13))
         done(store, Truncate(log, 0, 120))
         check(log, range(-10, 260, 13))
         done(store, MoveStart(log, 0, 30))
+        check(log, range(-10, 260, 13))
+        settle(store)
         check(log, range(-10, 260, 13))
         fill(store, log, times[:20])
         check(log, range(-10, 260, 13))
@@ -82,28 +93,20 @@ def test_the_first_record_at_an_offset_or_after_it_is_found_with_its_time(tmp_pa
 
 
 @pytest.mark.parametrize("step", [0, 1, -1])
-def test_lookups_and_cuts_read_a_bounded_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int) -> None:
-    """However the timestamps go; but a search for what nobody wrote before the end of a falling log reads one batch."""
+def test_a_search_reads_one_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int) -> None:
+    """However the timestamps go."""
     with contextlib.closing(new_store(tmp_path / "store")) as store:
         log = new_log(store)
-        fill(store, log, [[1_000 + at * step] for at in range(400)])
-        seen = 0
-        real = layout.unpack_whole
-
-        def counted(*args: object) -> object:
-            nonlocal seen
-            seen += 1
-            return real(*args)  # type: ignore[arg-type]  # passed through
-
-        monkeypatch.setattr(log_module, "unpack_whole", counted)
-        bound = INDEX_BYTES // 10_000 + 2
+        fill(store, log, [[1_000 + at * step] for at in range(400)], size=30)
+        settle(store)
+        segments = store.environment.segments
+        read = mock.Mock(wraps=segments.read)
+        monkeypatch.setattr(segments, "read", read)
         for timestamp in (0, 601, 900, 1_000, 1_200, 1_399, 1_400, 5_000):
-            seen = 0
-            log.find_timestamp(timestamp, 400)
-            assert seen <= bound
-        with store.environment.begin() as txn:
-            rows = txn.stat(store.environment.db["times"])["entries"]
-        assert 400 * 10_000 // INDEX_BYTES // 2 <= rows <= 400 * 10_000 // INDEX_BYTES
+            expected = scan(log, timestamp, 400)
+            read.reset_mock()
+            assert log.find_timestamp(timestamp, 400) == expected
+            assert read.call_count == (expected is not None)
 
 
 def test_below_the_log_start_and_the_limit(tmp_path: Path) -> None:

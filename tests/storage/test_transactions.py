@@ -25,7 +25,7 @@ from penstock.storage import (
 from penstock.storage.commit import Committer
 from penstock.storage.integrity import check_integrity
 from penstock.storage.producers import ACCEPT, Refusal, check
-from tests.storage.support import append, batch, done, new_log, new_store, options
+from tests.storage.support import append, batch, done, new_log, new_store, options, settle
 
 
 def written(base: int, producer: int, epoch: int = 0, sequence: int = 0, count: int = 1) -> LogBatch:
@@ -137,6 +137,7 @@ def test_aborted_transactions_go_with_their_markers(store: Store) -> None:
     log = new_log(store)
     for at in range(0, 9, 3):
         append(store, log, written(at, 7, at), written(at + 1, 8, at), ended(at + 2, 7, at, committed=False))
+    settle(store)
     assert rows(store, "aborted") == 3
     done(store, MoveStart(log, 0, 7))
     committer = Committer(store)
@@ -172,6 +173,7 @@ def test_a_wrong_list_of_aborted_transactions_is_found(tmp_path: Path, space: st
     with closing(new_store(tmp_path / "store", durability="os")) as store:
         log = new_log(store)
         append(store, log, written(0, 7), ended(1, 7, committed=False), written(2, 8))
+        settle(store)
         check_integrity(store)
         with store.environment.begin(write=True) as txn:
             ((key, row),) = [(bytes(key), bytes(row)) for key, row in txn.cursor(store.environment.db[space])]
@@ -195,6 +197,7 @@ def test_a_store_is_whole_while_aborted_transactions_wait_to_be_deleted(
     for each in (log, other):
         for at in range(0, 12, 2):
             append(store, each, written(at, 7, at), ended(at + 1, 7, at, committed=False))
+    settle(store)
     done(store, MoveStart(log, 0, 8), DropLog(other.key))
     committer, chunks = Committer(store), 0
     while committer.sweep():

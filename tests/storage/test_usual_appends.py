@@ -27,7 +27,7 @@ from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.storage.types import LogState
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
 from tests.protocol.leaks import check_for_leaks
-from tests.storage.support import as_kafka, batch, commit, key, new_log, new_store
+from tests.storage.support import as_kafka, batch, commit, key, new_log, new_store, settle
 
 pytestmark = pytest.mark.skipif(
     usual_appends.prepare_append is usual_appends.decline, reason="pip install --editable ."
@@ -75,15 +75,18 @@ def drawn_writes(log: Log, rng: random.Random) -> list[Write]:
 
 
 def content(store: Store) -> object:
+    pending = [(each.rows.copy(), each.size, each.epochs, repr(each.producers)) for each in store.memtables.values()]
+    settle(store)
     with store.environment.lmdb.begin() as txn:
         spaces = store.environment.db.items()
         rows = {name: list(txn.cursor(database)) for name, database in spaces if name != "store"}
-    return rows, repr(store.rows()), repr(store.producer_cache)
+    return pending, rows, repr(store.rows()), repr(store.producer_cache)
 
 
 def history(path: Path, seed: int) -> list[object]:
     rng, seen = random.Random(seed), []
     store = new_store(path, durability="os", producer_cache=(4, 100)[seed % 2])
+    store.environment.now_ms = lambda: 0  # type: ignore[method-assign]  # rows of segments have times
     try:
         for _ in range(40):
             logs = [store.log(key(number)) or new_log(store, number) for number in range(3)]
@@ -116,7 +119,7 @@ def test_nothing_is_kept(next_offset: int) -> None:
     row = LogRow(key(1), 1_000, state, 1_000, 1_000, 1_000)
     known = ProducerState(0, (ProducerBatch(0, 0, 999, 999),) * 5, 1_000)
     batches = tuple(batch(base, stamp=ProducerStamp(5, 0, 1)) for base in (1_000, next_offset))
-    tools = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend, 1)
+    tools = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
     call = partial(usual_appends.prepare_append, row, 0, batches, {}, {(1_000, 5): known}, tools)
     assert (call() is not None) == (next_offset == 1_001)
     check_for_leaks(call, row, state, row.key, known, known.batches[0], *batches, batches[0].payload)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from penstock.storage import Append, CommitFailedError, Committer, CreateLog, DropLog, Outcome, Store, Write, Writer
-from tests.storage.support import append, batch, key, new_log, new_store
+from tests.storage.support import append, batch, key, new_log, new_store, settle
 
 WAIT_S = 60
 
@@ -30,6 +30,7 @@ class Recorded:
         self.ended = threading.Event()
         self.fails: BaseException | None = None
         self._committer = Committer(store)
+        self.use_threads = self._committer.use_threads
 
     def commit(self, writes: Sequence[Write]) -> list[Outcome]:
         self.rounds.append(list(writes))
@@ -165,6 +166,8 @@ def test_garbage_goes_between_rounds_and_when_idle(store: Store) -> None:
     log = new_log(store)
     for at in range(30):
         append(store, log, *(batch(at * 50 + index) for index in range(50)))
+    settle(store)
+    assert store.environment.segments.lengths()
     recorded = Recorded(store)
     swept = threading.Event()
     sweep = recorded.sweep
@@ -182,9 +185,10 @@ def test_garbage_goes_between_rounds_and_when_idle(store: Store) -> None:
     assert swept.wait(WAIT_S)
     writer.stop()
     assert not store.garbage
+    assert not store.environment.segments.lengths()
     assert recorded.fatal == []
     with store.environment.begin() as txn:
-        assert txn.stat(store.environment.db["batches"])["entries"] == 0
+        assert txn.stat(store.environment.db["blocks"])["entries"] == 0
         assert txn.stat(store.environment.db["garbage"])["entries"] == 0
 
 
