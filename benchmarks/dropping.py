@@ -3,7 +3,7 @@
     python -m benchmarks.dropping retention [--gigabytes 20] [--keep-gigabytes 1] [--partitions 4] [--nodes 1]
     python -m benchmarks.dropping compaction [--records 10000000] [--keys 1000000] [--nodes 1] [--rate 500]
 
-`retention` prints the throughput of each quarter of the run, and the largest size of the store's file divided by the
+`retention` prints the throughput of each quarter of the run, and the largest size of the store's files divided by the
 live data. `compaction` prints how long a compaction takes, the memory of the node and the compacting process together
 (without the pages of mapped files), and the latency of small batches that are written to another topic at a steady
 rate, without and during the compaction. The data is kept below --folder, a disk, and removed at the end.
@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
+from benchmarks.aging_nodes import disk_bytes
 from benchmarks.procfs import PROC, usage
 from penstock.client import Admin, BufferFullError, Producer
 from penstock.client.bench.histogram import Histogram
@@ -55,8 +56,7 @@ class Samples:
     def take_one(self) -> None:
         """The largest value of any node."""
         nodes = self.cluster.node_ids
-        files = [self.cluster.data_dir(node) / "store" / "data.mdb" for node in nodes]
-        self.disk_bytes.append(max(file.stat().st_blocks * 512 for file in files))
+        self.disk_bytes.append(max(disk_bytes(self.cluster.data_dir(node) / "store") for node in nodes))
         children = {_pid(self.cluster, node): compactors(_pid(self.cluster, node)) for node in nodes}
         self.compacting = any(children.values())
         self.own_bytes.append(max(own_bytes([node, *found]) for node, found in children.items()))
@@ -121,7 +121,7 @@ async def retention(arguments: argparse.Namespace, cluster: DevCluster) -> None:
     live = keep * arguments.partitions
     print("MB/s of each quarter:", "  ".join(f"{rate:.0f}" for rate in rates))
     print(f"last over first quarter: {rates[-1] / rates[0]:.2f}")
-    print(f"file at most {max(settled) / 1e9:.2f} GB for {live / 1e9:.2f} GB kept: {max(settled) / live:.2f}")
+    print(f"files at most {max(settled) / 1e9:.2f} GB for {live / 1e9:.2f} GB kept: {max(settled) / live:.2f}")
     print(f"own memory of a node at most {max(samples.own_bytes) // MEBIBYTE} MiB")
 
 

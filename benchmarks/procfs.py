@@ -1,4 +1,4 @@
-"""Reads the CPU time and memory of processes from Linux's /proc."""
+"""Reads the CPU time, memory and disk traffic of processes from Linux's /proc."""
 
 import os
 from collections.abc import Mapping
@@ -39,6 +39,19 @@ def usage(pid: int, proc: Path = PROC) -> Usage:
     fields = stat.rpartition(")")[2].split()
     ticks = int(fields[11]) + int(fields[12])
     return Usage(ticks / os.sysconf("SC_CLK_TCK"), **memory)
+
+
+class DiskIo(NamedTuple):
+    """Bytes that a process has read from disks, and has caused to be written to them."""
+
+    read: int
+    written: int
+
+
+def disk_io(pid: int) -> DiskIo:
+    """Read the values since the process began."""
+    fields = dict(line.split(": ") for line in (PROC / str(pid) / "io").read_text().splitlines())
+    return DiskIo(int(fields["read_bytes"]), int(fields["write_bytes"]))
 
 
 def servers_cpu_s() -> float:

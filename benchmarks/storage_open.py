@@ -2,7 +2,7 @@
 
     python -m benchmarks.storage_open [--path DIR] [--sizes-mb 10,4096] [--partitions 100]
 
-Each store is opened several times, by a new process each time. Before that, the file is dropped from the page cache
+Each store is opened several times, by a new process each time. Before that, its files are dropped from the page cache
 where the system allows it. What counts is the ratio of the medians.
 """
 
@@ -16,6 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from benchmarks.aging_nodes import disk_bytes, forget_pages
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
 from penstock.storage import Append, Committer, CreateLog, LogBatch, PartitionKey, Store, StoreOptions, Write
 
@@ -37,18 +38,9 @@ def fill(path: Path, size_mb: int, partitions: int) -> None:
         batch = LogBatch(round_number, round_number, 0, round_number, stamped, payload)
         writes: list[Write] = [Append(log, 0, (batch,)) for log in logs]
         committer.commit(writes)
+        committer.sweep()
     committer.sync()
     store.close()
-
-
-def forget_pages(path: Path) -> None:
-    """Ask the system to drop the file from the page cache."""
-    descriptor = os.open(path / "data.mdb", os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-    finally:
-        os.close(descriptor)
 
 
 def open_once(path: Path) -> float:
@@ -62,7 +54,7 @@ def open_once(path: Path) -> float:
 
 def measure(path: Path) -> list[float]:
     """Open the store several times, each time in a new process. Return the milliseconds."""
-    command = [sys.executable, __file__, "--open", str(path)]
+    command = [sys.executable, "-m", "benchmarks.storage_open", "--open", str(path)]
     samples = []
     for _ in range(REPEATS):
         forget_pages(path)
@@ -79,7 +71,7 @@ def run(path: Path, sizes_mb: list[int], partitions: int) -> None:
         fill(store, size_mb, partitions)
         samples = measure(store)
         medians.append(statistics.median(samples))
-        allocated = (store / "data.mdb").stat().st_blocks * 512 / 1e6
+        allocated = disk_bytes(store) / 1e6
         sys.stdout.write(
             f"{size_mb:6} MB in {partitions} partitions, {allocated:,.0f} MB on disk: opened in "
             f"{medians[-1]:.2f} ms (median of {REPEATS}; {min(samples):.2f} to {max(samples):.2f})\n"
