@@ -268,7 +268,7 @@ class Broker:
             self._replicas.partitions,
             lambda: self._view.image,
             self._writer.submit,
-            lambda log, task: platform.compaction(config, log, task),
+            platform.compaction_planner(config),
             wall,
             CompactionLimits(
                 limits.compaction_interval_ms, limits.compaction_key_bytes, limits.internal_compaction_bytes

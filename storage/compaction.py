@@ -24,10 +24,9 @@ others. A batch that the log remembers for an idempotent producer keeps its offs
 replica that is filled from this log knows the producer too.
 """
 
-import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from operator import le
+from operator import gt, le
 from typing import NamedTuple
 
 import google_crc32c
@@ -36,6 +35,7 @@ from penstock.protocol.batch import NOT_STAMPED
 from penstock.storage import layout
 from penstock.storage.batch_records import Contents, KafkaRecord, Survivor, contents_of, sealed
 from penstock.storage.layout import NO_TIME
+from penstock.storage.offset_map import ENTRY_BYTES, OffsetMap
 from penstock.storage.types import LogBatch
 
 MERGED_BYTES = 256 * 1024
@@ -46,11 +46,8 @@ MERGED_BATCHES = 512
 """The most batches that are merged into one."""
 MAX_SPAN = 2**31 - 1
 """The most offsets in a merged batch."""
-ENTRY_BYTES = 144
-"""Memory for an entry of a survey in the worst case, without the key: two objects and a slot in the table (measured).
-"""
-DIGEST_ABOVE = 32
-"""Longer keys are replaced by a digest. Digests are longer than this, so they cannot equal another key."""
+JOINED_BYTES = 512 * 1024
+"""Neighbouring steps are joined until they have this size."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,14 +88,26 @@ class Step(NamedTuple):
         """Size of the rows in bytes."""
         return sum(len(row) for _, row in self.rows)
 
+    def joined(self, after: "Step") -> "Step | None":
+        """Return one step that does this one and the next. None: they are no neighbours, or too much for one.
+
+        The store rewrites the rest of the block in which a step ends, so fewer steps write less.
+        """
+        replaced = self.replaced + after.replaced
+        if self.end != after.start or self.size >= JOINED_BYTES or len(replaced) > MERGED_BATCHES:
+            return None
+        tombstones_below = max(self.tombstones_below, after.tombstones_below)
+        return Step(self.start, after.end, replaced, self.rows + after.rows, tombstones_below)
+
 
 class Survey:
-    """The latest offset of each key."""
+    """The latest offset of each key. `most_keys`: no more can come, so no more memory is taken. See OffsetMap."""
 
-    def __init__(self, max_bytes: int) -> None:
-        self._max_bytes = max_bytes
-        self._latest: dict[bytes, int] = {}
-        self._key_bytes = 0
+    def __init__(self, max_bytes: int, most_keys: int = MAX_SPAN, salt: bytes = b"") -> None:
+        self._salt = salt
+        self._latest = OffsetMap(min(max_bytes // ENTRY_BYTES, most_keys), salt)
+        self.is_full = False
+        """Whether a batch was refused."""
 
     def __len__(self) -> int:
         return len(self._latest)
@@ -109,24 +118,15 @@ class Survey:
         False: there is no memory for them, and they were not added. The first batch always fits.
         """
         keys, offsets = _keys_of(batch)
-        size = sum(map(len, keys))
-        if self._latest and self._size(len(keys), size) > self._max_bytes:
-            new = set(keys) - self._latest.keys()
-            if self._size(len(new), sum(map(len, new))) > self._max_bytes:
-                return False
-        before = len(self._latest)
-        self._latest.update(zip(keys, offsets, strict=True))
-        if keys:
-            self._key_bytes += (len(self._latest) - before) * size // len(keys)
-        return True
+        if not self._latest and len(keys) > self._latest.capacity:
+            self._latest = OffsetMap(len(keys), self._salt)
+        is_added = self._latest.put_all(keys, offsets)
+        self.is_full |= not is_added
+        return is_added
 
     def latest(self, keys: list[bytes]) -> list[int]:
         """Return the latest offset of each key, or -1."""
-        get = self._latest.get
-        return [get(key, -1) for key in keys]
-
-    def _size(self, more: int, more_bytes: int) -> int:
-        return (len(self._latest) + more) * ENTRY_BYTES + self._key_bytes + more_bytes
+        return self._latest.get_all(keys)
 
 
 @dataclass(slots=True)
@@ -240,15 +240,19 @@ class Rewriter:
 
     def _judge(self, row: StoredRow, contents: Contents) -> _Verdict:
         batch = row.batch
-        if contents.keys is not None and batch.base_offset >= self._log_start:  # no tombstones
-            latest = self._survey.latest(_known_by(contents.keys))
-            if all(map(le, latest, range(batch.base_offset, batch.last_offset + 1))):
-                return _Verdict(None, 0, 0)
-        return self._judge_each(row, contents.survivors())
+        if contents.keys is None:
+            keys = [record.key for record in contents.survivors() if record.key is not None]
+            return self._judge_each(row, contents.survivors(), iter(self._survey.latest(keys)))
+        latest, offsets = self._survey.latest(contents.keys), range(batch.base_offset, batch.last_offset + 1)
+        if batch.base_offset >= self._log_start and all(map(le, latest, offsets)):  # it has no tombstones
+            return _Verdict(None, 0, 0)
+        if latest and all(map(gt, latest, offsets)):
+            return _Verdict([], 0, 0)
+        return self._judge_each(row, contents.survivors(), iter(latest))
 
-    def _judge_each(self, row: StoredRow, records: list[Survivor]) -> _Verdict:
+    def _judge_each(self, row: StoredRow, records: list[Survivor], latest: Iterator[int]) -> _Verdict:
+        """`latest`: the latest offset for each record that has a key."""
         aged = self._is_aged(row)
-        latest = iter(self._survey.latest(_known_by([record.key for record in records if record.key is not None])))
         kept: list[Survivor] = []
         dropped_below = tombstones = 0
         for record in records:
@@ -347,21 +351,11 @@ def _are_alike(some: list[Survivor], others: list[Survivor]) -> bool:
 
 
 def _keys_of(batch: LogBatch) -> tuple[list[bytes], "range | list[int]"]:
-    """Return the batch's keys, or their digests, and their offsets."""
+    """Return the batch's keys and their offsets."""
     contents = contents_of(batch) if batch.header.record_count else None
     if contents is None:
         return [], []
     if contents.keys is not None:
-        return _known_by(contents.keys), range(batch.base_offset, batch.last_offset + 1) if contents.keys else []
+        return contents.keys, range(batch.base_offset, batch.last_offset + 1) if contents.keys else []
     keyed = [(record.key, record.offset) for record in contents.survivors() if record.key is not None]
-    return _known_by([key for key, _ in keyed]), [offset for _, offset in keyed]
-
-
-def _known_by(keys: list[bytes]) -> list[bytes]:
-    if not keys or max(map(len, keys)) <= DIGEST_ABOVE:
-        return keys
-    return [key if len(key) <= DIGEST_ABOVE else _digest(key) for key in keys]
-
-
-def _digest(key: bytes) -> bytes:
-    return hashlib.blake2b(key, digest_size=DIGEST_ABOVE + 1).digest()
+    return [key for key, _ in keyed], [offset for _, offset in keyed]

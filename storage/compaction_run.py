@@ -45,6 +45,8 @@ class Task(NamedTuple):
     min_lag_ms: int
     passed_offset: int
     max_key_bytes: int
+    salt: bytes = b""
+    """For the digests of keys. Clients must not know it."""
 
 
 class End(NamedTuple):
@@ -55,6 +57,8 @@ class End(NamedTuple):
     keys: int
     due_ms: int | None
     """Wall time at which the next tombstone may be removed."""
+    is_partial: bool = False
+    """The memory for keys was used up, so more could be compacted at once."""
 
 
 class Run:
@@ -72,7 +76,8 @@ class Run:
     def steps(self) -> Iterator[Step | End]:
         """Yield the steps in order, then the End. Raises StaleCompactionError, and the source's errors."""
         task, state = self._task, self._state
-        survey = Survey(task.max_key_bytes)
+        dirty_offsets = max(0, self._committed - max(state.cleaned_offset, state.first_offset))
+        survey = Survey(task.max_key_bytes, min(dirty_offsets, state.record_count), task.salt)
         end = self._survey(survey)
         policy = CompactionPolicy(task.now_ms, task.delete_retention_ms, task.passed_offset)
         rewriter = Rewriter(self.content[0], state.log_start_offset, survey, policy)
@@ -81,7 +86,7 @@ class Run:
             records += row.batch.header.record_count
             yield from rewriter.take(row)
         yield from rewriter.finish()
-        yield End(end, records, len(survey), rewriter.due_ms)
+        yield End(end, records, len(survey), rewriter.due_ms, survey.is_full)
 
     def _survey(self, survey: Survey) -> int:
         """Collect the keys of records that are not compacted yet. Return where that ends.

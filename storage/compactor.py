@@ -1,4 +1,4 @@
-"""The process that plans one compaction: `python -m penstock.storage.compactor`, with the request on stdin.
+"""The process that plans compactions, one after the other: `python -m penstock.storage.compactor`, requests on stdin.
 
 It is a process and not a thread, because it parses every record and would block the node meanwhile. It reads the node's
 state store, in short transactions, and its segments, and returns finished rows on stdout. The node writes them. The
@@ -8,10 +8,11 @@ process has a low priority, and ends with the node that started it.
 import contextlib
 import ctypes
 import os
+import secrets
 import signal
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -33,6 +34,7 @@ from penstock.storage.errors import (
 )
 from penstock.storage.legacy import LEGACY_FILE, LegacyFile
 from penstock.storage.log import Log
+from penstock.storage.offset_map import SALT_BYTES
 from penstock.storage.segment_files import SegmentFiles
 from penstock.storage.snapshots import Snapshots
 
@@ -55,6 +57,11 @@ class ReadOnlyEnvironment:
             str(path), map_size=map_bytes, max_dbs=len(layout.DATABASES), readonly=True, create=False, readahead=False
         )
         self.db = {name: self._lmdb.open_db(name.encode(), create=False) for name in layout.DATABASES}
+
+    def close(self) -> None:
+        """Close the store."""
+        self._legacy = None
+        self._lmdb.close()
 
     def begin(self) -> Any:
         """Begin a read transaction. Reads return memoryviews that are valid until it ends."""
@@ -89,16 +96,27 @@ class ReadOnlyEnvironment:
 def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
     """Yield the answer to a request."""
     try:
-        log = ReadOnlyEnvironment(Path(request.store_path)).log(request.local_id)
-        run = Run(log, task_of(request))
-        for item in run.steps():
-            yield frame_of(item, run.content)
+        with contextlib.closing(ReadOnlyEnvironment(Path(request.store_path))) as environment:
+            run = Run(environment.log(request.local_id), task_of(request))
+            for item in _joined(run.steps()):
+                yield frame_of(item, run.content)
     except (StaleCompactionError, LogDroppedError) as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(stale=True, message=str(error)))
     except DamagedStoreError as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(damaged=True, message=str(error)))
     except (StorageError, lmdb.Error, MemoryError, OSError) as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(message=f"{type(error).__name__}: {error}"))
+
+
+def _joined(items: Iterable[Step | End]) -> Iterator[Step | End]:
+    held: Step | End | None = None
+    for item in items:
+        both = held.joined(item) if isinstance(held, Step) and isinstance(item, Step) else None
+        if held is not None and both is None:
+            yield held
+        held = both or item
+    if held is not None:
+        yield held
 
 
 def task_of(request: pb.CompactionRequest) -> Task:
@@ -109,6 +127,7 @@ def task_of(request: pb.CompactionRequest) -> Task:
         request.min_lag_ms,
         request.passed_offset,
         request.max_key_bytes,
+        secrets.token_bytes(SALT_BYTES),
     )
 
 
@@ -123,6 +142,7 @@ def frame_of(item: Step | End, content: tuple[int, int]) -> pb.CompactionFrame:
             records_read=item.records,
             keys=item.keys,
             due_ms=item.due_ms,
+            partial=item.is_partial,
         )
         return pb.CompactionFrame(end=end)
     step = pb.CompactionStep(
@@ -138,13 +158,13 @@ def frame_of(item: Step | End, content: tuple[int, int]) -> pb.CompactionFrame:
 
 
 def main(source: BinaryIO, target: BinaryIO) -> None:
-    """Serve one request."""
-    (length,) = LENGTH.unpack(source.read(LENGTH.size))
-    request = pb.CompactionRequest.FromString(source.read(length))
-    for frame in frames(request):
-        data = frame.SerializeToString()
-        target.write(LENGTH.pack(len(data)) + data)
-        target.flush()
+    """Serve requests until there are no more."""
+    while prefix := source.read(LENGTH.size):
+        request = pb.CompactionRequest.FromString(source.read(*LENGTH.unpack(prefix)))
+        for frame in frames(request):
+            data = frame.SerializeToString()
+            target.write(LENGTH.pack(len(data)) + data)
+            target.flush()
 
 
 def _end_with_parent() -> None:

@@ -12,14 +12,14 @@ import random
 import secrets
 import signal
 import uuid
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import grpc
 
 from penstock._build import commit
 from penstock.node.cluster.peers import channel_to, refuses
-from penstock.node.partitions.cleanup.compaction_process import PlannedWrite, plan
+from penstock.node.partitions.cleanup.compaction_process import CompactionProcess, Planner
 from penstock.node.process.clean_stop import CleanMark
 from penstock.node.process.usage import open_files
 from penstock.node.schemas.checker import Checker, CheckerProcess
@@ -27,8 +27,7 @@ from penstock.node.services.server import new_server
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
-from penstock.storage import Committer, Log, Outcome, Store, StoreOptions, Write, Writer
-from penstock.storage.compaction_run import Task
+from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Writer
 from penstock.storage.durations import Durations, SlowCommits
 
 FATAL_EXIT_CODE = 70
@@ -102,9 +101,9 @@ class Platform:
             sync_interval_ms,
         )
 
-    def compaction(self, config: NodeConfig, log: Log, task: Task) -> AsyncIterator[PlannedWrite]:
-        """Plan a compaction. Yields its writes in order."""
-        return plan(config.store_dir, config.limits.store_map_bytes, log, task)
+    def compaction_planner(self, config: NodeConfig) -> Planner:
+        """Return who plans compactions. The caller closes it."""
+        return CompactionProcess(config.store_dir)
 
     def schema_checker(self) -> Checker:
         """Return who reads the schemas of clients. The caller closes it."""

@@ -85,14 +85,10 @@ PLANNING: Mapping[str, tuple[object, str, object]] = {
 
 @contextmanager
 def _planned_by(name: str) -> Iterator[None]:
-    def started(request: bytes) -> subprocess.Popen[bytes]:
+    def started() -> subprocess.Popen[bytes]:
         code = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from tests.chaos.broken_dropping import plan; plan()"
         command = [sys.executable, "-P", "-c", code, name]
-        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert process.stdin is not None
-        with process.stdin:
-            process.stdin.write(request)
-        return process
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     with mock.patch.object(asking, "_started", started):
         yield

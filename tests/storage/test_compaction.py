@@ -11,8 +11,7 @@ from penstock.protocol.markers import marker
 from penstock.protocol.payload import check_payload, kafka_records, record_batch_of
 from penstock.storage import LogBatch, layout
 from penstock.storage.compaction import (
-    DIGEST_ABOVE,
-    ENTRY_BYTES,
+    JOINED_BYTES,
     MERGED_BATCHES,
     MERGED_BYTES,
     CompactionPolicy,
@@ -23,6 +22,7 @@ from penstock.storage.compaction import (
     begin_at,
 )
 from penstock.storage.layout import NO_TIME
+from penstock.storage.offset_map import ENTRY_BYTES
 from penstock.v1 import common_pb2, record_pb2
 from tests.storage.support import as_kafka
 
@@ -312,7 +312,7 @@ def test_only_what_the_survey_has_seen_is_removed() -> None:
 
 
 def test_long_keys_are_told_apart() -> None:
-    long = [b"k" * DIGEST_ABOVE, b"k" * (DIGEST_ABOVE + 1), b"k" * 500, b"k" * 499 + b"j"]
+    long = [b"k" * 32, b"k" * 33, b"k" * 500, b"k" * 499 + b"j"]
     left, _ = compacted(rows(log([(key, b"1") for key in long], [(key, b"2") for key in reversed(long)])))
     assert sorted(content(left)) == [4, 5, 6, 7]
     assert len(survey_of(long)) == len(long)
@@ -322,6 +322,14 @@ def survey_of(keys: Sequence[bytes]) -> Survey:
     survey = Survey(2**20)
     assert survey.add_batch(log([(key, b"v") for key in keys])[0])
     return survey
+
+
+def test_neighbouring_steps_are_joined_within_the_limits_of_one() -> None:
+    first, second = Step(0, 2, ((0, 7), (1, 8)), ((0, b"a"),), 2), Step(2, 3, ((2, 9),), ((2, b"b"),), 0)
+    assert first.joined(second) == Step(0, 3, ((0, 7), (1, 8), (2, 9)), ((0, b"a"), (2, b"b")), 2)
+    assert first.joined(second._replace(start=3)) is None
+    assert first._replace(rows=((0, bytes(JOINED_BYTES)),)).joined(second) is None
+    assert first._replace(replaced=((0, 7),) * MERGED_BATCHES).joined(second) is None
 
 
 # ---- dividing

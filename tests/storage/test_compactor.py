@@ -6,12 +6,13 @@ import subprocess
 import sys
 import textwrap
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 
-from penstock.node.partitions.cleanup.compaction_process import PlannedWrite, plan
+from penstock.internal.v1 import compaction_pb2
+from penstock.node.partitions.cleanup.compaction_process import CompactionProcess, PlannedWrite
 from penstock.storage import (
     CheckpointHighWatermark,
     Committer,
@@ -23,10 +24,11 @@ from penstock.storage import (
     Truncate,
 )
 from penstock.storage.compaction_run import Run, Task
+from penstock.storage.compactor import task_of
 from penstock.storage.directory import READERS_FILE
 from penstock.storage.errors import DamagedStoreError, StorageError
 from penstock.storage.log import Log
-from tests.storage.support import SMALL_MAP, append, batch, commit, done, new_log, new_store, settle, use_small_limits
+from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
 
 TASK = Task(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
 
@@ -38,24 +40,31 @@ def store(tmp_path: Path) -> Iterator[Store]:
     opened.close()
 
 
-def filled(store: Store, batches: int = 40) -> Log:
+def filled(store: Store, batches: int = 40, partition: int = 0) -> Log:
     """A log of batches with the same three keys each, all committed, where the process can read them."""
-    log = new_log(store)
+    log = new_log(store, partition=partition)
     made: list[LogBatch] = [batch(3 * at, [1, 2, 3], value=b"v%d" % at) for at in range(batches)]
     append(store, log, *made)
     done(store, CheckpointHighWatermark(log, 3 * batches), Flush(log))
     return log
 
 
-async def planned(store: Store, log: Log) -> list[PlannedWrite]:
-    return [item async for item in plan(store.environment.path, SMALL_MAP, log, TASK)]
+@pytest.fixture
+async def planner(store: Store) -> AsyncIterator[CompactionProcess]:
+    process = CompactionProcess(store.environment.path)
+    yield process
+    await process.close()
 
 
-async def test_it_plans_what_is_planned_in_this_process(store: Store) -> None:
+async def planned(planner: CompactionProcess, log: Log) -> list[PlannedWrite]:
+    return [item async for item in planner.plan(log, TASK)]
+
+
+async def test_it_plans_what_is_planned_in_this_process(store: Store, planner: CompactionProcess) -> None:
     log = filled(store)
     run = Run(log, TASK)
     *steps, end = run.steps()
-    *writes, last = await planned(store, log)
+    *writes, last = await planned(planner, log)
     assert [(w.write.start, w.write.end, w.write.replaced, w.write.rows) for w in writes] == [s[:4] for s in steps]
     assert last.last
     assert last.write.cleaned_offset == end[0] == 120
@@ -78,10 +87,10 @@ def test_no_process_takes_a_store_that_is_open_for_its_own_to_prepare(tmp_path: 
     assert subprocess.run(command, check=False).returncode == 0
 
 
-async def test_it_reads_while_the_store_is_written_to(store: Store) -> None:
+async def test_it_reads_while_the_store_is_written_to(store: Store, planner: CompactionProcess) -> None:
     log = filled(store, 2_000)
     writes: list[PlannedWrite] = []
-    async for item in plan(store.environment.path, SMALL_MAP, log, TASK):
+    async for item in planner.plan(log, TASK):
         end = log.state.log_end_offset
         append(store, log, batch(end, [9], value=b"new"))
         writes.append(item)
@@ -91,53 +100,86 @@ async def test_it_reads_while_the_store_is_written_to(store: Store) -> None:
     assert log.state.record_count == 3 + len(writes)
 
 
-async def test_a_log_that_was_cut_or_dropped_is_not_compacted(store: Store) -> None:
+async def test_a_log_that_was_cut_or_dropped_is_not_compacted(store: Store, planner: CompactionProcess) -> None:
     log = filled(store)
-    writes = await planned(store, log)
+    writes = await planned(planner, log)
     done(store, Truncate(log, 0, 60))
     assert isinstance(commit(store, writes[0].write)[0].error, StaleCompactionError)
     done(store, DropLog(log.key))
     with pytest.raises(StaleCompactionError):
-        await planned(store, log)
+        await planned(planner, log)
 
 
-async def test_it_reads_segments_that_are_rewritten_meanwhile(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_it_reads_segments_that_are_rewritten_meanwhile(
+    store: Store, planner: CompactionProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     use_small_limits(monkeypatch)
     log = filled(store, 1_100)
     settle(store)
     former = set(store.environment.segments.lengths())
     assert former
-    async for item in plan(store.environment.path, SMALL_MAP, log, TASK):
+    async for item in planner.plan(log, TASK):
         done(store, item.write)
         settle(store)
     assert (log.state.record_count, log.state.cleaned_offset) == (3, 3_300)
     assert not former & store.environment.segments.lengths().keys()
 
 
-async def test_damage_that_it_finds_is_told(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_damage_that_it_finds_is_told(
+    store: Store, planner: CompactionProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     use_small_limits(monkeypatch)
     log = filled(store)
     settle(store)
     for file in store.environment.segments.path.iterdir():
         file.write_bytes(file.read_bytes().replace(b"\x03v10", b"\x03w10"))
     with pytest.raises(DamagedStoreError, match="offset 30"):
-        await planned(store, log)
+        await planned(planner, log)
 
 
-async def test_an_end_before_the_end_is_an_error(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_end_before_the_end_is_an_error(
+    store: Store, planner: CompactionProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     log = filled(store)
     monkeypatch.setattr(sys, "executable", "/bin/false")
     with pytest.raises(StorageError, match="ended early"):
-        await planned(store, log)
+        await planned(planner, log)
 
 
-async def test_who_stops_listening_leaves_no_process(store: Store) -> None:
+async def test_one_process_plans_for_many_logs_until_it_is_closed(store: Store, planner: CompactionProcess) -> None:
+    found = set()
+    for partition in range(3):
+        log = filled(store, partition=partition)
+        done(store, *(item.write for item in await planned(planner, log)))
+        assert log.state.record_count == 3
+        found.update(children(os.getpid()))
+    assert len(found) == 1
+    await planner.close()
+    assert children(os.getpid()) == []
+
+
+async def test_it_says_that_the_memory_for_keys_was_used_up(store: Store, planner: CompactionProcess) -> None:
+    log = filled(store)
+    append(store, log, batch(120, [1, 2, 3, 4]))
+    done(store, CheckpointHighWatermark(log, 124), Flush(log))
+    *_, end = [item async for item in planner.plan(log, TASK._replace(max_key_bytes=1))]
+    assert (end.write.cleaned_offset, end.is_partial) == (120, True)
+    *_, end = await planned(planner, log)
+    assert (end.write.cleaned_offset, end.is_partial) == (124, False)
+
+
+def test_each_compaction_has_a_salt_of_its_own() -> None:
+    assert len({task_of(compaction_pb2.CompactionRequest()).salt for _ in range(3)}) == 3
+
+
+async def test_who_stops_listening_leaves_no_process(store: Store, planner: CompactionProcess) -> None:
     log = filled(store, 2_000)
-    items = plan(store.environment.path, SMALL_MAP, log, TASK)
+    items = planner.plan(log, TASK)
     await anext(items)
     assert len(children(os.getpid())) == 1
-    await items.aclose()  # type: ignore[attr-defined]
+    await items.aclose()
     assert children(os.getpid()) == []
+    assert (await planned(planner, log))[-1].records == 6_000, "the next one gets nothing of that answer"
 
 
 def test_a_reader_that_was_killed_pins_no_pages(store: Store) -> None:

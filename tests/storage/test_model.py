@@ -34,12 +34,13 @@ from penstock.storage import (
     Store,
 )
 from penstock.storage.commit import Committer
-from penstock.storage.compaction import ENTRY_BYTES, Step
+from penstock.storage.compaction import Step
 from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.errors import StaleCompactionError
 from penstock.storage.integrity import check_integrity
 from penstock.storage.layout import BATCH_ROW_BYTES, DATABASES
 from penstock.storage.log import Log
+from penstock.storage.offset_map import ENTRY_BYTES
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.storage.types import EpochStart, ReplicaSeed
 from penstock.storage.writes import (

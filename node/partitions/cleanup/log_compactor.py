@@ -1,4 +1,6 @@
-"""Compacts the logs of this node, one at a time. Chooses a log, lets a process plan the writes, and submits them.
+"""Compacts the logs of this node, one at a time. Chooses logs, lets a process plan the writes, and submits them.
+
+A round looks at all logs once and compacts those that are due. One process serves all rounds that follow each other.
 
 Every replica compacts its own log, whether it leads or follows. Replicas may differ in how far they are compacted, but
 never in what a record says. Writes are submitted in small groups with pauses between them, so that appends are hardly
@@ -9,13 +11,14 @@ the next one starts from the beginning.
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
-from penstock.node.partitions.cleanup.schedule import Candidate, next_log
+from penstock.node.partitions.cleanup.compaction_process import Planner
+from penstock.node.partitions.cleanup.schedule import Candidate, due_logs
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
 from penstock.storage import Compact, DamagedStoreError, Flush, Log, Outcome, PartitionKey, StorageError, Write
 from penstock.storage.compaction_run import Task
@@ -25,8 +28,6 @@ GROUP_BYTES = 512 * 1024
 GROUP_WRITES = 16
 """Limits of one group of writes."""
 MAX_REST_S = 1.0
-
-Plan = Callable[[Log, Task], AsyncIterator[PlannedWrite]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,14 @@ class _Past:
     tombstones_due_ms: int | None
     passed_offset: int
     """The offset that every replica had passed at that time (rule 19)."""
+    was_partial: bool
+
+
+class _Ended(NamedTuple):
+    """See compaction_run.End."""
+
+    due_ms: int | None = None
+    is_partial: bool = False
 
 
 class Compactor:
@@ -60,14 +69,14 @@ class Compactor:
         partitions: Callable[[], Iterable[Partition]],
         image: Callable[[], MetadataImage],
         submit: Callable[[Write], None],
-        plan: Plan,
+        planner: Planner,
         wall: WallClock,
         limits: CompactionLimits,
     ) -> None:
         self._partitions = partitions
         self._image = image
         self._submit = submit
-        self._plan = plan
+        self._planner = planner
         self._wall = wall
         self._limits = limits
         self._past: dict[PartitionKey, _Past] = {}
@@ -85,12 +94,14 @@ class Compactor:
         while True:
             await asyncio.sleep(self._limits.interval_ms / 1000)
             try:
-                while await self.compact_next():
+                while await self.compact_due():
                     pass
             except DamagedStoreError as error:
                 self.on_damage(error)
             except Exception:  # never stop compacting silently
                 LOG.exception("cannot compact logs, will retry")
+            finally:
+                await self._planner.close()
 
     def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """Receive the outcomes of one commit."""
@@ -102,24 +113,33 @@ class Compactor:
                 if waiting is not None and not waiting.done():
                     waiting.set_result(outcome)
 
-    async def compact_next(self) -> bool:
-        """Compact the log that needs it most. Return whether there was one. Raises DamagedStoreError."""
+    async def compact_due(self) -> bool:
+        """Do a round. Return whether it has compacted a log. Raises DamagedStoreError."""
         found = {}
         for partition, config, internal in self._compacted():
             if (candidate := await self._candidate(partition, config, internal=internal)) is not None:
                 found[candidate] = (partition, config)
-        chosen = next_log(found, self._wall.now_ms())
-        if chosen is None:
-            return False
-        partition, config = found[chosen]
-        log = partition.shell.log
-        if log is None:
-            return False
+        has_compacted = False
+        for chosen in due_logs(found, self._wall.now_ms()):
+            partition, config = found[chosen]
+            log = partition.shell.log
+            if log is not None and self._is_unchanged(partition, config):
+                await self._take_up(partition, log, config)
+                has_compacted = True
+        return has_compacted
+
+    def _is_unchanged(self, partition: Partition, config: TopicConfig) -> bool:
+        """Whether the replica is still here, and its topic has the same settings: a round can take hours."""
+        topic = self._image().topics.get(partition.key.topic_id)
+        return topic is not None and topic.config == config and not partition.shell.failed
+
+    async def _take_up(self, partition: Partition, log: Log, config: TopicConfig) -> None:
+        """Compact one log, and note the result."""
         cleaned, replaced = log.state.cleaned_offset, self._replaced
-        due_ms: int | None = None
+        ended = _Ended()
         passed = partition.passed_offset if self._wall.is_trusted() else 0  # rule 30: keep all tombstones meanwhile
         try:
-            due_ms = await self._compact(partition, log, config, passed)
+            ended = await self._compact(partition, log, config, passed)
         except DamagedStoreError:
             raise
         except StorageError as error:
@@ -127,8 +147,8 @@ class Compactor:
         finally:
             did = (cleaned, replaced) != (log.state.cleaned_offset, self._replaced)
             passed = min(passed, partition.passed_offset)  # less now, if it stopped because of a replica
-            self._past[partition.key] = _Past(asyncio.get_running_loop().time(), not did, due_ms, passed)
-        return True
+            now_s = asyncio.get_running_loop().time()
+            self._past[partition.key] = _Past(now_s, not did, ended.due_ms, passed, ended.is_partial)
 
     def _compacted(self) -> list[tuple[Partition, TopicConfig, bool]]:
         """Return the partitions of this node whose topic is compacted now, and whether it is internal."""
@@ -151,7 +171,8 @@ class Compactor:
             return None
         past = self._past.get(partition.key)
         try:
-            dirty, oldest_ms = await asyncio.to_thread(_look_at, log)
+            is_clean = log.state.high_watermark <= max(log.state.cleaned_offset, log.state.first_offset)
+            dirty, oldest_ms = (0, None) if is_clean else await asyncio.to_thread(_look_at, log)
             if past is None and partition.key not in self._waiting_since:
                 self._waiting_since[partition.key] = await asyncio.to_thread(log.tombstones_since_ms)
         except DamagedStoreError:
@@ -171,6 +192,7 @@ class Compactor:
             None if idle_s is None else int(idle_s * 1000),
             past is not None and past.was_vain,
             self._limits.internal_bytes if internal else 0,
+            past is not None and past.was_partial,
         )
 
     def _tombstones_due_ms(self, partition: Partition, config: TopicConfig) -> int | None:
@@ -183,8 +205,8 @@ class Compactor:
             return None
         return past.tombstones_due_ms
 
-    async def _compact(self, partition: Partition, log: Log, config: TopicConfig, passed: int) -> int | None:
-        """Compact one log. Return when its next tombstone is due."""
+    async def _compact(self, partition: Partition, log: Log, config: TopicConfig, passed: int) -> _Ended:
+        """Compact one log. Raises StorageError."""
         task = Task(
             self._wall.now_ms(),
             config.delete_retention_ms,
@@ -196,17 +218,17 @@ class Compactor:
         group: list[Compact] = []
         size, end = 0, None
         await self._commit([Flush(log)])  # the planning process does not see the journal
-        async with contextlib.aclosing(self._plan(log, task)) as planned:  # type: ignore[type-var]
+        async with contextlib.aclosing(self._planner.plan(log, task)) as planned:
             async for item in planned:
                 group.append(item.write)
                 size += sum(len(row) for _, row in item.write.rows)
                 if item.last or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
                     if not await self._write(partition, group):
-                        return task.now_ms  # they are due, and go when every replica has passed them
+                        return _Ended(task.now_ms)  # tombstones are due, and go when every replica has passed them
                     group, size = [], 0
                 end = item if item.last else None
         if end is None:
-            return None
+            return _Ended()
         after = log.state
         LOG.info(
             "partition %s: compacted up to offset %d in %.1f s; kept %d of %d records, %d of %d bytes (read %d keys)",
@@ -219,7 +241,7 @@ class Compactor:
             before.size_bytes,
             end.keys,
         )
-        return end.due_ms
+        return _Ended(end.due_ms, end.is_partial)
 
     async def _write(self, partition: Partition, group: Sequence[Compact]) -> bool:
         """Submit the writes and wait until they are committed, then pause for as long as that took.

@@ -1,9 +1,10 @@
-"""Decides which log is compacted next. Pure.
+"""Decides which logs are compacted next. Pure.
 
 A log is due when the dirty share of its bytes reaches `min_dirty_ratio`, or when a record that is not compacted is
 older than `max_compaction_lag`, but in both cases not before `min_compaction_lag` has passed. It is also due when a
-tombstone may be removed. Logs are compacted one at a time, the dirtiest first. After a compaction, a log with little to
-do waits for a while, and so does one for which nothing could be done.
+tombstone may be removed, and when its last compaction had no memory for all keys. Logs are compacted one at a time, the
+dirtiest first. After a compaction, a log with little to do waits for a while, and so does one for which nothing could
+be done.
 """
 
 from collections.abc import Iterable
@@ -33,13 +34,14 @@ class Candidate(NamedTuple):
     was_vain: bool
     """Whether that compaction could do nothing."""
     least_dirty_bytes: int = 0
-    """With fewer the log is not compacted, except to remove tombstones. A compaction costs a process."""
+    """With fewer the log is not compacted, except to remove tombstones. A round of compactions costs a process."""
+    was_partial: bool = False
+    """Whether its last compaction ended because the memory for keys was used up."""
 
 
-def next_log(candidates: Iterable[Candidate], now_ms: int) -> Candidate | None:
-    """Return the log to compact now, or None."""
-    due = [candidate for candidate in candidates if is_due(candidate, now_ms)]
-    return max(due, key=dirty_ratio, default=None)
+def due_logs(candidates: Iterable[Candidate], now_ms: int) -> list[Candidate]:
+    """Return the logs to compact now, in order."""
+    return sorted((each for each in candidates if is_due(each, now_ms)), key=dirty_ratio, reverse=True)
 
 
 def dirty_ratio(candidate: Candidate) -> float:
@@ -53,6 +55,8 @@ def is_due(candidate: Candidate, now_ms: int) -> bool:
     if candidate.idle_ms is not None and candidate.idle_ms < PAUSE_MS and waits:
         return False
     if candidate.tombstones_due_ms is not None and candidate.tombstones_due_ms <= now_ms:
+        return True
+    if candidate.was_partial and candidate.dirty_bytes:
         return True
     oldest_ms = now_ms if candidate.oldest_dirty_ms is None else candidate.oldest_dirty_ms
     if not candidate.dirty_bytes or candidate.dirty_bytes < candidate.least_dirty_bytes:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import pytest
 
 from penstock.node.partitions.cleanup.retention import Choice, Retention, choose
-from penstock.node.partitions.cleanup.schedule import PAUSE_MS, SMALL_BYTES, Candidate, is_due, next_log
+from penstock.node.partitions.cleanup.schedule import PAUSE_MS, SMALL_BYTES, Candidate, due_logs, is_due
 from penstock.storage import PartitionKey
 
 NOW_MS = 1_000_000
@@ -123,7 +123,7 @@ def test_a_log_with_a_least_size_waits_for_it() -> None:
     assert is_due(internal._replace(tombstones_due_ms=NOW_MS), NOW_MS)
 
 
-def test_the_dirtiest_is_next() -> None:
+def test_the_dirtiest_is_first() -> None:
     logs = [candidate(1, dirty_bytes=LARGE // 2), candidate(2, dirty_bytes=LARGE), candidate(3)]
-    assert next_log(logs, NOW_MS) == logs[1]
-    assert next_log([logs[2]], NOW_MS) is None
+    assert due_logs(logs, NOW_MS) == [logs[1], logs[0]]
+    assert due_logs([logs[2]], NOW_MS) == []

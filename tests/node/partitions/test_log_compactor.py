@@ -1,21 +1,26 @@
 """When the compactor of a node takes up a log again, on a real store."""
 
-from collections.abc import AsyncIterator, Callable, Iterator
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from penstock.node.partitions.cleanup import log_compactor
 from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Compactor
 from penstock.node.partitions.cleanup.schedule import PAUSE_MS
+from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.storage import CheckpointHighWatermark, Compact, Store, Write
+from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, Store, Write
 from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.log import Log
+from penstock.storage.offset_map import ENTRY_BYTES
 from penstock.v1 import common_pb2
 from tests.storage.support import append, batch, commit, done, new_log, new_store
 
@@ -32,6 +37,7 @@ class Replica:
     log: Log
     passed_offset: int = 0
     name: str = "0 of 'orders'"
+    failed: bool = False
 
     @property
     def key(self) -> Any:
@@ -49,38 +55,44 @@ class Replica:
 
 
 class Bench:
-    """A compactor over one log, its compactions planned in this process."""
+    """A compactor over one log and `others`, its compactions planned in this process."""
 
-    def __init__(self, store: Store, log: Log, config: TopicConfig, *, grows: bool = True) -> None:
+    def __init__(
+        self, store: Store, log: Log, config: TopicConfig, *, grows: bool = True, key_bytes: int = 1 << 20
+    ) -> None:
         self.runs = 0
         self.when_planned: Callable[[], None] = lambda: None
         self.replica = Replica(log)
+        self.others: list[Replica] = []
+        self.closed = asyncio.Event()
         self._grows = grows
         self._store = store
         self.log = log
-        topic = SimpleNamespace(config=config, internal=False)
+        topic = self.topic = SimpleNamespace(config=config, internal=False)
         self.compactor = Compactor(
-            lambda: [self.replica],  # type: ignore[list-item]  # all that is asked of it
+            lambda: [self.replica, *self.others],  # type: ignore[list-item]  # all that is asked of it
             lambda: SimpleNamespace(topics={log.key.topic_id: topic}),  # type: ignore[arg-type, return-value]
             self._submit,
-            self._plan,
+            self,
             WallClock(lambda: NOW_MS, lambda: True),
-            CompactionLimits(1, 1 << 20),
+            CompactionLimits(1, key_bytes),
         )
 
     def _submit(self, write: Write) -> None:
         self.compactor.on_outcomes(commit(self._store, write))
 
-    async def _plan(self, log: Log, task: Task) -> AsyncIterator[PlannedWrite]:
+    async def close(self) -> None:
+        self.closed.set()
+
+    async def plan(self, log: Log, task: Task) -> AsyncGenerator[PlannedWrite, None]:
         self.runs += 1
         run = Run(log, task)
         self.when_planned()
         for item in run.steps():
             if isinstance(item, End):
                 at = item.cleaned_offset
-                yield PlannedWrite(
-                    Compact(log, run.content, at, at, (), (), cleaned_offset=at), last=True, due_ms=item.due_ms
-                )
+                write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
+                yield PlannedWrite(write, last=True, due_ms=item.due_ms, is_partial=item.is_partial)
             else:
                 yield PlannedWrite(Compact(log, run.content, *item[:5]))
         if self._grows:
@@ -116,15 +128,15 @@ async def test_a_log_is_not_taken_up_while_its_records_are_young(store: Store) -
     """It would be read on and on, for nothing."""
     bench = Bench(store, grown(store), replace(CONFIG, min_compaction_lag_ms=1_000))
     done(store, CheckpointHighWatermark(bench.log, BATCHES))
-    assert not await bench.compactor.compact_next()
+    assert not await bench.compactor.compact_due()
     assert bench.runs == 0
 
 
 async def test_a_log_of_which_nothing_is_noted_as_committed_is_not_taken_up(store: Store) -> None:
     bench = Bench(store, grown(store), CONFIG)
-    assert not await bench.compactor.compact_next()
+    assert not await bench.compactor.compact_due()
     done(store, CheckpointHighWatermark(bench.log, BATCHES))
-    assert await bench.compactor.compact_next()
+    assert await bench.compactor.compact_due()
     assert bench.log.state.cleaned_offset == BATCHES
     assert bench.log.state.record_count == 2  # the latest of the one key, and one more since
 
@@ -136,14 +148,14 @@ async def test_tombstones_that_wait_for_a_replica_are_not_looked_at_until_it_is_
     append(store, log, batch(BATCHES, [NOW_MS], value=None))
     done(store, CheckpointHighWatermark(log, BATCHES + 1))
     bench = Bench(store, log, replace(CONFIG, delete_retention_ms=0), grows=False)
-    assert await bench.compactor.compact_next()
+    assert await bench.compactor.compact_due()
     bench.long_after()
-    assert await bench.compactor.compact_next(), "its time is over at once, but a replica has not passed it"
+    assert await bench.compactor.compact_due(), "its time is over at once, but a replica has not passed it"
     bench.long_after()
-    assert not await bench.compactor.compact_next()
+    assert not await bench.compactor.compact_due()
     assert (bench.runs, log.state.record_count) == (2, 1)
     bench.replica.passed_offset = BATCHES + 1
-    assert await bench.compactor.compact_next()
+    assert await bench.compactor.compact_due()
     assert log.state.record_count == 0
 
 
@@ -153,12 +165,12 @@ async def test_a_node_that_starts_knows_which_tombstones_wait(store: Store) -> N
     append(store, log, batch(0, [NOW_MS], value=VALUE), batch(1, [NOW_MS], value=None))
     done(store, CheckpointHighWatermark(log, 2))
     kept = replace(CONFIG, delete_retention_ms=1_000)
-    assert await Bench(store, log, kept, grows=False).compactor.compact_next()
+    assert await Bench(store, log, kept, grows=False).compactor.compact_due()
     assert log.state.record_count == 1
     for config, is_due in ((kept, False), (replace(CONFIG, delete_retention_ms=0), True)):
         started = Bench(store, log, config, grows=False)
         started.replica.passed_offset = 2
-        assert await started.compactor.compact_next() == is_due
+        assert await started.compactor.compact_due() == is_due
     assert log.state.record_count == 0
 
 
@@ -169,13 +181,64 @@ async def test_rule_19_a_tombstone_stays_if_a_replica_has_appeared_since_the_com
     done(store, CheckpointHighWatermark(log, BATCHES + 1))
     bench = Bench(store, log, replace(CONFIG, delete_retention_ms=0), grows=False)
     for _ in range(2):
-        assert await bench.compactor.compact_next()
+        assert await bench.compactor.compact_due()
         bench.long_after()
     bench.replica.passed_offset = BATCHES + 1
     bench.when_planned = lambda: setattr(bench.replica, "passed_offset", 0)
-    assert await bench.compactor.compact_next()
+    assert await bench.compactor.compact_due()
     assert (log.state.record_count, log.state.tombstones_below) == (1, 0)
     bench.long_after()
     bench.replica.passed_offset, bench.when_planned = BATCHES + 1, lambda: None
-    assert await bench.compactor.compact_next(), "the replica has passed it again"
+    assert await bench.compactor.compact_due(), "the replica has passed it again"
     assert log.state.record_count == 0
+
+
+def with_logs(store: Store, count: int) -> Bench:
+    """Logs of one topic, each with two records of one key."""
+    logs = [new_log(store, partition=partition) for partition in range(count)]
+    for log in logs:
+        append(store, log, batch(0), batch(1))
+        done(store, CheckpointHighWatermark(log, 2))
+    bench = Bench(store, logs[0], CONFIG, grows=False)
+    bench.others = [Replica(log) for log in logs[1:]]
+    return bench
+
+
+async def test_each_log_is_looked_at_once_and_the_planner_is_closed_after_all(store: Store) -> None:
+    bench = with_logs(store, 20)
+    with mock.patch.object(log_compactor, "_look_at", wraps=log_compactor._look_at) as look_at:
+        running = asyncio.create_task(bench.compactor.run())
+        await bench.closed.wait()
+        running.cancel()
+    assert (bench.runs, look_at.call_count) == (20, 20)
+    assert [log.state.record_count for log in store.logs()] == [1] * 20
+
+
+async def test_a_round_leaves_the_logs_of_a_topic_that_is_no_longer_compacted(store: Store) -> None:
+    bench = with_logs(store, 3)
+    bench.when_planned = lambda: setattr(bench.topic, "config", TopicConfig())
+    assert await bench.compactor.compact_due()
+    assert [log.state.record_count for log in store.logs()] == [1, 2, 2]
+
+
+async def test_a_round_leaves_a_replica_that_has_gone_meanwhile(store: Store) -> None:
+    bench = with_logs(store, 3)
+    bench.when_planned = lambda: setattr(bench.others[0], "failed", True)
+    assert await bench.compactor.compact_due()
+    assert [log.state.record_count for log in store.logs()] == [1, 2, 1]
+
+
+async def test_passes_go_on_below_the_dirty_ratio_until_all_keys_were_seen(store: Store) -> None:
+    log = new_log(store)
+    for offset in range(40):
+        message = build([NewRecord(b"%d" % (offset % 20), b"value", NOW_MS)])
+        append(store, log, LogBatch(offset, offset, 0, NOW_MS, header_of(message), message.SerializeToString()))
+    done(store, CheckpointHighWatermark(log, 40))
+    bench = Bench(store, log, replace(CONFIG, min_dirty_ratio=0.5), grows=False, key_bytes=5 * ENTRY_BYTES)
+    while await bench.compactor.compact_due():
+        bench.long_after()
+    assert (bench.runs, log.state.record_count) == (8, 20)
+    bench.more()
+    done(store, CheckpointHighWatermark(log, 41))
+    bench.topic.config = replace(CONFIG, min_dirty_ratio=1.0)
+    assert not await bench.compactor.compact_due(), "then the ratio counts again"

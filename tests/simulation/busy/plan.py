@@ -63,7 +63,7 @@ def options_of(seed: int) -> Options:
         restless=True,
         partitions=1,
         compaction_interval_ms=rng.choice((100, 300)),
-        compaction_key_bytes=rng.choice((400, 1_000, 1 << 20)),
+        compaction_key_bytes=rng.choice((60, 180, 1 << 20)),
         rests=True,
     )
 

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from typing import Any
 from unittest import mock
 
@@ -108,19 +108,27 @@ class Readings:
         return reading._replace(rows=found)
 
 
-async def planned(log: Log, task: Task, rng: random.Random) -> AsyncIterator[PlannedWrite]:
-    """As `node.cleanup.compaction_process.plan`, in this process, slowly: whatever else happens comes between."""
-    taken, stable = [log.stored_rows(0, EVERYTHING, EVERYTHING)], log.stable_offset()
-    for _ in range(rng.choice((0, 1, 3))):
-        await asyncio.sleep(0.1 * rng.random())
-        taken.append(log.stored_rows(0, EVERYTHING, EVERYTHING))
-    run = Run(Readings(taken, stable), task)
-    pause_s = rng.choice((0.002, 0.02, 0.3))
-    for item in run.steps():
-        await asyncio.sleep(pause_s * rng.random())
-        if isinstance(item, End):
-            at = item.cleaned_offset
-            write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
-            yield PlannedWrite(write, True, item.records, item.keys, item.due_ms)  # noqa: FBT003  a NamedTuple
-        else:
-            yield PlannedWrite(Compact(log, run.content, *item[:4], item.tombstones_below))
+class Planner:
+    """As `CompactionProcess`, in this process, slowly: whatever else happens comes between."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
+
+    async def close(self) -> None:
+        pass
+
+    async def plan(self, log: Log, task: Task) -> AsyncGenerator[PlannedWrite, None]:
+        taken, stable = [log.stored_rows(0, EVERYTHING, EVERYTHING)], log.stable_offset()
+        for _ in range(self._rng.choice((0, 1, 3))):
+            await asyncio.sleep(0.1 * self._rng.random())
+            taken.append(log.stored_rows(0, EVERYTHING, EVERYTHING))
+        run = Run(Readings(taken, stable), task)
+        pause_s = self._rng.choice((0.002, 0.02, 0.3))
+        for item in run.steps():
+            await asyncio.sleep(pause_s * self._rng.random())
+            if isinstance(item, End):
+                at = item.cleaned_offset
+                write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
+                yield PlannedWrite(write, True, item.records, item.keys, item.due_ms, item.is_partial)  # noqa: FBT003
+            else:
+                yield PlannedWrite(Compact(log, run.content, *item[:4], item.tombstones_below))

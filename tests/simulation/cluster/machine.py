@@ -5,7 +5,7 @@ import contextlib
 import dataclasses
 import logging
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -18,7 +18,6 @@ from penstock.node.broker import Broker
 from penstock.node.cluster import peers
 from penstock.node.cluster.controller.shell import Outcome as Decided
 from penstock.node.partitions import AppendRequest, Done, Partition
-from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
 from penstock.node.parts.platform import Platform
 from penstock.node.process.clean_stop import CleanMark
 from penstock.node.services import server as servers
@@ -37,14 +36,12 @@ from penstock.storage import (
     CommitFailedError,
     Committer,
     DamagedStoreError,
-    Log,
     LogBatch,
     Outcome,
     PartitionKey,
     Store,
     Write,
 )
-from penstock.storage.compaction_run import Task
 from penstock.storage.durations import SlowCommits
 from penstock.storage.types import APPEND_TIME
 from tests.simulation.cluster import cleaning
@@ -232,8 +229,8 @@ class SimPlatform(Platform):
     ) -> SimWriter:
         return SimWriter(self._machine, committer, on_commit, on_fatal, sync_interval_ms)
 
-    def compaction(self, config: NodeConfig, log: Log, task: Task) -> AsyncIterator[PlannedWrite]:
-        return cleaning.planned(log, task, self.rng)
+    def compaction_planner(self, config: NodeConfig) -> cleaning.Planner:
+        return cleaning.Planner(self.rng)
 
     def consensus(self, config: RaftConfig, machine: StateMachine) -> RaftNode:
         config = dataclasses.replace(config, seed=self.rng.getrandbits(32))

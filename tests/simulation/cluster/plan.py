@@ -177,7 +177,7 @@ def options_of(seed: int) -> Options:
     return Options(
         cleanup=more.random() < CLEANUP_SHARE,
         compaction_interval_ms=more.choice((100, 300, 800)),
-        compaction_key_bytes=more.choice((400, 1_000, 1 << 20)),
+        compaction_key_bytes=more.choice((60, 180, 1 << 20)),
         nodes=rng.choice((3, 3, 3, 4)),
         seconds=rng.choice((5.0, 7.0)),
         faults_per_s=rng.choice((0.8, 1.6, 3.0)),

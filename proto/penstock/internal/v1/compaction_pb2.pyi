@@ -20,14 +20,13 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class CompactionRequest(_message.Message):
-    """Between a node and the process that plans a compaction for it: one request in, frames out, each after its length (4
-    bytes, big-endian). The process reads the store; the node writes.
+    """Between a node and the process that plans compactions for it: a request in, frames out up to an end or a failure, and
+    so on. Each message follows its length (4 bytes, big-endian). The process reads the store; the node writes.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     STORE_PATH_FIELD_NUMBER: _builtins.int
-    MAP_BYTES_FIELD_NUMBER: _builtins.int
     LOCAL_ID_FIELD_NUMBER: _builtins.int
     NOW_MS_FIELD_NUMBER: _builtins.int
     DELETE_RETENTION_MS_FIELD_NUMBER: _builtins.int
@@ -35,7 +34,6 @@ class CompactionRequest(_message.Message):
     PASSED_OFFSET_FIELD_NUMBER: _builtins.int
     MAX_KEY_BYTES_FIELD_NUMBER: _builtins.int
     store_path: _builtins.str
-    map_bytes: _builtins.int
     local_id: _builtins.int
     """of the log"""
     now_ms: _builtins.int
@@ -50,7 +48,6 @@ class CompactionRequest(_message.Message):
         self,
         *,
         store_path: _builtins.str = ...,
-        map_bytes: _builtins.int = ...,
         local_id: _builtins.int = ...,
         now_ms: _builtins.int = ...,
         delete_retention_ms: _builtins.int = ...,
@@ -60,7 +57,7 @@ class CompactionRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "store_path", b"store_path"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "store_path", b"store_path"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -193,6 +190,7 @@ class CompactionEnd(_message.Message):
     RECORDS_READ_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     DUE_MS_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     data_id: _builtins.int
     cuts: _builtins.int
     cleaned_offset: _builtins.int
@@ -200,6 +198,8 @@ class CompactionEnd(_message.Message):
     keys: _builtins.int
     due_ms: _builtins.int
     """wall time when the next tombstone may go"""
+    partial: _builtins.bool
+    """the memory for keys was used up"""
     def __init__(
         self,
         *,
@@ -209,10 +209,11 @@ class CompactionEnd(_message.Message):
         records_read: _builtins.int = ...,
         keys: _builtins.int = ...,
         due_ms: _builtins.int | None = ...,
+        partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "due_ms", b"due_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "cleaned_offset", b"cleaned_offset", "cuts", b"cuts", "data_id", b"data_id", "due_ms", b"due_ms", "keys", b"keys", "records_read", b"records_read"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "cleaned_offset", b"cleaned_offset", "cuts", b"cuts", "data_id", b"data_id", "due_ms", b"due_ms", "keys", b"keys", "partial", b"partial", "records_read", b"records_read"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__due_ms: _TypeAlias = _typing.Literal["due_ms"]  # noqa: Y015
     _WhichOneofArgType__due_ms: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms"]  # noqa: Y015
