@@ -5,12 +5,16 @@ socket, gRPC reads one byte and takes all events. So bytes are left behind where
 loop, and each costs another turn. When the socket is full (after 278 bytes on Linux), gRPC's thread stands still until
 most of them were read. In a node whose turns are long because of Kafka's clients, consensus and replication then hear
 nothing for seconds. Therefore all bytes but one are read before gRPC reads.
+
+uvloop closes the descriptor of a pipe twice: libuv does, and then the pipe's file object. If another thread has opened
+a file in between, such as a segment, that file is closed. Therefore libuv gets a descriptor of its own.
 """
 
+import os
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVarTuple
+from typing import IO, Any, TypeVarTuple
 
 import uvloop
 from grpc._cython import cygrpc  # type: ignore[attr-defined]  # a compiled module without types
@@ -28,6 +32,28 @@ class NodeLoop(uvloop.Loop):
             super().add_reader(fd, partial(_read_most, fd, callback))
         else:
             super().add_reader(fd, callback, *args)
+
+    async def connect_read_pipe(self, protocol_factory: Any, pipe: Any) -> Any:
+        """Take over a pipe to read from. Its file object is closed at once."""
+        return await super().connect_read_pipe(protocol_factory, _Descriptor(pipe))
+
+    async def connect_write_pipe(self, protocol_factory: Any, pipe: Any) -> Any:
+        """Take over a pipe to write to. Its file object is closed at once."""
+        return await super().connect_write_pipe(protocol_factory, _Descriptor(pipe))
+
+
+class _Descriptor:
+    """A descriptor that only libuv closes."""
+
+    def __init__(self, pipe: IO[bytes]) -> None:
+        with pipe:
+            self._number = os.dup(pipe.fileno())
+
+    def fileno(self) -> int:
+        return self._number
+
+    def close(self) -> None:
+        """Do nothing: uvloop calls this after libuv has closed it."""
 
 
 def _is_grpcs(callback: Callable[..., object]) -> bool:

@@ -1,6 +1,12 @@
-"""A node's event loop hears all events of gRPC that have come, however long its turns are."""
+"""A node's event loop hears all events of gRPC, however long its turns are, and closes no descriptor twice."""
 
+import asyncio
+import contextlib
+import io
+import os
+import select
 import socket
+from pathlib import Path
 
 import grpc
 import pytest
@@ -47,3 +53,35 @@ def test_what_grpc_registers_is_read_so(monkeypatch: pytest.MonkeyPatch) -> None
 
     assert uvloop.run(call(), loop_factory=NodeLoop) == b"x"
     assert turns
+
+
+@pytest.mark.parametrize("reads", [True, False])
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_the_descriptor_of_a_pipe_is_closed_once(*, reads: bool, is_cancelled: bool) -> None:
+    """Another thread may open a segment between two closes, and get the same number."""
+    found_open = []
+
+    class Watched(io.FileIO):
+        def close(self) -> None:
+            if not self.closed:
+                found_open.append(Path(f"/proc/self/fd/{self.fileno()}").exists())
+            super().close()
+
+    async def connect_and_close() -> None:
+        loop, (read, write) = asyncio.get_running_loop(), os.pipe()
+        with Watched(read if reads else write, "r" if reads else "w") as ours:
+            connect = loop.connect_read_pipe if reads else loop.connect_write_pipe
+            connecting = asyncio.ensure_future(connect(asyncio.Protocol, ours))
+            if is_cancelled:
+                loop.call_soon(connecting.cancel)
+            with contextlib.suppress(asyncio.CancelledError):
+                (await connecting)[0].close()
+            assert connecting.cancelled() == is_cancelled
+            other_end = select.poll()
+            other_end.register(write if reads else read, 0)
+            while not other_end.poll(0):  # noqa: ASYNC110  until no descriptor of our end is left
+                await asyncio.sleep(0)
+        os.close(write if reads else read)
+
+    uvloop.run(asyncio.wait_for(connect_and_close(), 60), loop_factory=NodeLoop)
+    assert found_open == [True]
