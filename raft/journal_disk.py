@@ -205,18 +205,7 @@ class LmdbDisk:
     def commit(self, batch: JournalBatch) -> None:
         """Perform one write transaction with fsync. Raises DamagedJournalError, JournalWriteError."""
         try:
-            with self._environment.begin(write=True) as transaction:
-                self._delete(transaction, batch)
-                self._append(transaction, batch)
-                self._put(transaction, b"state", _packed(batch.state))
-                self._put(transaction, b"commit", _KEY.pack(transaction.id()))
-                if batch.cluster_uuid != self._cluster_uuid:
-                    self._put(transaction, b"identity", _identity_record(self._identity, batch.cluster_uuid))
-                if batch.membership is not None:
-                    self._put(transaction, b"membership", batch.membership)
-                if batch.snapshot is not None:
-                    header = _SNAPSHOT.pack(batch.snapshot.index, batch.snapshot.term)
-                    self._put(transaction, b"snapshot", header + batch.snapshot.frame)
+            self._file.commit(lambda transaction: self._write(transaction, batch))
             self._cluster_uuid = batch.cluster_uuid
             self._file.after_commit()
         except STRUCTURE_ERRORS as error:
@@ -226,6 +215,19 @@ class LmdbDisk:
             raise errors.JournalWriteError(
                 f"{message}. Free space or replace the disk, then restart the node"
             ) from error
+
+    def _write(self, transaction: Any, batch: JournalBatch) -> None:
+        self._delete(transaction, batch)
+        self._append(transaction, batch)
+        self._put(transaction, b"state", _packed(batch.state))
+        self._put(transaction, b"commit", _KEY.pack(transaction.id()))
+        if batch.cluster_uuid != self._cluster_uuid:
+            self._put(transaction, b"identity", _identity_record(self._identity, batch.cluster_uuid))
+        if batch.membership is not None:
+            self._put(transaction, b"membership", batch.membership)
+        if batch.snapshot is not None:
+            header = _SNAPSHOT.pack(batch.snapshot.index, batch.snapshot.term)
+            self._put(transaction, b"snapshot", header + batch.snapshot.frame)
 
     def _put(self, transaction: Any, key: bytes, content: bytes) -> None:
         transaction.put(key, _sealed(key, content), db=self._meta)

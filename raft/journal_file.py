@@ -40,7 +40,8 @@ LOCK_FILE = "penstock.lock"
 UNFINISHED = "format.tmp"
 """A journal that is being formatted. If a crash leaves it behind, it is worthless: no node has used it."""
 DATABASES = (b"log", b"meta")
-MAP_BYTES = 8 * 1024**3  # address space, not disk space
+MAP_BYTES = 64 * 1024**2
+"""Address space at first, or more if the journal is larger. It is doubled whenever a commit does not fit."""
 RESERVE_BYTES = 64 * 1024**2  # allocated in advance; many times the size of a journal between two snapshots
 SMALL_SHARE = 8
 """The default reserve takes at most one part in this many of a file system."""
@@ -116,6 +117,17 @@ class JournalFile:
     def commit_number(self) -> int:
         """The number of committed transactions, as LMDB counts them."""
         return int(self.lmdb.info()["last_txnid"])
+
+    def commit(self, write: Callable[[Any], None]) -> None:
+        """Let `write` fill a transaction, perhaps more than once, and commit it. No other transaction may be open."""
+        while True:
+            try:
+                with self.lmdb.begin(write=True) as transaction:
+                    write(transaction)
+            except lmdb.MapFullError:
+                self.lmdb.set_mapsize(2 * self.lmdb.info()["map_size"])
+            else:
+                return
 
     def after_commit(self) -> None:
         """Record the number of a commit, and keep the file longer than its pages.

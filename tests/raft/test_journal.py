@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2
-from penstock.raft import errors
+from penstock.raft import errors, journal_file
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_disk import LmdbDisk, _sealed
 from penstock.raft.journal_records import NO_OP, Entry, StoredSnapshot
@@ -51,6 +51,21 @@ def test_what_was_synced_is_there_again_and_what_was_not_is_not(path: Path) -> N
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId(), journal.getRaftCommitIndex()) == (3, 2, 2)
     assert journal.identity.cluster_id == "c1"
     assert len(journal.identity.journal_id) == 16
+    journal.close()
+
+
+def test_the_map_grows_with_the_journal(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal_file, "MAP_BYTES", 64 * 1024)
+    entries = [Entry(b"\0" + bytes([index]) * 100_000 * index, index, 1) for index in range(2, 8)]
+    for some in (entries[:1], entries[1:]):
+        journal = RaftJournal.open(path)
+        journal.setCurrentTerm(1, None)
+        for entry in some:
+            journal.add(*entry)
+            journal.sync()
+        journal.close()
+    journal = RaftJournal.open(path)
+    assert journal[1:] == entries
     journal.close()
 
 
