@@ -33,8 +33,12 @@ class Legacy(Protocol):
         """Yield base offsets and heads."""
         ...
 
-    def rows(self, data: int, start: int, end: int) -> Iterator[tuple[bytes, "bytes | memoryview"]]:
-        """Yield keys and rows. A row is valid until the next one is taken. Its payload is not checked."""
+    def whole(self, data: int, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
+        """Yield batches with their heads."""
+        ...
+
+    def rows(self, data: int, start: int, end: int) -> Iterator[BatchRow]:
+        """Yield checked rows."""
         ...
 
     def indexed_before(self, data: int, timestamp_ms: int) -> int:
@@ -79,8 +83,7 @@ class Batches:
         """Yield batches with their heads."""
         for block in self.blocks(start, end):
             if block.segment == LEGACY:
-                found = self._files.legacy().rows(self._row.data, max(start, block.base), min(end, block.end))
-                yield from (layout.unpack_whole(key, memoryview(row)) for key, row in found)
+                yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))
             else:
                 yield from self._decoded(block, payloads=True).batches(start, end)
         for key, row in self._pending_rows(start, end):
@@ -147,12 +150,10 @@ class Batches:
         start, end = max(start, block.base), min(end, block.end)
         if start >= end:
             return
-        if block.segment != LEGACY:
+        if block.segment == LEGACY:
+            yield from self._files.legacy().rows(self._row.data, start, end)
+        else:
             yield from self._decoded(block, payloads=True).rows(start, end)
-            return
-        for key, row in self._files.legacy().rows(self._row.data, start, end):
-            layout.unpack_whole(key, memoryview(row))
-            yield key, bytes(row)
 
     def _block_holding(self, offset: int) -> Block:
         block = block_before(self._rows, self._row.data, offset + 1)

@@ -10,7 +10,7 @@ changed meanwhile is found out there, and the log's move is dropped. One checkpo
     the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
     inline blocks                        a log has SEGMENT_FROM_BYTES of them
     the rest of a segment with deleted records   see `block_rows`
-    batches in the legacy file           while all of them fit
+    batches in the legacy file           see `legacy_moves`
 
 Only segments that this process has created are appended to, and none after a failed or dropped move. So what a crash
 has left at the end of a file is never built upon.
@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from penstock.storage import layout
 from penstock.storage.blocks import INLINE, LEGACY, pack_block
 from penstock.storage.errors import StoreFullError
+from penstock.storage.legacy_moves import LegacyMoves
 from penstock.storage.memtable import Memtable
 from penstock.storage.moves import MOVE_BYTES, ROW_WEIGHT, Move, Moved, Target, perform
 from penstock.storage.room import RoomState
@@ -77,7 +78,7 @@ class Checkpoints:
         self._releasing: list[int] = []
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
-        self._may_migrate = False
+        self._legacy = LegacyMoves(store.environment, store.segments, store.room)
         self._looked_ms: int | None = None
         self._executor: Executor | None = None
         self._wake: Callable[[], None] = lambda: None
@@ -96,11 +97,12 @@ class Checkpoints:
 
         Raises CommitFailedError, DamagedStoreError, StoreFullError.
         """
+        can_release = self._legacy.release(self._submit, self._wake)
         self.remove_files()
         if not self._running:
             self._begin(is_urgent=False)
         if not self._running or not all(job.done() for job in self._jobs):
-            return False
+            return can_release
         self.finish()
         self.remove_files()
         return True
@@ -137,7 +139,7 @@ class Checkpoints:
             self._targets = {key: target for key, target in self._targets.items() if target.segment not in gone}
             while table.unnamed:
                 self._submit(partial(_remove, partial(environment.segments.remove, table.unnamed.pop())))
-        if environment.legacy_bytes and not table.legacy:
+        if environment.legacy_bytes and not table.legacy and not self._legacy.is_releasing:
             self._submit(partial(_remove, environment.drop_legacy()))
 
     def _submit(self, work: Callable[[], T]) -> "Future[T]":
@@ -189,6 +191,8 @@ class Checkpoints:
         if not self.is_paused:
             yield from ((data, INLINE) for data in store.segments.inline_full)
             yield from self._to_rewrite()
+            legacy = self._legacy.wanted(journal.last, is_paced=self._executor is not None)
+            yield from ((data, LEGACY) for data in legacy)
 
     def _oldest_since(self) -> int:
         return min(map(attrgetter("since"), self._store.memtables.values()), default=0)
@@ -202,19 +206,16 @@ class Checkpoints:
             yield self._releasing.pop(), INLINE
 
     def _to_rewrite(self) -> Iterator[tuple[int, int]]:
-        table, room = self._store.segments, self._store.room
-        if not table.due and not table.legacy:
+        table = self._store.segments
+        if not table.due:
             return
         now_ms = self._store.environment.now_ms()
         if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
             self._looked_ms = now_ms
             self._due = [key for key, due_ms in table.due.items() if due_ms <= now_ms]
-            self._may_migrate = bool(table.legacy) and room.fits(table.legacy_bytes())
         while self._due and self._due[-1] not in table.due:
             self._due.pop()
         yield from self._due[-1:]
-        if self._may_migrate:
-            yield from ((data, LEGACY) for data in table.legacy if data in self._store.locals)
 
     def _move(self, data: int, source: int) -> Move | None:
         store = self._store

@@ -75,9 +75,7 @@ class ReadOnlyEnvironment:
         """Return the legacy file. Raises SegmentGoneError."""
         try:
             self._legacy = self._legacy or LegacyFile(self._path / LEGACY_FILE)
-        except (OSError, lmdb.Error) as error:
-            if (self._path / LEGACY_FILE).exists():
-                raise
+        except FileNotFoundError as error:
             raise SegmentGoneError(LEGACY) from error
         return self._legacy
 

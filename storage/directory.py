@@ -9,24 +9,31 @@
 The state store gets its name last. So a crash leaves a complete store, or what was there before.
 """
 
+import contextlib
 import fcntl
+import logging
 import os
 import secrets
+import time
 from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import lmdb
 
-from penstock.storage.errors import NotFormattedError, StorageError, StoreLockedError
+from penstock.storage.errors import DamagedStoreError, NotFormattedError, StorageError, StoreLockedError
 from penstock.storage.journal import SALT_BYTES, Cursor
-from penstock.storage.layout import DATABASES, FORMAT_VERSION, LOCAL, U64, damaged
+from penstock.storage.layout import DATABASES, FORMAT_VERSION, LOCAL, damaged
 from penstock.storage.legacy import LEGACY_FILE
+from penstock.storage.legacy_space import STEP_RUNS, punch_runs
 from penstock.storage.meta_pages import NEW_FILE
-from penstock.storage.migration import copy_state
+from penstock.storage.migration import OldStore
 from penstock.storage.rows import STRUCTURE_ERRORS, Rows
 from penstock.storage.segment_files import sync_directory
 from penstock.storage.types import StoreIdentity
+
+_log = logging.getLogger(__name__)
 
 DATA_FILE = "data.mdb"
 READERS_FILE = "lock.mdb"
@@ -38,6 +45,8 @@ UNFINISHED = "format.tmp"
 COPY = "copy.tmp"
 """Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it is worthless."""
 _FIRST_MAP_BYTES = 64 * 1024 * 1024
+_STATE_GROWTH = 3
+"""A migrated state store is at most about this many times as large as the same rows were in the old store."""
 
 
 def lock_directory(path: Path) -> int:
@@ -82,7 +91,7 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
         raise StorageError("a store needs a cluster id and a node id of 1 or more")
     path.mkdir(parents=True, exist_ok=True)
     found = sorted(entry.name for entry in path.iterdir() if not _is_unused(entry))
-    if DATA_FILE in found:
+    if DATA_FILE in found or LEGACY_FILE in found:
         raise StorageError(f"{path} is formatted already; to give up its data, move the directory away first")
     if found:
         raise StorageError(f"{path} is not empty: it holds {', '.join(found[:5])}")
@@ -109,34 +118,53 @@ def _is_unused(entry: Path) -> bool:
     return entry.name in (UNFINISHED, f"{UNFINISHED}-lock")
 
 
-def prepare_migration(path: Path, old: Any, length: int) -> None:
-    """Make a state store from the open store of format 3 to 5, whose pages have this length.
+def migrate(path: Path, old: OldStore) -> None:
+    """Make a state store from the store of format 3 to 5 in DATA_FILE, which becomes the legacy file.
 
     Raises DamagedStoreError, StorageError. The old store is then as good as before.
     """
-    if not all(_is_unused(path / name) for name in (JOURNAL_FILE, SEGMENTS) if (path / name).exists()):
-        raise damaged(f"{path / DATA_FILE} is older than the journal and the segments beside it")
-    os.truncate(path / DATA_FILE, length)  # its ballast makes room on a full disk
-
-    def fill(rows: Rows) -> None:
-        if copy_state(old, rows):
-            rows.put("store", b"legacy", U64.pack(length))
-
+    found = (path / name for name in (JOURNAL_FILE, SEGMENTS, LEGACY_FILE))
+    if not all(_is_unused(entry) for entry in found if entry.exists()):
+        raise damaged(f"{path / DATA_FILE} is older than the files beside it")
+    text = "migrating the store at %s from format %s to %d; older versions cannot open it afterwards"
+    _log.info(text, path, old.format, FORMAT_VERSION)
+    began = time.monotonic()
     try:
-        _prepare(path, fill)
+        _prepare_migration(path, old)
+        with (path / DATA_FILE).open("r+b") as file:
+            file.truncate(old.pages.length)  # its ballast
+            os.fsync(file.fileno())  # below durability `commit`, it may not be on the disk yet
+        (path / DATA_FILE).rename(path / LEGACY_FILE)
+        sync_directory(path)
+        (path / UNFINISHED).rename(path / DATA_FILE)
+        sync_directory(path)
+    except OSError as error:
+        raise StorageError(f"{path}: the store could not be migrated: {error}") from error
+    _log.info("migrated the store at %s in %.1f s", path, time.monotonic() - began)
+
+
+def _prepare_migration(path: Path, old: OldStore) -> None:
+    """If the disk has no room for the state store, the old store gives up its ballast and its free pages."""
+    try:
+        _copy_state(path, old)
+    except DamagedStoreError:
+        raise
+    except StorageError:
+        os.truncate(path / DATA_FILE, old.pages.length)
+        with contextlib.suppress(OSError, DamagedStoreError):
+            runs, wanted = old.pages.free_runs(), _FIRST_MAP_BYTES + _STATE_GROWTH * old.state_bytes()
+            while wanted > 0 and (found := [(0, run) for run in islice(runs, STEP_RUNS)]):
+                punch_runs(old.pages, found)
+                wanted -= sum(count for _, (_, count) in found) * old.pages.page_bytes
+        _copy_state(path, old)
+
+
+def _copy_state(path: Path, old: OldStore) -> None:
+    try:
+        _prepare(path, old.copy_state, _FIRST_MAP_BYTES + _STATE_GROWTH * old.state_bytes())
     except BaseException:
         (path / UNFINISHED).unlink(missing_ok=True)
         raise
-
-
-def finish_migration(path: Path) -> None:
-    """Let the new state store take the place of the old store, which is closed."""
-    with (path / DATA_FILE).open("rb") as old:
-        os.fsync(old.fileno())  # below durability `commit`, it may not be on the disk yet
-    (path / DATA_FILE).rename(path / LEGACY_FILE)
-    sync_directory(path)
-    (path / UNFINISHED).rename(path / DATA_FILE)
-    sync_directory(path)
 
 
 def _undo_migration(path: Path) -> None:
@@ -147,13 +175,12 @@ def _undo_migration(path: Path) -> None:
         sync_directory(path)
 
 
-def _prepare(path: Path, fill: Callable[[Rows], None]) -> None:
+def _prepare(path: Path, fill: Callable[[Rows], None], map_bytes: int = _FIRST_MAP_BYTES) -> None:
     """Make all files of a store, durably. The state store is UNFINISHED."""
-    map_bytes = _FIRST_MAP_BYTES
     try:
         (path / f"{UNFINISHED}-lock").unlink(missing_ok=True)
         while not _write_state(path / UNFINISHED, fill, map_bytes):
-            map_bytes *= 8
+            map_bytes *= 2
         (path / SEGMENTS).mkdir(mode=0o700, exist_ok=True)
         (path / JOURNAL_FILE).touch(mode=0o600)
         sync_directory(path)

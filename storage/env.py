@@ -25,9 +25,8 @@ from penstock.storage.directory import (
     JOURNAL_FILE,
     READERS_FILE,
     SEGMENTS,
-    finish_migration,
     lock_directory,
-    prepare_migration,
+    migrate,
 )
 from penstock.storage.errors import (
     DamagedStoreError,
@@ -41,6 +40,7 @@ from penstock.storage.errors import (
 from penstock.storage.journal_file import JournalFile
 from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, U64, damaged, unseal
 from penstock.storage.legacy import LEGACY_FILE, LegacyFile
+from penstock.storage.legacy_space import LegacySpace
 from penstock.storage.meta_pages import (
     EXISTING_FILE,
     DamagedMetaPagesError,
@@ -49,6 +49,7 @@ from penstock.storage.meta_pages import (
     noted_commit,
     read_meta_page,
 )
+from penstock.storage.migration import FORMATS, OldStore
 from penstock.storage.segment_files import SegmentFiles, is_shortage, sync_directory
 from penstock.storage.types import StoreIdentity
 
@@ -99,8 +100,8 @@ class Environment:
         self.is_open = True
         """False from the beginning of `close` on."""
         self.segments = SegmentFiles(path / SEGMENTS)
-        self.legacy_bytes = 0
-        """What the legacy file takes on the disk. 0: there is none."""
+        self.legacy_space: LegacySpace | None = None
+        self._unneeded_bytes = 0  # of a legacy file in which no log ever had batches
         self._legacy: LegacyFile | None = None
         self._readers = _Readers()
         with ExitStack() as closing:
@@ -117,14 +118,9 @@ class Environment:
             self._closing = closing.pop_all()
 
     def _open(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
-        with ExitStack() as old:
-            if self._open_state(old, cluster_id, node_id) == FORMAT_VERSION:
-                closing.push(old.pop_all())
-            else:
-                prepare_migration(self.path, self.lmdb, self.paged_bytes())
-                old.close()
-                finish_migration(self.path)
-                self._open_state(closing, cluster_id, node_id)
+        self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
+        self._migrate(cluster_id, node_id)
+        self._open_state(closing, cluster_id, node_id)
         self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in DATABASES}
         self._fit_map()
         self._open_legacy()
@@ -137,14 +133,27 @@ class Environment:
         self.ballast = Ballast(self.path / DATA_FILE, ballast_bytes)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
 
-    def _open_state(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> int:
-        """Open and check DATA_FILE. Return its format."""
+    def _migrate(self, cluster_id: str | None, node_id: int | None) -> None:
+        """Migrate the store if it has format 3 to 5."""
         file = self.path / DATA_FILE
-        self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
         # Below level `commit`, a power loss may have left an older format with any meta pages; its data is lost anyway.
-        is_durable = self.options.durability == "commit"
-        if is_durable:
-            read_meta_page(file)
+        commit = read_meta_page(file).commit if self.options.durability == "commit" else None
+        try:
+            old = OldStore(file)
+        except DamagedStoreError:
+            if (self.path / JOURNAL_FILE).exists():  # a later format, which may be one of LMDB too
+                return
+            raise
+        if old.format in FORMATS:
+            if commit is not None:
+                check_commit_number(file, self._lock, commit, _LEGACY_NOTE)
+            check_identity(self, old.identity(), cluster_id, node_id)
+            migrate(self.path, old)
+
+    def _open_state(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
+        """Open and check DATA_FILE."""
+        file = self.path / DATA_FILE
+        commit = read_meta_page(file).commit
         readers = closing.enter_context(ExitStack())  # closed after LMDB
         self.lmdb = closing.enter_context(_open(self.path, self.options))
         self._page_bytes = int(self.lmdb.stat()["psize"])
@@ -153,14 +162,12 @@ class Environment:
             self.db = {"store": self.lmdb.open_db(b"store", create=False)}
         except lmdb.NotFoundError as error:
             raise no_store(self.path) from error
-        version = check_format(self)  # before opening other key spaces: a newer format may not have them
-        note = _STATE_NOTE if version == FORMAT_VERSION else _LEGACY_NOTE
-        if is_durable or version == FORMAT_VERSION:
-            check_commit_number(file, self._lock, read_meta_page(file).commit, note)
+        if check_format(self) in FORMATS:  # before opening other key spaces: a newer format may not have them
+            raise damaged(f"{file} has an older format and cannot be read")
+        check_commit_number(file, self._lock, commit, _STATE_NOTE)
         self.identity = read_identity(self)
         check_identity(self, self.identity, cluster_id, node_id)
         self._allocate_readers(readers)
-        return version
 
     def _open_legacy(self) -> None:
         """Open the legacy file if the state store has named it. Whether a log still needs it, the store finds out."""
@@ -170,11 +177,14 @@ class Environment:
         with self.begin() as txn:
             row = txn.get(b"legacy", db=self.db["store"])
             length = None if row is None else U64.unpack(unseal(b"legacy", row))[0]
-        self.legacy_bytes = max(1, file.stat().st_blocks * 512)
-        if length is not None:
-            if file.stat().st_size < length:
-                raise damaged(f"{file} was cut short: it has {file.stat().st_size} of {length} bytes")
-            self._legacy = LegacyFile(file)
+        sync_directory(self.path)  # after a crash, a power loss could still undo the migration
+        if length is None:
+            self._unneeded_bytes = max(1, file.stat().st_blocks * 512)
+            return
+        self._legacy = LegacyFile(file)
+        if self._legacy.pages.length != length:
+            raise damaged(f"{file} is not the file that was migrated")
+        self.legacy_space = LegacySpace(self._legacy.pages)
 
     def _share(self, wanted_bytes: int) -> int:
         size = small_share(self.path, wanted_bytes)
@@ -200,7 +210,7 @@ class Environment:
     def close(self) -> None:
         """Close all files and release the lock."""
         self.is_open = False
-        self._legacy = None
+        self._legacy = self.legacy_space = None
         self._closing.close()
 
     def now_ms(self) -> int:
@@ -280,10 +290,22 @@ class Environment:
             raise SegmentGoneError(LEGACY)
         return legacy
 
+    @property
+    def legacy_bytes(self) -> int:
+        """What is in use of the legacy file. 0: there is none."""
+        space = self.legacy_space
+        return self._unneeded_bytes if space is None else max(1, space.sizes[0])
+
+    @property
+    def legacy_spare_bytes(self) -> int:
+        """What the legacy file takes on the disk beyond that, and is about to give back."""
+        space = self.legacy_space
+        return 0 if space is None else space.sizes[1]
+
     def drop_legacy(self) -> Callable[[], None]:
         """Give up the legacy file. Return what removes it, which takes long. Readers that have it finish."""
         held = [self._legacy]
-        self._legacy, self.legacy_bytes = None, 0
+        self._legacy, self.legacy_space, self._unneeded_bytes = None, None, 0
 
         def remove() -> None:
             (self.path / LEGACY_FILE).unlink(missing_ok=True)

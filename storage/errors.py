@@ -29,6 +29,15 @@ class SegmentGoneError(StorageError):
         self.segment = segment
 
 
+class UnreadableBatchError(SegmentGoneError):
+    """A batch of the legacy file is not there. That is damage only if the state store still names it."""
+
+    def __init__(self, segment: int, offset: int, damage: "DamagedStoreError") -> None:
+        super().__init__(segment)
+        self.offset = offset
+        self.damage = damage
+
+
 class SegmentRefusedError(StorageError):
     """A segment cannot be written now, for lack of space, descriptors or memory."""
 

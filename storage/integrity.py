@@ -11,7 +11,7 @@ from penstock.storage.blocks import unpack_block
 from penstock.storage.errors import SegmentGoneError
 from penstock.storage.layout import GARBAGE_ALL, MARKER_KEY, OFFSET_KEY, damaged
 from penstock.storage.rows import Rows
-from penstock.storage.snapshots import Snapshot, missing_segment
+from penstock.storage.snapshots import Snapshot, damage_of
 from penstock.storage.transactions import is_marker_of_abort
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def check_integrity(store: "Store") -> None:
                 if snapshot is not None:
                     _check_batches(snapshot)
     except SegmentGoneError as error:
-        raise missing_segment(error.segment) from error
+        raise damage_of(error) from error
     except lmdb.Error as error:
         raise damaged(str(error)) from error
 

@@ -3,76 +3,106 @@
 Of its key spaces, these are still used:
     batches   p, base_offset -> the batch's row, as in `layout`
     times     p, running maximum timestamp, base_offset -> nothing    sparse: one in 64 KiB
+
+Batches that the state store has stopped naming become holes (`legacy_space`), also while a reader with an older
+snapshot is at them. So a batch that cannot be read is an UnreadableBatchError, and `Snapshots.check_gone` finds out
+whether that is damage.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import TypeVar
 
-import lmdb
+from penstock.storage import layout
+from penstock.storage.blocks import LEGACY
+from penstock.storage.errors import DamagedStoreError, UnreadableBatchError
+from penstock.storage.layout import BATCH_ROW_BYTES, OFFSET_KEY, BatchHead, BatchRow, damaged, offset_key
+from penstock.storage.lmdb_pages import Node, Pages
+from penstock.storage.types import LogBatch
 
-from penstock.storage.layout import OFFSET_KEY, BatchHead, damaged, offset_key, unpack_head, unseal
-from penstock.storage.meta_pages import EXISTING_FILE
-from penstock.storage.rows import Rows, key_of
+T = TypeVar("T")
 
 LEGACY_FILE = "legacy.mdb"
+BATCHES, TIMES = b"batches", b"times"
 _TIME_KEY = struct.Struct(">IQQ")
 _SIGN = 1 << 63
+_LONGEST_HEAD = BATCH_ROW_BYTES + 255
 
 
 class LegacyFile:
     """See batches.Legacy. Any thread may use it. The file is closed when nobody has this object any more."""
 
     def __init__(self, path: Path) -> None:
-        self._lmdb = lmdb.open(
-            str(path),
-            map_size=1,
-            max_dbs=2,
-            subdir=False,
-            readonly=True,
-            lock=False,
-            readahead=False,
-            lib_version=EXISTING_FILE,
-        )
-        self._db = {name: self._lmdb.open_db(name.encode(), create=False) for name in ("batches", "times")}
+        """Raises OSError, DamagedStoreError."""
+        self.pages = Pages(path)
+        if not {BATCHES, TIMES} <= self.pages.trees.keys():
+            raise damaged(f"{path} has no batches")
 
     def heads(self, data: int, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
         """See batches.Legacy."""
-        return ((OFFSET_KEY.unpack(key)[1], head) for key, _, head in self._walk(data, start, end))
+        return self._walk(data, start, end, self._head)
 
-    def rows(self, data: int, start: int, end: int) -> Iterator[tuple[bytes, memoryview]]:
+    def whole(self, data: int, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
         """See batches.Legacy."""
-        return ((key, row) for key, row, _ in self._walk(data, start, end))
+        return self._walk(data, start, end, self._whole)
 
-    def _walk(self, data: int, start: int, end: int) -> Iterator[tuple[bytes, memoryview, BatchHead]]:
-        expected = start
-        with self._lmdb.begin(buffers=True) as txn, txn.cursor(self._db["batches"]) as cursor:
-            found = _seek(cursor, offset_key(data, start))
-            while expected < end:
-                key = key_of(cursor) if found else b""
-                if len(key) != OFFSET_KEY.size or OFFSET_KEY.unpack(key)[0] != data:
-                    raise damaged(f"local partition {data} has no batch at offset {expected}")
-                row = cursor.value()
-                head, base = unpack_head(key, row), OFFSET_KEY.unpack(key)[1]
-                if not (base == expected or (expected == start and base < start)) or head.last_offset < expected:
-                    raise damaged(f"local partition {data} has no batch at offset {expected}, but one at {base}")
-                yield key, row, head
-                expected = head.last_offset + 1
-                found = expected >= end or cursor.set_key(offset_key(data, expected))
+    def rows(self, data: int, start: int, end: int) -> Iterator[BatchRow]:
+        """See batches.Legacy."""
+        return (row for row, _ in self._walk(data, start, end, self._row))
+
+    def _head(self, node: Node) -> tuple[int, BatchHead]:
+        return OFFSET_KEY.unpack(node.key)[1], read_head(self.pages, node)
+
+    def _whole(self, node: Node) -> tuple[LogBatch, BatchHead]:
+        return layout.unpack_whole(node.key, memoryview(self.pages.value(node)))
+
+    def _row(self, node: Node) -> tuple[BatchRow, BatchHead]:
+        row = self.pages.value(node)
+        return (node.key, row), layout.unpack_whole(node.key, memoryview(row))[1]
+
+    def _walk(
+        self, data: int, start: int, end: int, read: Callable[[Node], tuple[T, BatchHead]]
+    ) -> Iterator[tuple[T, BatchHead]]:
+        tree, expected = self.pages.trees[BATCHES], start
+        if start >= end:
+            return
+        try:
+            first = self.pages.floor(tree, offset_key(data, start))
+            if first is not None and first.key.startswith(layout.LOCAL.pack(data)):
+                key = first.key[: OFFSET_KEY.size].ljust(OFFSET_KEY.size)
+                for node in self.pages.nodes(tree, key):
+                    if node.key != key or (found := read(node))[1].last_offset < expected:
+                        break
+                    yield found
+                    expected = found[1].last_offset + 1
+                    if expected >= end:
+                        return
+                    key = offset_key(data, expected)
+            raise damaged(f"{self.pages.path} has no batch at offset {expected} of local partition {data}")
+        except DamagedStoreError as error:
+            raise UnreadableBatchError(LEGACY, expected, error) from error
 
     def indexed_before(self, data: int, timestamp_ms: int) -> int:
         """See batches.Legacy."""
-        with self._lmdb.begin(buffers=True) as txn:
-            found = Rows(txn, self._db).last("times", data, _TIME_KEY.pack(data, timestamp_ms + _SIGN, 0))
-            if found is None:
-                return 0
-            unseal(*found)
-            return int(_TIME_KEY.unpack(found[0])[2])
+        if timestamp_ms <= -_SIGN:
+            return 0
+        last = _TIME_KEY.pack(data, timestamp_ms - 1 + _SIGN, 2 * _SIGN - 1)
+        found = self.pages.floor(self.pages.trees[TIMES], last)
+        if found is None:
+            return 0
+        layout.unseal(found.key, self.pages.value(found, layout.MAX_SMALL_ROW))
+        if len(found.key) != _TIME_KEY.size:
+            raise damaged(f"key {found.key.hex()} of {self.pages.path} is not in its key space")
+        found_data, _, base_offset = _TIME_KEY.unpack(found.key)
+        return int(base_offset) if found_data == data else 0
 
 
-def _seek(cursor: Any, key: bytes) -> bool:
-    """Move the cursor to the batch that contains an offset: the last one that does not begin after it."""
-    if not cursor.set_range(key):
-        return bool(cursor.last())
-    return key_of(cursor) == key or bool(cursor.prev())
+def read_head(pages: Pages, node: Node) -> BatchHead:
+    """Check and read the head of a row of `batches`, without its payload. Raises DamagedStoreError."""
+    start = pages.value(node, _LONGEST_HEAD)
+    if len(start) < BATCH_ROW_BYTES or layout.row_length(memoryview(start), 0) != node.size:
+        raise damaged(f"the row with key {node.key.hex()} of {pages.path} is not a batch")
+    head = start[: BATCH_ROW_BYTES + start[BATCH_ROW_BYTES - 1]]
+    layout.unseal(node.key, head)
+    return layout.head_of(head)

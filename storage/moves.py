@@ -106,7 +106,7 @@ def _read(move: Move, snapshots: Snapshots) -> tuple[list[Block], list[BatchRow]
         with environment.reading(), environment.begin() as txn:
             rows = Rows(txn, environment.db)
             batches = Batches(rows, environment, move.row)
-            for block in _blocks_in(rows, move.row.data, move.source):
+            for block in blocks_in(rows, move.row.data, move.source):
                 replaced.append(block)
                 for each in batches.rows_of(block, move.row.state.first_offset, block.end):
                     found.append(each)
@@ -121,7 +121,8 @@ def _read(move: Move, snapshots: Snapshots) -> tuple[list[Block], list[BatchRow]
     return replaced, found
 
 
-def _blocks_in(rows: Rows, data: int, source: int) -> Iterator[Block]:
+def blocks_in(rows: Rows, data: int, source: int) -> Iterator[Block]:
+    """Yield a log's blocks in a segment, or INLINE or LEGACY. Raises DamagedStoreError if one is missing."""
     segment = read_segment_row(rows, data, source)
     if segment is None:
         return

@@ -93,6 +93,7 @@ class Room:
     def _measure(self) -> int:
         environment, options = self._environment, self._environment.options
         self._disk, self._free = environment.disk_bytes() + self._files, environment.free_bytes()
+        self._disk += environment.legacy_spare_bytes
         growth = max(0, self._free - environment.reserve_bytes)  # not negative if others used up the reserve
         fits = self._disk - environment.ballast.size_bytes + growth
         return min([max(0, fits), *filter(None, (options.map_bytes, options.limit_bytes))])

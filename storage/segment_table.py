@@ -22,6 +22,8 @@ class SegmentTable:
         """Segments with deleted records, and when they are rewritten."""
         self.legacy: dict[int, None] = {}
         """Data ids with batches in the legacy file."""
+        self.legacy_changed: set[int] = set()
+        """Data ids of which `legacy_space` is yet to learn what they have there."""
         self.unnamed: list[int] = []
         """Segments whose files are to be removed."""
 
@@ -35,6 +37,7 @@ class SegmentTable:
                 _list(self.inline_full, data, is_listed=row.live >= SEGMENT_FROM_BYTES)
             elif segment == LEGACY:
                 _list(self.legacy, data, is_listed=row.live > 0)
+                self.legacy_changed.add(data)
             else:
                 self.file_bytes += (row.file_bytes if row.live else 0) - (former.file_bytes if former else 0)
                 if row.live and row.due_ms != NEVER:

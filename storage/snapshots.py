@@ -13,8 +13,8 @@ from typing import Any, NamedTuple, Protocol
 
 from penstock.storage import layout
 from penstock.storage.batches import Batches, Files
-from penstock.storage.block_rows import read_segment_row
-from penstock.storage.errors import DamagedStoreError, SegmentGoneError
+from penstock.storage.block_rows import block_before, read_segment_row
+from penstock.storage.errors import DamagedStoreError, SegmentGoneError, UnreadableBatchError
 from penstock.storage.layout import LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import read_producer
@@ -102,10 +102,15 @@ class Snapshots:
         return txn, None if body is None else layout.unpack_log(body)[0], None
 
     def check_gone(self, data: int, error: SegmentGoneError) -> None:
-        """Raise DamagedStoreError if the state store still names a segment that was not found."""
+        """Raise DamagedStoreError if the state store still names a segment or a batch that was not found."""
         with self.environment.reading(), self.environment.begin() as txn:
-            if read_segment_row(Rows(txn, self.environment.db), data, error.segment) is not None:
-                raise missing_segment(error.segment) from error
+            rows = Rows(txn, self.environment.db)
+            if isinstance(error, UnreadableBatchError):
+                block = block_before(rows, data, error.offset + 1)
+                if block is None or block.segment != error.segment or block.end <= error.offset:
+                    return
+            if read_segment_row(rows, data, error.segment) is not None:
+                raise damage_of(error) from error
 
 
 class LiveSnapshots(Snapshots):
@@ -146,6 +151,15 @@ class LiveSnapshots(Snapshots):
             with self._published:
                 while publications == self._publications:
                     self._published.wait()
+
+
+def damage_of(error: SegmentGoneError) -> DamagedStoreError:
+    """Return the error for something that is gone although the state store names it."""
+    return (
+        DamagedStoreError(*error.damage.args)
+        if isinstance(error, UnreadableBatchError)
+        else missing_segment(error.segment)
+    )
 
 
 def missing_segment(segment: int) -> DamagedStoreError:

@@ -21,7 +21,7 @@ from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import write_producer
 from penstock.storage.rows import STRUCTURE_ERRORS, Rows
-from penstock.storage.snapshots import missing_segment
+from penstock.storage.snapshots import damage_of
 from penstock.storage.transactions import put_aborted
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class StateTransaction:
         if self._txn is not None:
             self._txn.abort()
         if isinstance(error, SegmentGoneError):  # this thread alone gives up segments
-            raise missing_segment(error.segment) from error
+            raise damage_of(error) from error
         if isinstance(error, lmdb.Error) and not isinstance(error, lmdb.TxnFullError | lmdb.BadValsizeError):
             raise self._translated(error) from error  # those two are caused by the writes, not by the disk
 

@@ -52,22 +52,21 @@ def _format(store: Store) -> int | None:
         return env.format_of(txn, store.environment.db["store"])
 
 
-def test_a_store_gets_a_new_format_with_its_first_transactional_batch(
+def test_a_store_gets_the_new_format_when_it_is_opened_and_takes_transactions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = unpack(tmp_path).data_dir(1) / "store"
     with contextlib.closing(Store.open(path)) as store:
         log = max(store.logs(), key=lambda log: log.state.record_count)
         before, end, epoch = _rows(log), log.state.log_end_offset, log.state.acted_epoch
+        assert _format(store) == 6
         done(store, Append(log, epoch, (new_batch(end, epoch=epoch),)))
-        assert _format(store) == 3
         done(store, Append(log, epoch, (written(end + 1, 7)._replace(leader_epoch=epoch),)))
-        assert _format(store) == 4
     with contextlib.closing(Store.open(path)) as store:
         opened = store.log(log.key)
         assert opened is not None
         assert _rows(opened)[: len(before)] == before
         assert [found.first_offset for found in opened.open_transactions()] == [end + 1]
-    monkeypatch.setattr(env, "FORMAT_VERSION", 3)
-    with pytest.raises(NewerFormatError, match=r"has format 4, .* reads only up to 3; start it with"):
+    monkeypatch.setattr(env, "FORMAT_VERSION", 5)
+    with pytest.raises(NewerFormatError, match=r"has format 6, .* reads only up to 5; start it with"):
         Store.open(path)

@@ -1,0 +1,273 @@
+"""Reads an LMDB file that no longer changes, page by page and without a map. Any thread may use it.
+
+Unlike LMDB, it needs no address space, says where pages and values are, and survives any content: what does not fit
+LMDB 0.9's format for 64 bits (mdb.c: MDB_meta, MDB_db, MDB_page, MDB_node) is a DamagedStoreError. It reads only key
+spaces without duplicates and with keys in byte order. Whether a row is intact, its own CRC must tell.
+"""
+
+import os
+import struct
+import weakref
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from penstock.storage.errors import DamagedStoreError
+from penstock.storage.layout import damaged
+
+# Magic and version; page size; the tree of free pages and the tree of key spaces; last page, number of the commit.
+_META = struct.Struct("=16xII16xI44x48xQQ")
+_TREES_AT = (40, 88)
+_TREE = struct.Struct("=6xHQQQQQ")
+_PAGE = struct.Struct("=Q2xHHH")  # number, flags, end of the nodes' positions, start of the nodes
+_NODE = struct.Struct("=IHH")  # size of the value, flags, size of the key. In a branch, the first two are the child
+_NUMBER = struct.Struct("=Q")
+_LMDB = (0xBEEFC0DE, 1)
+_PAGE_SIZES = frozenset(1 << bits for bits in range(9, 17))
+_BRANCH, _LEAF = 1, 2
+_BIG_DATA = 1
+_META_PAGES = 2
+_MAX_DEPTH = 32
+CACHED_BRANCHES = 256
+
+Run = tuple[int, int]
+"""The first of some adjacent pages, and their number."""
+
+
+class HoleError(DamagedStoreError):
+    """A page has only zeros, as after its space was given back."""
+
+
+class Tree(NamedTuple):
+    """A key space. Its leaves are at height 1."""
+
+    height: int = 0
+    branch_pages: int = 0
+    leaf_pages: int = 0
+    overflow_pages: int = 0
+    entries: int = 0
+    root: int = 0
+
+    @property
+    def pages(self) -> int:
+        """All that it has."""
+        return self.branch_pages + self.leaf_pages + self.overflow_pages
+
+
+class Node(NamedTuple):
+    """A row in a leaf."""
+
+    key: bytes
+    size: int  # of the value
+    value: bytes | int  # or the first of its overflow pages
+
+
+class Branch(NamedTuple):
+    """A page above the leaves. Child n has the keys from `keys[n]` to below `keys[n + 1]`. `keys[0]` is empty."""
+
+    keys: list[bytes]
+    children: list[int]
+
+
+class Pages:
+    """An open file, as of its last commit. It is closed when nobody has this object any more."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises OSError, DamagedStoreError."""
+        self.path = path
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        weakref.finalize(self, os.close, self._descriptor)
+        self._branches: dict[int, Branch] = {}
+        first = self._meta(0)
+        second = self._meta(_META.unpack(first)[2])
+        meta = second if _META.unpack(second)[-1] > _META.unpack(first)[-1] else first
+        _, _, page_bytes, last_page, _ = _META.unpack(meta)
+        self.page_bytes: int = page_bytes
+        self.length: int = (last_page + 1) * page_bytes
+        """Of the file up to its last page."""
+        if (found := os.fstat(self._descriptor).st_size) < self.length:
+            raise damaged(f"{path} was cut short: it has {found} of {self.length} bytes")
+        self._free, self._main = (self._tree(meta[at : at + _TREE.size]) for at in _TREES_AT)
+        self.trees = {node.key: self._tree(self.value(node)) for node in self.nodes(self._main) if _is_tree(node)}
+        """The key spaces, by name."""
+
+    def _meta(self, position: int) -> bytes:
+        meta = self._read(position, _META.size)
+        magic, version, page_bytes, _, _ = _META.unpack(meta)
+        if (magic, version) != _LMDB or page_bytes not in _PAGE_SIZES or position not in (0, page_bytes):
+            raise damaged(f"{self.path} is not an LMDB file: it begins differently")
+        return meta
+
+    def _tree(self, packed: bytes) -> Tree:
+        tree = Tree._make(_TREE.unpack(packed))
+        if tree.height > _MAX_DEPTH or bool(tree.height) != bool(tree.entries):
+            raise damaged(f"{self.path} has a tree of height {tree.height} with {tree.entries} rows")
+        return tree
+
+    def disk_bytes(self) -> int:
+        """Return what the file takes on the disk."""
+        return os.fstat(self._descriptor).st_blocks * 512
+
+    # ---- rows
+
+    def nodes(self, tree: Tree, first: bytes = b"") -> Iterator[Node]:
+        """Yield the rows from a key on. No page is read before its rows are asked for."""
+        for leaf in self.leaves(tree, first):
+            yield from (node for node in leaf if node.key >= first) if leaf[0].key < first else leaf
+
+    def leaves(self, tree: Tree, first: bytes = b"") -> Iterator[list[Node]]:
+        """Yield the leaves from the one on in which a key would be."""
+        return self._leaves(tree.root, tree.height, first) if tree.height else iter(())
+
+    def _leaves(self, number: int, height: int, first: bytes) -> Iterator[list[Node]]:
+        if height == 1:
+            yield self.leaf(number)
+            return
+        keys, children = self._cached_branch(number)
+        for child in children[bisect_right(keys, first) - 1 :]:
+            yield from self._leaves(child, height - 1, first)
+
+    def floor(self, tree: Tree, key: bytes) -> Node | None:
+        """Return the last row whose key is not above this one."""
+        return self._floor(tree.root, tree.height, key) if tree.height else None
+
+    def _floor(self, number: int, height: int, key: bytes) -> Node | None:
+        if height == 1:
+            return next((node for node in reversed(self.leaf(number)) if node.key <= key), None)
+        keys, children = self._cached_branch(number)
+        at = bisect_right(keys, key) - 1
+        found = self._floor(children[at], height - 1, key)
+        if found is None and at:  # the first row of the child was deleted after the branch had got its key
+            found = self._floor(children[at - 1], height - 1, key)
+            if found is None:
+                raise self._bad(number)
+        return found
+
+    def value(self, node: Node, limit: int | None = None) -> bytes:
+        """Return a row's value, or its first `limit` bytes, with at most one read."""
+        if isinstance(node.value, bytes):
+            return node.value[:limit]
+        size = node.size if limit is None else min(limit, node.size)
+        first, _ = self.run_of(node)
+        return self._read(first * self.page_bytes + _PAGE.size, size)
+
+    def run_of(self, node: Node) -> Run:
+        """Return the overflow pages of a row. It may have none."""
+        if isinstance(node.value, bytes):
+            return 0, 0
+        run = node.value, (_PAGE.size + node.size - 1) // self.page_bytes + 1
+        self._check_run(*run)
+        return run
+
+    def is_hole(self, number: int) -> bool:
+        """Whether a page that had a header has none any more."""
+        self._check_run(number, 1)
+        return not any(self._read(number * self.page_bytes, _PAGE.size))
+
+    # ---- pages
+
+    def leaf(self, number: int) -> list[Node]:
+        """Return the rows of a leaf. It has at least one."""
+        page, positions = self._page(number, _LEAF)
+        nodes, unpack, new = [], _NODE.unpack_from, tuple.__new__
+        for position in positions:
+            size, flags, key_bytes = unpack(page, position)
+            at = position + _NODE.size + key_bytes
+            end = at + (_NUMBER.size if flags == _BIG_DATA else size)
+            if end > len(page):
+                raise self._bad(number)
+            value = _NUMBER.unpack_from(page, at)[0] if flags == _BIG_DATA else page[at:end]
+            nodes.append(new(Node, (page[at - key_bytes : at], size, value)))
+        return nodes
+
+    def branch(self, number: int) -> Branch:
+        """Return a page above the leaves."""
+        page, positions = self._page(number, _BRANCH)
+        keys, children = [], []
+        for position in positions:
+            low, high, key_bytes = _NODE.unpack_from(page, position)
+            keys.append(page[position + _NODE.size : position + _NODE.size + key_bytes])
+            children.append(high << 32 | low)
+        keys[0] = b""
+        if keys != sorted(set(keys)):
+            raise self._bad(number)
+        return Branch(keys, children)
+
+    def _cached_branch(self, number: int) -> Branch:
+        found = self._branches.get(number)
+        if found is None:
+            if len(self._branches) >= CACHED_BRANCHES:
+                self._branches = {}
+            found = self._branches[number] = self.branch(number)
+        return found
+
+    def _page(self, number: int, kind: int) -> tuple[bytes, list[int]]:
+        """Return a page of a tree, and where its nodes are."""
+        self._check_run(number, 1)
+        page = self._read(number * self.page_bytes, self.page_bytes)
+        own, flags, lower, upper = _PAGE.unpack_from(page)
+        if not any(page):
+            raise HoleError(*self._bad(number).args)
+        if (own, flags) != (number, kind) or lower % 2 or not _PAGE.size < lower <= upper <= len(page):
+            raise self._bad(number)
+        positions = memoryview(page)[_PAGE.size : lower].cast("H").tolist()
+        if min(positions) < upper or max(positions) + _NODE.size > len(page):
+            raise self._bad(number)
+        return page, positions
+
+    def free_runs(self) -> Iterator[Run]:
+        """Yield the pages that belong to no tree. The list has no CRC, so all of it is checked before the first."""
+        count = sum(len(listed) for listed in self._free_lists())
+        used = _META_PAGES + sum(tree.pages for tree in (self._free, self._main, *self.trees.values()))
+        if (used + count) * self.page_bytes != self.length:
+            raise damaged(f"{self.path} has {used} pages in use and {count} free ones in {self.length} bytes")
+        for listed in self._free_lists():
+            yield from joined((number, 1) for number in reversed(listed))
+
+    def _free_lists(self) -> Iterator[memoryview]:
+        """Each row of the tree of free pages has a count, and then so many page numbers, in falling order."""
+        for node in self.nodes(self._free):
+            value = self.value(node)
+            if not value or len(value) % _NUMBER.size:
+                raise damaged(f"a list of free pages of {self.path} has {len(value)} bytes")
+            numbers = memoryview(value).cast("Q")
+            listed = numbers[1 : numbers[0] + 1]
+            if len(listed) != numbers[0] or any(map(int.__le__, listed, listed[1:])):
+                raise damaged(f"a list of free pages of {self.path} is not in order")
+            if listed:
+                self._check_run(listed[-1], listed[0] - listed[-1] + 1)
+            yield listed
+
+    def _check_run(self, first: int, count: int) -> None:
+        if first < _META_PAGES or (first + count) * self.page_bytes > self.length:
+            raise damaged(f"{self.path} has no pages {first} to {first + count - 1}")
+
+    def _read(self, position: int, size: int) -> bytes:
+        try:
+            found = os.pread(self._descriptor, size, position)
+        except OSError as error:
+            raise damaged(f"{self.path} cannot be read: {error}") from error
+        if len(found) != size:
+            raise damaged(f"{self.path} was cut short: it ends before byte {position + size}")
+        return found
+
+    def _bad(self, number: int) -> DamagedStoreError:
+        return damaged(f"page {number} of {self.path} is not what LMDB wrote")
+
+
+def _is_tree(node: Node) -> bool:
+    return node.size == _TREE.size
+
+
+def joined(runs: Iterable[Run]) -> Iterator[Run]:
+    """Join those of rising runs that are adjacent."""
+    start = end = 0
+    for first, count in runs:
+        if first != end:
+            if end > start:
+                yield start, end - start
+            start = first
+        end = first + count
+    if end > start:
+        yield start, end - start
