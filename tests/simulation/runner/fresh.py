@@ -20,6 +20,7 @@ from tests.simulation.runner.worlds import KINDS, Kind, kind_of, violation_of
 SHARES = {
     "busy": 18,
     "cluster": 20,
+    "store": 15,
     "addresses": 5,
     "silence": 4,
     "threads": 12,

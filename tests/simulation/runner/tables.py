@@ -64,6 +64,7 @@ TABLES = {
     "frail": "tests.simulation.frail.mutants",
     "addresses": "tests.simulation.addresses.mutants",
     "members": "tests.simulation.members.mutants",
+    "store": "tests.simulation.store.mutants",
     "silence": "tests.simulation.silence.mutants",
     "groups": "tests.simulation.cluster.group_mutants",
     "publishing": "tests.simulation.cluster.publishing_mutants",

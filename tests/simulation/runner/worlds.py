@@ -85,6 +85,7 @@ KINDS = {
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),
         Kind("moving", "tests.simulation.moving", seeds=2000, chunk=100),
+        Kind("store", "tests.simulation.store", seeds=1000, chunk=25),
         Kind("members", "tests.simulation.members", seeds=2000, chunk=100),
         Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100),
     )

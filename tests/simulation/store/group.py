@@ -35,6 +35,7 @@ from penstock.storage import (
     ResetLog,
     StaleCompactionError,
     StaleEpochError,
+    StorageError,
     StoreFullError,
     Truncate,
     Write,
@@ -84,11 +85,15 @@ class MemoryGroup:
         except StaleCompactionError as error:
             return Outcome(write, real.log_of(write), error)
         except (StaleEpochError, AppendFailedError, LogDroppedError, StoreFullError) as error:
-            refused = real.log_of(write)
-            if refused is not None:
-                self._failed.add(refused.local)
-            return Outcome(write, refused, error)
+            return self.refuse(write, error)
         return Outcome(write, log, None)
+
+    def refuse(self, write: Write, error: StorageError) -> Outcome:
+        """Let a write fail, and those of this group that rely on it."""
+        refused = real.log_of(write)
+        if refused is not None:
+            self._failed.add(refused.local)
+        return Outcome(write, refused, error)
 
     def publish(self) -> Image:
         """Make it the store's; what its disk holds from now on."""

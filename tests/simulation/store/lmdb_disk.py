@@ -1,54 +1,31 @@
-"""A disk that is a directory with the real store in it, for worlds that run the real thing (in tmpfs, for speed).
+"""A disk with the real store on a simulated volume, for worlds of whole clusters.
 
-A crash closes the store: what LMDB gave to the operating system stays. No power is ever lost in earnest: where commits
-are not durable by themselves, the file is copied at each sync and the groups since are kept, so that a power loss can
-put the copy back and commit a part of them again. Only what ExpireProducers of those groups did may then differ, where
-there are more producers than it looks at in one go: where it goes on is the process's memory.
+Its steps are those of every Disk: commits and syncs. A power loss takes what the volume says it may.
 """
 
 import contextlib
 import os
 import random
 import shutil
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any
+from unittest import mock
 
-from penstock.storage import (
-    Append,
-    Committer,
-    CreateLog,
-    DropLog,
-    ExpireProducers,
-    ForgetStarts,
-    Log,
-    Outcome,
-    PartitionKey,
-    RecordStart,
-    Store,
-    StoreFullError,
-    StoreIdentity,
-    StoreOptions,
-    Write,
-)
+from penstock.storage import Committer, Log, PartitionKey, Store, StoreFullError, StoreIdentity, StoreOptions, directory
 from penstock.storage.ballast import AHEAD_BYTES
 from penstock.storage.directory import DATA_FILE, READERS_FILE, SEGMENTS
-from penstock.storage.layout import seal
 from penstock.storage.producer_rows import scan_producers
 from penstock.storage.room import Room, RoomState
-from tests.simulation.store.disk import Disk, FaultyCommitter, check_format
+from tests.simulation.store.disk import Disk, FaultyCommitter, check_format, check_open
 from tests.simulation.store.memory import Row, Undo
+from tests.simulation.store.volume import Volume, content_of
 
+TMPFS = Path("/dev/shm") if os.access("/dev/shm", os.W_OK) else None
+"""Where there is one: real stores are much faster there."""
+JOURNAL_BYTES = 64 * 1024
 LmdbCopy = dict[Path, bytes]
 """The content of each file."""
-
-
-class _Written(NamedTuple):
-    """A group that was committed, and whether the disk was full."""
-
-    writes: tuple[Write, ...]
-    full: bool
 
 
 class _Store(Store):
@@ -60,6 +37,36 @@ class _Store(Store):
         if not self.is_closed:
             self.is_closed = True
             super().close()
+
+
+def format_store(path: Path, cluster_id: str, node_id: int, store_id: bytes) -> StoreIdentity:
+    """As Store.format, without chance."""
+    with mock.patch.object(directory.secrets, "token_bytes", return_value=store_id):
+        return Store.format(path, cluster_id=cluster_id, node_id=node_id)
+
+
+def open_store(path: Path, options: StoreOptions, now_ms: Callable[[], int], **owner: Any) -> Store:
+    """As Store.open, without the machine's clock, and without what its file system counts for a file."""
+    store = _Store.open(path, options, **owner)
+    environment: Any = store.environment
+    environment.now_ms, environment.disk_bytes = now_ms, environment.paged_bytes
+    return store
+
+
+def copy_of(path: Path) -> LmdbCopy:
+    """Return all that the folder of a store has."""
+    files = (file for file in path.rglob("*") if file.is_file() and file.name != READERS_FILE)
+    return {file.relative_to(path): content_of(file) for file in files}
+
+
+def put_back(path: Path, copy: LmdbCopy | None) -> None:
+    """Let the folder of a store have a copy, or be gone."""
+    shutil.rmtree(path, ignore_errors=True)
+    if copy is not None:
+        (path / SEGMENTS).mkdir(parents=True)
+        for name, content in copy.items():
+            (path / name).write_bytes(content)
+        os.truncate(path / DATA_FILE, len(copy[Path(DATA_FILE)]) + AHEAD_BYTES)
 
 
 class _Room(Room):
@@ -83,72 +90,43 @@ class _Room(Room):
         super().check(appended)
 
 
-class _Committer(Committer):
-    """Tells what was committed and synced."""
-
-    def __init__(self, store: Store, written: Callable[[Sequence[Write]], None], synced: Callable[[], None]) -> None:
-        super().__init__(store)
-        self._written = written
-        self._synced = synced
-
-    def commit(self, writes: Sequence[Write]) -> list[Outcome]:
-        outcomes = super().commit(writes)
-        self._written(writes)
-        return outcomes
-
-    def sync(self) -> None:
-        super().sync()
-        self._synced()
-
-
 class LmdbDisk(Disk[LmdbCopy | None]):
     """See Disk. Its directory is its own; the caller takes it away in the end, after `crash`."""
 
-    def __init__(self, path: Path, durability: str = "commit") -> None:
+    def __init__(self, path: Path, durability: str = "commit", now_ms: Callable[[], int] = lambda: 0) -> None:
         super().__init__(durability)
-        self._path = path
-        self._store: _Store | None = None
-        self._synced: LmdbCopy | None = None
-        self._groups: list[_Written] = []  # committed since the last sync
-
-    def _options(self) -> StoreOptions:
-        return StoreOptions(durability=self.durability, reserve_bytes=0, ballast_bytes=0)
+        self._volume = Volume(path, random.Random(0))
+        self._path = self._volume.path
+        self._now_ms = now_ms
+        self._store: Store | None = None
+        self._rows: dict[PartitionKey, Row] | None = None  # what the disk holds while no process runs
 
     def format(self, cluster_id: str, node_id: int, unique: Callable[[], bytes]) -> StoreIdentity:
-        """See Disk. The real format draws the store's id itself; this puts the caller's in its place."""
+        """See Disk."""
         check_format(cluster_id, node_id, is_formatted=self._is_formatted)
-        identity = Store.format(self._path, cluster_id=cluster_id, node_id=node_id)
-        store_id = unique()
-        store = Store.open(self._path, self._options())
-        with store.environment.begin(write=True) as txn:
-            txn.put(b"store_id", seal(b"store_id", store_id), db=store.environment.db["store"])
-        store.close()
-        self._mark_synced()
-        return identity._replace(store_id=store_id)
+        return format_store(self._path, cluster_id, node_id, unique())
 
     @property
     def _is_formatted(self) -> bool:
         return (self._path / DATA_FILE).exists()
 
+    @property
+    def _running(self) -> Store | None:
+        return self._store if self._store is not None and self._store.environment.is_open else None
+
     def open(self, cluster_id: str | None = None, node_id: int | None = None) -> tuple[Store, Committer]:
         """See Disk."""
-        store = self._open(cluster_id, node_id)
-        self._store = store
-        return store, FaultyCommitter(self, _Committer(store, self._note, self._mark_synced))
-
-    def _open(self, cluster_id: str | None = None, node_id: int | None = None) -> _Store:
-        store = _Store.open(self._path, self._options(), cluster_id=cluster_id, node_id=node_id)
-        assert isinstance(store, _Store)
+        check_open(is_formatted=self._is_formatted, is_open=self._running is not None)
+        self._rows = None
+        self._volume.unmount()
+        self._volume.mount()
+        store = self._store = self._open(self._path, cluster_id=cluster_id, node_id=node_id)
         store.room = _Room(store, lambda: self.full)
-        return store
+        return store, FaultyCommitter(self, Committer(store))
 
-    def _note(self, writes: Sequence[Write]) -> None:
-        if self.durability != "commit":
-            self._groups.append(_Written(tuple(writes), self.full))
-
-    def _mark_synced(self) -> None:
-        if self.durability != "commit":
-            self._synced, self._groups = self.copy(), []
+    def _open(self, path: Path, **owner: Any) -> Store:
+        options = StoreOptions(self.durability, reserve_bytes=0, ballast_bytes=0, journal_bytes=JOURNAL_BYTES)
+        return open_store(path, options, self._now_ms, **owner)
 
     def crash(self) -> None:
         """See Disk."""
@@ -156,77 +134,47 @@ class LmdbDisk(Disk[LmdbCopy | None]):
         if self._store is not None:
             self._store.close()
             self._store = None
+        self._volume.unmount()
 
     def power_loss(self, rng: random.Random) -> None:
         """See Disk."""
         self.crash()
-        if not self._groups:
-            return
-        kept = self._groups[: rng.randrange(len(self._groups) + 1)]
-        self._put(self._synced)
-        store, full = self._open(), self.full
-        for group in kept:
-            self.full = group.full
-            logs = {log.local: log for log in store.logs()}
-            Committer(store).commit([_renamed(write, logs) for write in group.writes])
-        self.full = full
-        store.close()
-        self._mark_synced()
+        self._rows = None
+        if self.durability != "commit":  # there, MemoryDisk draws nothing, and traces are to be the same
+            self._volume.rng = rng
+        self._volume.lose_power()
 
     def row(self, key: PartitionKey) -> Row | None:
         """See Disk. Reads all of it: slow."""
-        if not self._is_formatted:
-            return None
-        running = self._store is not None and not self._store.is_closed
-        store = self._store if running and self._store is not None else self._open()
-        try:
+        store = self._running
+        if store is not None:
             log = store.log(key)
             return None if log is None else _row(store, log)
-        finally:
-            if not running:
-                store.close()
+        if self._rows is None and self._is_formatted:
+            self._rows = self._rows_of_copy()
+        return (self._rows or {}).get(key)
+
+    def _rows_of_copy(self) -> dict[PartitionKey, Row]:
+        """A recovery of the disk itself would sync it."""
+        path = self._path.with_name(f"{self._path.name}-copy")
+        put_back(path, self.copy())
+        with contextlib.closing(self._open(path)) as store:
+            return {log.key: _row(store, log) for log in store.logs()}
 
     def copy(self) -> LmdbCopy | None:
         """See Disk."""
-        if not self._is_formatted:
-            return None
-        files = (file for file in self._path.rglob("*") if file.is_file() and file.name != READERS_FILE)
-        return {file.relative_to(self._path): _content(file) for file in files}
+        return copy_of(self._path) if self._is_formatted else None
 
     def restore(self, copy: LmdbCopy | None) -> None:
         """See Disk."""
         self.crash()
-        self._put(copy)
-        self._mark_synced()
-
-    def _put(self, copy: LmdbCopy | None) -> None:
-        shutil.rmtree(self._path, ignore_errors=True)
-        if copy is not None:
-            (self._path / SEGMENTS).mkdir(parents=True)
-            for name, content in copy.items():
-                (self._path / name).write_bytes(content)
-            os.truncate(self._path / DATA_FILE, len(copy[Path(DATA_FILE)]) + AHEAD_BYTES)
+        self._rows = None
+        put_back(self._path, copy)
+        self._volume.settle()
 
     def wipe(self) -> None:
         """See Disk."""
         self.restore(None)
-
-
-def _content(path: Path) -> bytes:
-    with path.open("rb") as file:
-        length = file.seek(0, os.SEEK_END)
-        end = _end_of_data(file.fileno(), length) if path.name == DATA_FILE else length
-        file.seek(0)
-        return file.read(end)
-
-
-def _end_of_data(descriptor: int, length: int) -> int:
-    """Where the hole at the end of a file begins."""
-    end = 0
-    with contextlib.suppress(OSError):  # there is no data after the last extent
-        while end < length:
-            end = os.lseek(descriptor, os.lseek(descriptor, end, os.SEEK_DATA), os.SEEK_HOLE)
-    return end
 
 
 def _row(store: Store, log: Log) -> Row:
@@ -241,12 +189,3 @@ def _row(store: Store, log: Log) -> Row:
     epochs = tuple(log.epochs())
     row = Row(log.key, log.local, data, state, batches, undo, 0, len(batches), epochs, producers, state.log_end_offset)
     return row._replace(open={found.producer_id: found for found in log.open_transactions()})
-
-
-def _renamed(write: Write, logs: Mapping[int, Log]) -> Write:
-    """The write, naming the store's present handle of its log; one of a dropped log is refused as it was."""
-    if isinstance(write, CreateLog | DropLog | RecordStart | ForgetStarts | ExpireProducers):
-        return write
-    if isinstance(write, Append):
-        return write._replace(log=logs.get(write.log.local, write.log))
-    return replace(write, log=logs.get(write.log.local, write.log))

@@ -564,7 +564,7 @@ def test_a_power_loss_goes_back_to_any_commit_since_the_sync(weak: Node) -> None
     weak.append(2, producer=7)
     weak.committer.sync()
     copy, found = weak.disk.copy(), set()
-    for seed in range(20):
+    for seed in range(40):
         for _ in range(2):
             log, end = weak.log(), weak.end()
             weak.done(Append(log, 0, (batch(end), batch(end + 1))), CheckpointHighWatermark(log, end + 2))

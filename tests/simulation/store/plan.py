@@ -1,0 +1,82 @@
+"""What a world of the store is like, and what is done to it. Both are drawn from the seed alone."""
+
+import contextlib
+import random
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from typing import Any
+from unittest import mock
+
+from penstock.storage import blocks, checkpoints, commit, env, journal, moves, segment_table
+from tests.simulation.store import drawing
+
+KINDS = {
+    "write": 100,
+    "sweep": 30,
+    "work": 30,
+    "read": 8,
+    "sync": 5,
+    "wait": 5,
+    "arm": 8,
+    "crash": 1.5,
+    "power": 2,
+    "fill": 0.7,
+    "free": 4,
+    "damage": 1,
+    "observe": 0.3,
+    "rest": 0.5,
+}
+"""Each is a method of the world."""
+WRITES = drawing.WEIGHTS | {"create": 4, "drop": 0.4, "expire": 2, "append": 50, "truncate": 3, "reset": 0.6}
+
+
+@dataclass(frozen=True)
+class Action:
+    """One thing that is done. It draws its details from its own seed, so that others can be left out."""
+
+    kind: str
+    seed: int
+
+
+def plan_of(seed: int) -> tuple[Action, ...]:
+    rng = random.Random(f"{seed} store plan")
+    weights = [weight * rng.choice((0.2, 1, 1, 2)) if kind != "write" else weight for kind, weight in KINDS.items()]
+    kinds = rng.choices(tuple(KINDS), weights, k=rng.choice((50, 100, 160)))
+    return tuple(Action(kind, rng.getrandbits(32)) for kind in kinds)
+
+
+def writes_of(rng: random.Random) -> dict[str, float]:
+    """Draw how frequent each write is. Some bugs show only if others are rare."""
+    rarely = {kind: rng.choice((0, 0.3, 1, 1, 2)) for kind in WRITES if kind not in ("create", "append")}
+    return {kind: weight * rarely.get(kind, 1) for kind, weight in WRITES.items()}
+
+
+@contextlib.contextmanager
+def in_small(rng: random.Random) -> Iterator[None]:
+    """Let the store's limits fit logs of some dozen batches, in one of many ways."""
+    from_bytes = rng.choice((100, 600, 600, 4_000))
+    limits = (
+        (blocks, "BLOCK_BYTES", rng.choice((300, 2_000, 20_000))),
+        (blocks, "BLOCK_BATCHES", rng.choice((2, 5, 50))),
+        *((module, "SEGMENT_FROM_BYTES", from_bytes) for module in (segment_table, moves, checkpoints)),
+        (moves, "MOVE_BYTES", from_bytes * rng.choice((15, 60, 1_000))),
+        (checkpoints, "LARGE_BYTES", rng.choice((2_000, 5_000, 1 << 20))),
+        (checkpoints, "MAX_BATCHES", rng.choice((8, 1_000))),
+        (checkpoints, "CHECKPOINT_LOGS", rng.choice((1, 2, 128))),
+        (checkpoints, "SEGMENT_BYTES", rng.choice(((1, 1), (40_000, 200_000), (1 << 20, 1 << 20)))),
+        (commit, "SWEEP_ROWS", rng.choice((2, 3, 512))),
+        (env, "SMALLEST_JOURNAL_BYTES", 2 * journal.ALIGN),
+        (journal, "GROWTH_BYTES", rng.choice(((journal.ALIGN, 2 * journal.ALIGN), journal.GROWTH_BYTES))),
+    )
+    with contextlib.ExitStack() as stack:
+        for module, name, value in limits:
+            stack.enter_context(mock.patch.object(module, name, value))
+        yield
+
+
+def to_json(plan: tuple[Action, ...]) -> list[dict[str, Any]]:
+    return [asdict(action) for action in plan]
+
+
+def from_json(data: list[dict[str, Any]]) -> tuple[Action, ...]:
+    return tuple(Action(**item) for item in data)
