@@ -290,6 +290,10 @@ class Checkpoints:
                 state.blocks.remove(data, block)
         if move.memtable is None or running.memtable is None:
             state.blocks.insert(data, moved.blocks)
+            memtable = self._store.memtables.get(data)
+            first = (self._store.rows()[move.local] if memtable is None else memtable.stored).state.first_offset
+            if first > move.row.state.first_offset:  # a sweep may have passed while they were copied
+                state.put_garbage(data, first)
         else:
             state.put_memtable(move.row, move.memtable, moved.blocks)
             state.put_log(move.local, move.row, move.memtable.stored, running.group)

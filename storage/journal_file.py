@@ -51,6 +51,8 @@ class JournalFile:
     def read(self) -> bytes:
         """See journal.File."""
         with self._path.open("rb", buffering=0) as file:
+            # After a failed sync, Linux keeps pages in its cache that it will never write. They must not be built upon.
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             content = file.readall()
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         return content

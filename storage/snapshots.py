@@ -70,10 +70,11 @@ class Snapshot(NamedTuple):
     def is_aborted(self, producer_id: int, base_offset: int) -> bool:
         """Whether the transaction of a transactional batch was aborted. Raises DamagedStoreError."""
         is_stored = base_offset < self.batches.stored_end
-        if is_stored and is_aborted(self.rows, self.data, producer_id, base_offset):
-            return True
+        if is_stored and (stored := is_aborted(self.rows, self.data, producer_id, base_offset)) is not None:
+            return stored
         aborts = () if self.memtable is None else self.memtable.aborts.get(producer_id, ())
-        return any(first <= base_offset <= marker < self.state.log_end_offset for marker, first in aborts)
+        end = self.state.log_end_offset
+        return next((first <= base_offset for marker, first in aborts if base_offset <= marker < end), False)
 
 
 class Snapshots:

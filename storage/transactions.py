@@ -72,14 +72,17 @@ def is_of_transaction(header: BatchHeader, marker: BatchHeader) -> bool:
     return same and header.transactional and not header.control
 
 
-def is_aborted(rows: Rows, data: int, producer_id: int, base_offset: int) -> bool:
-    """Whether a stored marker has aborted the transaction of a transactional batch. Raises DamagedStoreError."""
+def is_aborted(rows: Rows, data: int, producer_id: int, base_offset: int) -> bool | None:
+    """Whether the next stored abort of its producer includes a transactional batch. None: there is no such abort.
+
+    Raises DamagedStoreError.
+    """
     key = layout.marker_key(data, producer_id, base_offset)
     row, known = (next(islice(rows.scan(space, key), 1), None) for space in layout.TRANSACTION_DATABASES)
     if (row and row[0]) != (known and known[0]):
         raise layout.damaged(f"the row of an aborted transaction after key {key.hex()} is missing")
     if row is None or row[0][:_PREFIX] != key[:_PREFIX]:
-        return False
+        return None
     return bool(layout.U64.unpack(layout.unseal(*row))[0] <= base_offset)
 
 

@@ -1,0 +1,73 @@
+"""Orders of events that the worlds of the store meet only rarely, arranged by hand."""
+
+import contextlib
+import random
+
+import pytest
+
+from penstock.protocol.batch import ProducerStamp, header_of
+from penstock.protocol.markers import marker
+from penstock.storage import Append, CommitFailedError, Committer, Flush, LogBatch, MoveStart, Store
+from penstock.storage.block_rows import AT_LATEST_MS
+from tests.simulation.store.jobs import Jobs
+from tests.simulation.store.volume import Volume
+from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits
+
+
+def test_records_that_are_trimmed_while_their_segment_is_rewritten_leave_the_disk(tmp_path, monkeypatch):
+    use_small_limits(monkeypatch)
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log, committer, jobs = new_log(store), Committer(store), Jobs()
+        append(store, log, *(batch(at, value=b"<value %d>" % at) for at in range(20)))
+        settle(store)
+        store.environment.now_ms = lambda: 0
+        done(store, MoveStart(log, 0, 1))
+        settle(store)
+        store.environment.now_ms = lambda: AT_LATEST_MS
+        committer.use_threads(jobs)
+        committer.sweep()
+        (rewriting,) = jobs.unfinished
+        rewriting.finish()
+        done(store, MoveStart(log, 0, 2), Flush(log))
+        committer.use_threads(None)
+        committer.sweep()  # deletes first, then commits the move
+        settle(store)
+        store.environment.now_ms = lambda: 2 * AT_LATEST_MS
+        settle(store)
+        files = b"".join(file.read_bytes() for file in store.environment.segments.path.iterdir())
+        assert (b"<value 1>" in files, b"<value 2>" in files) == (False, True)
+
+
+def test_a_start_after_a_failed_sync_builds_only_on_what_the_disk_has(tmp_path):
+    for seed in range(6):
+        path, volume = tmp_path / str(seed), Volume(tmp_path / str(seed), random.Random(seed))
+        with contextlib.closing(new_store(path, ballast_bytes=0)) as store:
+            append(store, new_log(store), batch(0))
+        for fails in (True, False):
+            volume.mount()
+            with contextlib.ExitStack() as stack:
+                stack.callback(volume.unmount)
+                store = stack.enter_context(contextlib.closing(Store.open(path, options(ballast_bytes=0))))
+                log = store.log(key(1))
+                if fails:
+                    volume.arm("fail", "sync journal", 0)
+                    stack.enter_context(pytest.raises(CommitFailedError))
+                append(store, log, batch(log.state.log_end_offset))
+        volume.lose_power()
+        with contextlib.closing(Store.open(path, options(ballast_bytes=0))) as store:
+            assert store.log(key(1)).state == log.state
+
+
+def test_a_checkpoint_does_not_change_which_batches_are_aborted(tmp_path):
+    """The first marker is of another epoch, and ends nothing."""
+    aborts = [marker(7, epoch, committed=False, now_ms=1) for epoch in (1, 0)]
+    batches = [batch(0, stamp=ProducerStamp(7, 0, 0), transactional=True)]
+    batches += [LogBatch(at, at, 0, 1, header_of(one), one.SerializeToString()) for at, one in enumerate(aborts, 1)]
+    with contextlib.closing(new_store(tmp_path)) as store:
+        for stored in range(3):
+            log = new_log(store, stored)
+            done(store, Append(log, 0, tuple(batches[:stored])), Flush(log))
+            append(store, log, *batches[stored:])
+            before = log.aborted([(7, 0)])
+            settle(store)
+            assert log.aborted([(7, 0)]) == before
