@@ -38,7 +38,7 @@ from tests.storage.support import batch, key
 
 KEYS = [key(1, 0), key(1, 1), key(2, 0)]
 SIZES = (1, 1, 30, 30, 3_000, 70_000)
-"""Of values. Each begins with `<N>`, the append time of its batch, so that it can be found in files."""
+"""Of values. Each begins with `<at N>`, the append time of its batch, so that it can be found in files."""
 CLOCKS = (common_pb2.TIMESTAMP_TYPE_CREATE, common_pb2.TIMESTAMP_TYPE_APPEND)
 
 Handles = tuple[Log, Log]
@@ -146,7 +146,7 @@ class Drawing:
             times = [rng.randint(-50, 400) for _ in range(rng.randint(1, 3))]
             self.clock += 1
             last = rng.randint(min(last, epoch), epoch) + (rng.random() < 0.01) - (rng.random() < 0.01)
-            value = None if rng.random() < 0.15 else (b"<%d>" % self.clock).ljust(rng.choice(self.sizes), b"v")
+            value = None if rng.random() < 0.15 else (b"<at %d>" % self.clock).ljust(rng.choice(self.sizes), b"v")
             stamp, clock = self.stamp(len(times)), rng.choice(CLOCKS)
             transactional = stamp.producer_id >= 0 and rng.random() < 0.5
             if transactional and rng.random() < 0.4:

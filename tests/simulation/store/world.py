@@ -55,7 +55,7 @@ from tests.simulation.store.volume import ENDS, STEPS, Ended, Volume
 MAX_SWEEPS = 1_000
 """A store that has more to do than this never comes to rest."""
 MAX_PRODUCERS = 100
-_TAG = re.compile(rb"<(\d+)>")
+_TAG = re.compile(rb"<at (\d+)>")
 
 
 @dataclass
