@@ -45,8 +45,8 @@ class File(Protocol):
         """Allocate it up to `length`, and write zeros from `zeros_from` on. False: there is no space."""
         ...
 
-    def write(self, position: int, data: bytes) -> None:
-        """Write, and fill up with zeros to a multiple of ALIGN. Raises CommitFailedError."""
+    def write(self, position: int, *parts: bytes) -> None:
+        """Write one after the other, and fill up with zeros to a multiple of ALIGN. Raises CommitFailedError."""
         ...
 
     def sync(self) -> None:
@@ -171,10 +171,12 @@ class Journal:
         if position is None:
             raise OverflowError(f"the journal has no room for {size} bytes")
         checked = [_NUMBERS.pack(number, self._previous, self.synced, length), *parts]
+        if length <= len(parts) * ALIGN:  # the calls for a part cost as much as copying a page
+            checked = [b"".join(checked)]
         crc = 0
-        for part in checked if length > len(parts) * ALIGN else (b"".join(checked),):  # a call costs as much as a page
+        for part in checked:
             crc = google_crc32c.extend(crc, part)
-        self._file.write(position, b"".join([self._salt, _CRC.pack(crc), *checked]))
+        self._file.write(position, self._salt + _CRC.pack(crc), *checked)
         self._add(_Group(position, size, number, self._previous))
         self.last = number
         return number

@@ -71,20 +71,26 @@ class JournalFile:
             raise CommitFailedError(f"the disk failed a write to {self._path}: {error}") from error
         return True
 
-    def write(self, position: int, data: bytes) -> None:
+    def write(self, position: int, *parts: bytes) -> None:
         """See journal.File."""
         try:
-            self._write(position, data)
+            self._write(position, *parts)
         except OSError as error:
             raise CommitFailedError(f"the disk failed a write to {self._path}: {error}") from error
 
-    def _write(self, position: int, data: bytes) -> None:
-        for at in range(0, len(data), BUFFER_BYTES):
-            part = memoryview(data)[at : at + BUFFER_BYTES]
-            size = len(part) + -len(part) % ALIGN
-            self._buffer[: len(part)] = part
-            self._buffer[len(part) : size] = _ZEROS[: size - len(part)]
-            self._write_buffer(position + at, size)
+    def _write(self, position: int, *parts: bytes) -> None:
+        buffer = self._buffer
+        buffer.seek(0)
+        for part in parts:
+            rest = memoryview(part)
+            while len(rest) > (free := BUFFER_BYTES - buffer.tell()):
+                buffer.write(rest[:free])
+                self._write_buffer(position, BUFFER_BYTES)
+                position, rest = position + BUFFER_BYTES, rest[free:]
+                buffer.seek(0)
+            buffer.write(rest)
+        buffer.write(_ZEROS[: -buffer.tell() % ALIGN])
+        self._write_buffer(position, buffer.tell())
 
     def _write_buffer(self, position: int, size: int) -> None:
         done = 0
