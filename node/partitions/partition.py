@@ -5,6 +5,7 @@ performs its effects. Runs in the loop thread only, without an await between a c
 """
 
 import asyncio
+import contextlib
 
 from penstock.node.partitions.participant import Ended, Participant
 from penstock.node.partitions.producing import Producers
@@ -67,6 +68,14 @@ class Partition(ReadablePartition):
         self._replication_wait = ReplicationWait(counters.replicating)
 
     # ---- append
+
+    async def recall_producer(self, producer_id: int, *, with_end: bool = False) -> None:
+        """Read a producer in a thread, so that its next batch, and `with_end` also `last_end`, need not read the store.
+
+        Anything may happen meanwhile, so check afterwards.
+        """
+        with contextlib.suppress(StorageError):  # the log was dropped, or the next read meets the error too
+            await self._producers.recall(producer_id, with_end=with_end)
 
     def append_batch(self, request: AppendRequest, done: Done) -> None:
         """Append a batch.
@@ -324,6 +333,7 @@ class Partition(ReadablePartition):
         if core.leader is not None:  # nothing waits for an answer at a follower
             log = core.log
             mark, durable_end = log.high_watermark, log.durable_end
+            self._producers.durable_end = durable_end
             self._replication_wait.look(durable_end, mark)
             if self._in_sync and (reached := self._in_sync.reached(mark)):
                 self._succeed(reached)

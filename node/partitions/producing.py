@@ -4,6 +4,7 @@ Combines the durable state in the log with the batches that were appended but ar
 Invariant: a state that includes a batch above the durable end is removed only by `clear`.
 """
 
+import asyncio
 from collections.abc import Callable
 
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
@@ -38,6 +39,31 @@ class Producers:
         """By producer id: the state, and the end offset of the last batch in it. Least recently used first."""
         self._ends: dict[int, TransactionEnd | None] = {}
         """How the last transactions of some of them have ended."""
+        self.durable_end = 0
+        """Of the log, as last heard."""
+        self._recalls: dict[int, object] = {}
+        """By producer id: stands for the reads in threads that have begun since memory last dropped the producer."""
+
+    async def recall(self, producer_id: int, *, with_end: bool = False) -> None:
+        """Read a producer from the log in a thread, so that `check`, and `with_end` also `last_end`, need not read.
+
+        Changes no answer. Raises StorageError.
+        """
+        while producer_id not in self._states or (with_end and producer_id not in self._ends):
+            recall = self._recalls.setdefault(producer_id, object())
+            try:
+                state, end = await asyncio.to_thread(self._read, producer_id, with_end=with_end)
+            finally:
+                is_current = self._recalls.get(producer_id) is recall
+                if is_current:
+                    del self._recalls[producer_id]
+            if is_current:  # whatever was appended meanwhile is in memory, and stays
+                self._keep(producer_id, self._states.pop(producer_id, (state, 0)))
+                if with_end:
+                    self._ends.setdefault(producer_id, end)
+
+    def _read(self, producer_id: int, *, with_end: bool) -> tuple[ProducerState | None, TransactionEnd | None]:
+        return self._load(producer_id), self._load_end(producer_id) if with_end else None
 
     def check(self, header: BatchHeader, *, continues: bool = False) -> Verdict:
         """Decide whether to append a batch. `continues`: see AppendRequest.continues_sequence."""
@@ -76,8 +102,9 @@ class Producers:
             self._ends[producer_id] = ended_by(batch.header, before)
         state = advance(before, batch.header, batch.base_offset, batch.append_time_ms, batch.last_offset)
         self._states[producer_id] = (state, batch.last_offset + 1)
+        self.durable_end = durable_end
         if len(self._states) > PRODUCERS_IN_MEMORY:
-            self._shorten(durable_end)
+            self._shorten()
 
     def clear(self) -> None:
         """Forget everything after a change of role or a cut of the log.
@@ -86,16 +113,28 @@ class Producers:
         """
         self._states.clear()
         self._ends.clear()
+        self._recalls.clear()
+        self.durable_end = 0
 
     def _state(self, producer_id: int) -> ProducerState | None:
-        known = self._states.pop(producer_id, None) or (self._load(producer_id), 0)
-        self._states[producer_id] = known
+        known = self._states.pop(producer_id, None)
+        if known is None:
+            known = (self._load(producer_id), 0)
+            self._keep(producer_id, known)
+        else:
+            self._states[producer_id] = known
         return known[0]
 
-    def _shorten(self, durable_end: int) -> None:
+    def _keep(self, producer_id: int, known: tuple[ProducerState | None, int]) -> None:
+        """Remember what was read. Duplicates and refused batches must not fill the memory either."""
+        self._shorten()
+        self._states[producer_id] = known
+
+    def _shorten(self) -> None:
         while len(self._states) > PRODUCERS_IN_MEMORY:
             oldest = next(iter(self._states))
-            if self._states[oldest][1] > durable_end:
+            if self._states[oldest][1] > self.durable_end:
                 return
             del self._states[oldest]
             self._ends.pop(oldest, None)
+            self._recalls.pop(oldest, None)

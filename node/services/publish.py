@@ -205,6 +205,9 @@ class Publisher:
     async def _append(self, batch: Batch) -> Published:
         """Check the records by the leader's settings and clock, and append them."""
         topic_id, request = batch.topic.topic_id, batch.take()
+        stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
+        if request.request_id:
+            await self._locator.leader_of(topic_id, request.partition).recall_producer(stamp.producer_id)
         if batch.is_shared:  # it waits for no late schema: after a refusal, each call does that by itself
             check_records(self._locator.topic_of(topic_id), request.records, wall_ms(), self._locator.schemas)
         else:
@@ -212,7 +215,6 @@ class Publisher:
         partition = self._locator.leader_of(topic_id, request.partition)
         topic, now_ms = self._locator.topic_of(topic_id), wall_ms()
         records = [new_record(record, now_ms) for record in request.records]
-        stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
         built = build(records, stamp=stamp)
         payload = built.SerializeToString()
         check_size(topic, len(payload))

@@ -69,6 +69,9 @@ class KeptEpochs:
             known = await self._find(transactional_id, kept)
             _note(self._present, (transactional_id, kept), known)
         present = known.transaction
+        if partition.open_transaction(present.producer_id) is None:
+            for producer_id in (kept.producer_id, present.producer_id):
+                await partition.recall_producer(producer_id, with_end=True)
         self._check_line(_Line(kept, arrival.connection), known, arrival)
         if partition.open_transaction(present.producer_id) is None:
             self._check_first(partition, kept, present, arrival)
