@@ -4,6 +4,7 @@ Everything that is read is checked: row checksums, and that each batch begins wh
 is wrong, the caller gets a DamagedStoreError, never wrong data.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
@@ -24,6 +25,7 @@ from penstock.storage.refusals import check_read, dropped
 from penstock.storage.snapshots import Snapshot, Snapshots
 from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import (
+    LOWEST_PRODUCER_ID,
     NO_EPOCH,
     BatchSummary,
     EpochEnd,
@@ -33,6 +35,7 @@ from penstock.storage.types import (
     OpenTransaction,
     PartitionKey,
     ReplicaSeed,
+    SeedPortion,
     TransactionEnd,
 )
 
@@ -283,16 +286,27 @@ class Log:
 
     def replica_seed(self) -> ReplicaSeed:
         """Return what a replica that starts with this log's first batch must know about earlier records (rule 14)."""
+        return self.seed_portion(LOWEST_PRODUCER_ID, None).seed
+
+    def seed_portion(self, first_id: int, limit: int | None) -> SeedPortion:
+        """Like `replica_seed`, but look only at `limit` producers, from an id on. None: at all.
+
+        Portions that are read at different times make one seed if they have the same start and the log was not cut
+        between them: a replica learns all that a producer does meanwhile from the batches that follow the start.
+        """
         producers = []
         with self._snapshot() as snapshot:
-            start = snapshot.state.first_offset
+            start, end = snapshot.state.first_offset, snapshot.state.log_end_offset
             epochs = tuple(epoch for epoch in self._epochs(snapshot) if epoch.start_offset < start)
-            for producer_id, state in _producers(snapshot):
+            found, next_id = _producers(snapshot, first_id, limit)
+            for producer_id, state in found:
                 before = tuple(batch for batch in state.batches if batch.last_offset < start)
-                if before or not state.batches or producer_id in snapshot.row.open:  # the latter two: fences
-                    producers.append((producer_id, state._replace(batches=before)))
+                # A state that is newer than the row may have a transaction that the row does not show yet.
+                is_fence = not state.batches or producer_id in snapshot.row.open or state.batches[-1].last_offset >= end
+                if before or is_fence:
+                    producers.append((producer_id, ProducerState(state.producer_epoch, before, state.timestamp_ms)))
             tombstones_below = snapshot.state.tombstones_below
-        return ReplicaSeed(start, epochs, tuple(producers), tombstones_below)
+        return SeedPortion(ReplicaSeed(start, epochs, tuple(producers), tombstones_below), next_id)
 
     # ---- inside a read transaction
 
@@ -387,8 +401,16 @@ def _aborted(snapshot: Snapshot, places: Iterable[tuple[int, int]]) -> frozenset
     )
 
 
-def _producers(snapshot: Snapshot) -> Iterator[tuple[int, ProducerState]]:
-    """Yield all producers that a log knows, by rising id."""
-    known: dict[int, ProducerState | None] = dict(scan_producers(snapshot.rows, snapshot.data))
-    known.update(snapshot.memtable.producers if snapshot.memtable else {})
-    return ((producer_id, state) for producer_id in sorted(known) if (state := known[producer_id]) is not None)
+def _producers(
+    snapshot: Snapshot, first_id: int, limit: int | None
+) -> tuple[list[tuple[int, ProducerState]], int | None]:
+    """Return up to `limit` producers of a log from an id on, by rising id, and the id with which the rest begins."""
+    wanted = None if limit is None else limit + 1
+    stored = islice(scan_producers(snapshot.rows, snapshot.data, first_id), wanted)
+    known: dict[int, ProducerState | None] = dict(stored)
+    last_id = max(known) if len(known) == wanted else math.inf
+    pending = snapshot.memtable.producers if snapshot.memtable else {}
+    known.update({each: pending[each] for each in list(pending) if first_id <= each <= last_id})  # the writer adds
+    ids = sorted(known)
+    found = [(producer_id, state) for producer_id in ids[:limit] if (state := known[producer_id]) is not None]
+    return found, ids[limit] if limit is not None and len(ids) > limit else None

@@ -12,7 +12,7 @@ from penstock.storage import layout
 from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
 from penstock.storage.rows import Rows
-from penstock.storage.types import PartitionKey
+from penstock.storage.types import LOWEST_PRODUCER_ID, PartitionKey
 
 Identity = tuple[int, int]
 """Data id and producer id."""
@@ -47,9 +47,9 @@ def state_before(
     return layout.unpack_undo(head.undo, state)
 
 
-def scan_producers(rows: Rows, data: int) -> Iterator[tuple[int, ProducerState]]:
-    """Yield all producers that a log knows. Raises DamagedStoreError."""
-    first = layout.LOCAL.pack(data)
+def scan_producers(rows: Rows, data: int, first_id: int = LOWEST_PRODUCER_ID) -> Iterator[tuple[int, ProducerState]]:
+    """Yield the stored producers of a log from an id on, by rising id. Raises DamagedStoreError."""
+    first = layout.producer_key(data, first_id)
     none: tuple[bytes, memoryview] = (b"", memoryview(b""))
     for (key, row), (known, _) in zip_longest(rows.scan("producers", first), rows.scan("known", first), fillvalue=none):
         if key != known:

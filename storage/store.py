@@ -23,6 +23,7 @@ from penstock.storage.room import Room, Usage
 from penstock.storage.rows import Rows
 from penstock.storage.segment_table import SegmentTable
 from penstock.storage.snapshots import LiveSnapshots
+from penstock.storage.staged_seeds import StagedSeeds
 from penstock.storage.types import PartitionKey, StoreIdentity
 
 
@@ -39,6 +40,7 @@ class Store:
         self.segments = SegmentTable()
         self.locals: dict[int, int] = {}  # data id -> local id
         self.garbage: dict[int, int] = {}  # data id -> offset below which its blocks are to be deleted
+        self.staged: StagedSeeds = {}
         self.producer_cache: OrderedDict[tuple[int, int], ProducerState | None] = OrderedDict()
         self.expiring_ms: int | None = None  # sweeps go on to forget the producers that are idle since before this
         self._logs: dict[PartitionKey, Log] = {}

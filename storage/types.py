@@ -9,6 +9,7 @@ from penstock.v1 import common_pb2
 APPEND_TIME = common_pb2.TIMESTAMP_TYPE_APPEND
 NO_EPOCH = -1
 """Stands for no leader epoch. For example, an empty log has no last epoch."""
+LOWEST_PRODUCER_ID = -(2**63)
 
 
 class PartitionKey(NamedTuple):
@@ -102,6 +103,13 @@ class ReplicaSeed(NamedTuple):
     epochs: tuple[EpochStart, ...]
     producers: tuple[tuple[int, ProducerState], ...]  # by producer id
     tombstones_below: int = 0  # as in the state of the log that this was taken from (rule 19)
+
+
+class SeedPortion(NamedTuple):
+    """A seed with only some of its producers."""
+
+    seed: ReplicaSeed
+    next_id: int | None  # producer id with which the next portion begins; None: this is the last one
 
 
 class StoreIdentity(NamedTuple):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from penstock.protocol.tuples import new
-from penstock.storage import changes, layout
+from penstock.storage import changes, layout, staged_seeds
 from penstock.storage.apply_compaction import rewrite
 from penstock.storage.errors import (
     AppendFailedError,
@@ -36,6 +36,7 @@ from penstock.storage.writes import (
     CheckpointHighWatermark,
     Compact,
     CreateLog,
+    DiscardSeed,
     DropLog,
     ExpireProducers,
     Flush,
@@ -44,6 +45,7 @@ from penstock.storage.writes import (
     Outcome,
     RecordStart,
     ResetLog,
+    StageSeed,
     Truncate,
     Write,
 )
@@ -91,6 +93,7 @@ class WriteGroup:
         self._next_id = store.next_id
         self._expiring_ms = store.expiring_ms
         self._has_expired = False
+        self._staged = store.staged
 
     def perform_all(self, writes: Sequence[Write]) -> list[Outcome]:
         """Perform writes in order. As long as nothing is amiss, usual appends go a shorter way."""
@@ -138,7 +141,7 @@ class WriteGroup:
     def commit_state(self) -> None:
         """Commit and publish what goes to the state store, if anything does."""
         store, state = self._store, self._state
-        if not self._stored and self._starts is None and not self._has_expired:
+        if not self._stored and self._starts is None and not self._has_expired and self._staged is store.staged:
             return
         rows = {local: self._logs[local] for local in self._stored if local in self._logs}
         for local, row in rows.items():
@@ -161,7 +164,7 @@ class WriteGroup:
         store.replace_stored(rows)
         for log in self._dropped:
             store.remove(log)
-        store.next_id = self._next_id
+        store.next_id, store.staged = self._next_id, self._staged
         if self._starts is not None:
             store.recorded_starts = tuple(self._starts)
 
@@ -244,6 +247,7 @@ class WriteGroup:
     def _give_up_data(self, log: Log) -> None:
         self._to_state_store(log.local, discard=True)
         self._state.put_garbage(self._logs[log.local].data, GARBAGE_ALL)
+        self._staged = staged_seeds.discard(self._state, self._staged, log.local)
 
     # ---- changes to a log that go to the journal
 
@@ -297,8 +301,22 @@ class WriteGroup:
     def _reset(self, write: ResetLog) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         changes.check_seed(write)
+        staged_seeds.check_staged(self._staged.get(write.log.local), write)
+        if write.portions:
+            self._staged, data = staged_seeds.adopt(self._state, self._staged, write.log.local)
+        else:
+            data = self._new_id()
         self._give_up_data(write.log)
-        self._logs[write.log.local] = changes.reset(self._state.rows, self._producers, row, self._new_id(), write.seed)
+        self._logs[write.log.local] = changes.reset(self._state.rows, self._producers, row, data, write.seed)
+        return write.log
+
+    def _stage_seed(self, write: StageSeed) -> Log:
+        self._row(write.log)
+        self._staged = staged_seeds.stage(self._state, self._staged, write, self._new_id)
+        return write.log
+
+    def _discard_seed(self, write: DiscardSeed) -> Log:
+        self._staged = staged_seeds.discard(self._state, self._staged, write.log.local)
         return write.log
 
     def _compact(self, write: Compact) -> Log:
@@ -343,7 +361,11 @@ class WriteGroup:
         self._expiring_ms = before_ms if len(listed) == EXPIRE_ROWS else None
         self._has_expired |= bool(listed)
         changed = {row.data: local for local, row in self._logs.items()}
+        staged = {seed.data for seed in self._staged.values()}
         for data, producer_id in dict.fromkeys([*listed, *self._pending_producers(before_ms)]):
+            if data in staged:  # it is listed with its last time
+                write_producer(rows, data, producer_id, None)
+                continue
             local = changed.get(data) or self._store.locals.get(data)
             row = None if local is None else self._logs.get(local) or self._former.get(local)
             state = self._producers.get(data, producer_id) if row is not None and row.data == data else None
@@ -393,6 +415,8 @@ class WriteGroup:
         Truncate: _truncate,
         CreateLog: _create,
         ResetLog: _reset,
+        StageSeed: _stage_seed,
+        DiscardSeed: _discard_seed,
         MoveStart: _move_start,
         Compact: _compact,
         Flush: _flush,

@@ -1,11 +1,12 @@
 """The writes that a store performs in order and commits in groups, and their outcomes."""
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from penstock.storage.errors import StorageError
 from penstock.storage.log import Log
+from penstock.storage.producers import ProducerState
 from penstock.storage.types import LogBatch, PartitionKey, ReplicaSeed
 
 
@@ -38,11 +39,33 @@ class Truncate:
 
 @dataclass(frozen=True, slots=True)
 class ResetLog:
-    """Drop the log's content and start again at the seed's offset."""
+    """Drop the log's content and start again at the seed's offset, all at once."""
 
     log: Log
     leader_epoch: int
     seed: ReplicaSeed
+    seed_id: Hashable = None
+    portions: int = 0
+    """So many StageSeed with this id have further producers of the seed. Fails unless all of them were stored."""
+
+
+@dataclass(frozen=True, slots=True)
+class StageSeed:
+    """Store a portion of a seed's producers for a later ResetLog. The log does not change, and a restart loses them."""
+
+    log: Log
+    seed_id: Hashable
+    """No other seed has it while the store is open."""
+    portions: int
+    """So many came before this one. The first replaces what was staged for the log."""
+    producers: tuple[tuple[int, ProducerState], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class DiscardSeed:
+    """Delete what was staged for the log and no ResetLog has taken."""
+
+    log: Log
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +163,8 @@ Write = (
     | Append
     | Truncate
     | ResetLog
+    | StageSeed
+    | DiscardSeed
     | MoveStart
     | Compact
     | CheckpointHighWatermark

@@ -270,8 +270,9 @@ class Partition(ReadablePartition):
     # ---- removal of old records
 
     def move_start(self, log_start_offset: int) -> None:
-        """As leader, move the log start, at most to the high watermark."""
-        self.shell.move_start(log_start_offset)
+        """As leader, move the log start, at most to the high watermark. Does nothing while a seed is on its way."""
+        if self._dependencies.store_is_full() or not self.shell.retention_pause.holds():
+            self.shell.move_start(log_start_offset)
 
     async def trim(self, log_start_offset: int | None, leader_epoch: int | None, timeout_s: float) -> int:
         """Delete all records below an offset. None: all that are committed.
@@ -299,7 +300,7 @@ class Partition(ReadablePartition):
             async with asyncio.timeout(timeout_s):
                 while leader is not None and leader is core.leader and not leader.has_trimmed(start):
                     changed.clear()
-                    self.move_start(start)
+                    self.shell.move_start(start)
                     await changed.wait()
         except TimeoutError:
             text = f"partition {self.name}: not every in-sync replica confirmed the new log start {start} in time"

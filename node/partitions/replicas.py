@@ -42,6 +42,7 @@ from penstock.storage import (
     Outcome,
     PartitionKey,
     RecordStart,
+    SeedPortion,
     Write,
 )
 from penstock.v1 import common_pb2
@@ -417,6 +418,10 @@ class Replicas:
         batches = await self.read_cold(log, start, log.state.log_end_offset, max_bytes)
         self._copy_pace.give_back(max_bytes - sum(len(batch.payload) for batch in batches))
         return batches
+
+    async def read_seed(self, log: Log, first_id: int, limit: int) -> SeedPortion:
+        """Read a portion of a seed without blocking the event loop."""
+        return await self._read(partial(log.seed_portion, first_id, limit))
 
     async def read_decided(
         self, log: Log, start: int, end: int, max_bytes: int

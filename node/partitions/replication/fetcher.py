@@ -19,11 +19,13 @@ from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.wire import (
     REQUESTS,
     RESPONSES,
+    SEED_CREDIT,
     SERVICE,
     SLOTS_PER_STREAM,
     Fetches,
     Pushed,
     position_message,
+    producers_of,
     seed_of,
     size_of,
 )
@@ -80,6 +82,7 @@ class LeaderLink:
         self._opens: dict[int, tuple[PartitionKey, Position]] = {}
         self._fetches: dict[int, Position] = {}
         self._credit = {False: 0, True: 0}
+        self._seed_credit = 0
         self._node_epoch = 0
         self._stream_number = 0
         self._last_slot = 0
@@ -206,6 +209,11 @@ class LeaderLink:
         if self._credit[cold] >= self._dependencies.credit_bytes // CREDIT_STEP:
             self._changed.set()
 
+    def return_seed_credit(self) -> None:
+        """A portion of a seed has been processed, so that the leader may send another."""
+        self._seed_credit += 1
+        self._changed.set()
+
     # ---- the stream
 
     async def _run(self) -> None:
@@ -253,6 +261,7 @@ class LeaderLink:
         self._last_slot = 0
         self._closes, self._opens, self._fetches = [], {}, {}
         self._credit = {False: 0, True: 0}
+        self._seed_credit = 0
         hello = pb.Hello(
             cluster_id=self._dependencies.cluster_id,
             node_id=self._dependencies.node_id,
@@ -261,7 +270,11 @@ class LeaderLink:
         )
         window = self._dependencies.credit_bytes
         request = pb.ReplicateRequest(
-            hello=hello, node_epoch=node_epoch, hot_credit_bytes=window, cold_credit_bytes=window
+            hello=hello,
+            node_epoch=node_epoch,
+            hot_credit_bytes=window,
+            cold_credit_bytes=window,
+            seed_credit=SEED_CREDIT,
         )
         await call.write(request.SerializeToString())
 
@@ -296,9 +309,10 @@ class LeaderLink:
         closes, opens, fetches, credit = self._closes, self._opens, self._fetches, self._credit
         self._closes, self._opens, self._fetches, self._credit = [], {}, {}, {False: 0, True: 0}
         message = REQUESTS.write(Fetches(self._node_epoch, list(fetches.items()), credit[False], credit[True]))
-        if not closes and not opens:
+        if not closes and not opens and not self._seed_credit:
             return message
-        rest = pb.ReplicateRequest(closes=closes)
+        rest = pb.ReplicateRequest(closes=closes, seed_credit=self._seed_credit)
+        self._seed_credit = 0
         for number, ((topic_id, partition), position) in opens.items():
             rest.opens.add(slot=number, topic_id=topic_id, partition=partition, position=position_message(position))
         return message + rest.SerializeToString()
@@ -337,9 +351,14 @@ class LeaderLink:
         for cut in response.divergences:
             if (known := slots.get(cut.slot)) is not None:
                 known[0].on_divergence(known[1], cut.leader_epoch, cut.end_offset)
+        for portion in response.seed_portions:
+            if (known := slots.get(portion.slot)) is not None:
+                known[0].on_seed_portion(self, known[1], producers_of(portion))
+            else:
+                self.return_seed_credit()
         for seed in response.seeds:
             if (known := slots.get(seed.slot)) is not None:
-                known[0].on_seed(known[1], seed_of(seed))
+                known[0].on_seed(known[1], seed_of(seed), seed.portions)
         for refusal in response.refusals:
             if (known := slots.get(refusal.slot)) is not None:
                 known[0].on_refused(known[1])

@@ -34,7 +34,7 @@ class FollowerSlot(Protocol):
         ...
 
     def seed(self) -> None:
-        """Send the state at the log start, so that the follower can start there."""
+        """Send the state at the log start, so that the follower can start there. That ends the session."""
         ...
 
     def remind(self) -> None:
@@ -59,6 +59,10 @@ class LeaderLink(Protocol):
 
     def return_credit(self, size: int, *, cold: bool) -> None:
         """Return credit for received bytes that have been processed, so that the leader may send as many more."""
+        ...
+
+    def return_seed_credit(self) -> None:
+        """A portion of a seed has been processed, so that the leader may send another."""
         ...
 
 

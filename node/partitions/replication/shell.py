@@ -42,8 +42,9 @@ from penstock.node.partitions.replication.events import (
 )
 from penstock.node.partitions.replication.ports import FollowerSlot, LeaderLink, Owner, ReplicaDependencies
 from penstock.node.partitions.replication.replica import ReplicaCore
+from penstock.node.partitions.replication.retention_pause import RetentionPause
 from penstock.node.partitions.replication.tail import Tail
-from penstock.node.partitions.replication.wire import Stored, batches_of, size_of
+from penstock.node.partitions.replication.wire import SeedProducers, Stored, batches_of, size_of
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.tuples import new
 from penstock.storage import (
@@ -51,6 +52,7 @@ from penstock.storage import (
     Append,
     CheckpointHighWatermark,
     Compact,
+    DiscardSeed,
     Log,
     LogBatch,
     MoveStart,
@@ -58,6 +60,7 @@ from penstock.storage import (
     PartitionKey,
     ReplicaSeed,
     ResetLog,
+    StageSeed,
     StorageError,
     Truncate,
     Write,
@@ -80,6 +83,7 @@ class ReplicaShell:
         self.tail = Tail(dependencies.tail_budget, 0)
         self.failed = False
         """A rule of replication was broken. The replica does nothing more until the node restarts."""
+        self.retention_pause = RetentionPause(dependencies.now_ms)
         self._dependencies = dependencies
         self._owner = owner
         self._slots: dict[int, tuple[FollowerSlot, int]] = {}
@@ -87,7 +91,12 @@ class ReplicaShell:
         self._link: LeaderLink | None = None
         self._received: tuple[LogBatch, ...] = ()
         self._credits: deque[tuple[LeaderLink, int, bool]] = deque()
-        self._seed: ReplicaSeed | None = None
+        self._seed: tuple[ReplicaSeed, SessionKey, int] | None = None
+        """The seed that the core is being asked about, its session, and the number of its portions."""
+        self._portions = 0
+        """Of a seed, in the present session."""
+        self._staging: list[LeaderLink] = []
+        """For each portion that is being written: who gets its credit back."""
         self._done = 0
         self._failures = 0
         self._durable_end = 0
@@ -152,6 +161,8 @@ class ReplicaShell:
         while self._credits:
             link, size, cold = self._credits.popleft()
             link.return_credit(size, cold=cold)
+        while self._staging:
+            self._staging.pop().return_seed_credit()
 
     def leading(self) -> ReplicaCore:
         """Return the core. The caller has checked that this replica leads."""
@@ -220,6 +231,8 @@ class ReplicaShell:
             self._on_acted(write, outcome)
         elif isinstance(write, Truncate | ResetLog):
             self._on_cut(write, outcome)
+        elif isinstance(write, StageSeed):
+            self._on_staged(write, outcome)
         elif isinstance(write, MoveStart):
             self._on_start_moved(outcome)
         elif isinstance(write, Compact) and outcome.error is None and self.core is not None:
@@ -293,6 +306,13 @@ class ReplicaShell:
         if self.core is not None:
             self.tail.reset(self.core.log.log_end_offset)
 
+    def _on_staged(self, write: StageSeed, outcome: Outcome) -> None:
+        if self._staging:
+            self._staging.pop(0).return_seed_credit()
+        if outcome.error is not None and isinstance(write.seed_id, SessionKey):
+            LOG.warning("partition %s: cannot store a portion of the leader's seed: %s", self.name, outcome.error)
+            self.on_refused(write.seed_id)
+
     def _on_start_moved(self, outcome: Outcome) -> None:
         if outcome.error is not None:
             LOG.warning("partition %s: cannot move the log start: %s", self.name, outcome.error)
@@ -343,11 +363,13 @@ class ReplicaShell:
     def connect(self, link: LeaderLink, session: SessionKey) -> None:
         """Use a new session in the stream to the leader."""
         self._link = link
+        self._discard_portions()
         self.run(lambda core: core.connect(session))
 
     def disconnect(self) -> None:
         """The stream to the leader broke."""
         self._link = None
+        self._discard_portions()
         self.run(lambda core: core.disconnect())
 
     def on_progress(
@@ -386,9 +408,25 @@ class ReplicaShell:
                 self._credits.pop()
                 link.return_credit(size, cold=cold)
 
-    def on_seed(self, session: SessionKey, seed: ReplicaSeed) -> None:
-        """The leader asks this replica to drop its log and start from a seed."""
-        self._seed = seed
+    def on_seed_portion(self, link: LeaderLink, session: SessionKey, producers: SeedProducers) -> None:
+        """Producers of a seed arrived. They wait in the store, and the core hears only of the seed itself."""
+        follower = None if self.core is None else self.core.follower
+        if follower is None or follower.session != session:
+            link.return_seed_credit()
+            return
+        self._staging.append(link)
+        self._submit(StageSeed(self._log(), session, self._portions, producers))
+        self._portions += 1
+
+    def _discard_portions(self) -> None:
+        """The session has ended. Nothing may be left of its seed, unless a reset has taken it."""
+        if self._portions:
+            self._portions = 0
+            self._submit(DiscardSeed(self._log()))
+
+    def on_seed(self, session: SessionKey, seed: ReplicaSeed, portions: int = 0) -> None:
+        """The leader asks this replica to drop its log and start from a seed, and the portions that came before it."""
+        self._seed = (seed, session, portions)
         epochs = tuple((entry.leader_epoch, entry.start_offset) for entry in seed.epochs)
         self.run(lambda core: core.on_seed(session, seed.start_offset, epochs, seed.tombstones_below))
 
@@ -411,8 +449,12 @@ class ReplicaShell:
     def _write_reset(self, out: WriteReset) -> None:
         if self._seed is None:
             raise InvariantViolationError("the core resets the log without a seed")
-        seed, self._seed = self._seed, None
-        self._submit(ResetLog(self._log(), out.leader_epoch, seed))
+        (seed, session, portions), self._seed = self._seed, None
+        self._submit(ResetLog(self._log(), out.leader_epoch, seed, session, portions))
+
+    def _leave(self, out: Leave) -> None:
+        self._discard_portions()
+        self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once)
 
     def _ended(self, _: Ended) -> None:
         self._link, self._passed = None, 0
@@ -441,7 +483,7 @@ class ReplicaShell:
         Resign: lambda self, out: self._dependencies.resign(self, out.leader_epoch),
         SendOpen: _send_open,
         SendFetch: _send_fetch,
-        Leave: lambda self, out: self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once),
+        Leave: _leave,
         WriteAppend: _write_append,
         WriteTruncate: lambda self, out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
         WriteReset: _write_reset,

@@ -16,6 +16,8 @@ import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication.events import RefusalKind, SessionKey
+from penstock.node.partitions.replication.leader import LeaderCore
+from penstock.node.partitions.replication.seeding import Seeding
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.tail import Tail
 from penstock.node.partitions.replication.wire import (
@@ -29,10 +31,9 @@ from penstock.node.partitions.replication.wire import (
     Pushed,
     Reported,
     position_of,
-    seed_message,
     size_of,
 )
-from penstock.storage import Log, LogBatch, PartitionKey, StorageError
+from penstock.storage import Log, LogBatch, PartitionKey, SeedPortion, StorageError
 from penstock.storage.compaction import begin_at
 
 LOG = logging.getLogger(__name__)
@@ -77,6 +78,10 @@ class SourceDependencies(Protocol):
         """Read a log from the store, from `start` on, when it is the follower's turn."""
         ...
 
+    async def read_seed(self, log: Log, first_id: int, limit: int) -> SeedPortion:
+        """Read a portion of a seed without blocking the event loop."""
+        ...
+
 
 class Slot:
     """One partition in a stream, for one session."""
@@ -90,6 +95,8 @@ class Slot:
         self.cold: list[LogBatch] = []
         self.reported: Reported | None = None
         """What was last sent to the follower."""
+        self.seeding: asyncio.Task[None] | None = None
+        """Sends a seed, and then ends the session."""
         self._stream = stream
 
     def wake(self) -> None:
@@ -111,12 +118,10 @@ class Slot:
         self._stream.wake()
 
     def seed(self) -> None:
-        """Send the state at the log start, so that the follower can start there."""
-        log = self.replica.log
-        if log is None:
-            return
-        self._stream.outbox.seeds.append(seed_message(self.session.slot, log.replica_seed()))
-        self._stream.wake()
+        """Send the state at the log start, so that the follower can start there. That ends the session."""
+        leader, log = self.replica.leading().leader, self.replica.log
+        if leader is not None and log is not None:
+            self.seeding = asyncio.create_task(self._stream.send_seed(self, leader, log))
 
     def remind(self) -> None:
         """Tell the log start again."""
@@ -124,7 +129,9 @@ class Slot:
         self._stream.note_advance(self)
 
     def refuse(self, reason: RefusalKind) -> None:
-        """Send a refusal and close the slot."""
+        """Send a refusal and close the slot. The end of a session waits for its seed."""
+        if self.seeding is not None and reason is RefusalKind.SESSION_OVER:
+            return
         self._stream.close_slot(self.session.slot)
         self._stream.outbox.refusals.add(slot=self.session.slot, reason=REFUSALS[reason])
         self._stream.wake()
@@ -152,6 +159,8 @@ class FollowerStream:
         self._changed = asyncio.Event()
         self._closing = asyncio.Event()
         self._reads: dict[asyncio.Task[None], None] = {}
+        self._seeding: Seeding | None = None
+        """From the hello on."""
 
     # ---- lifecycle
 
@@ -232,6 +241,10 @@ class FollowerStream:
             LOG.warning("ignoring a request of node %d: its node_epoch changed within a stream", self.node_id)
             return
         if whole is not None:
+            if self._seeding is None:
+                self._seeding = Seeding(self, self._dependencies, whole.seed_credit)
+            else:
+                self._seeding.grant(whole.seed_credit)
             for number in whole.closes:
                 self.close_slot(number)
             for message in whole.opens:  # before the fetches, which may be of the same sessions
@@ -264,6 +277,8 @@ class FollowerStream:
         slot = self._slots.pop(number, None)
         if slot is not None:
             slot.cold = []
+            if slot.seeding is not None:
+                slot.seeding.cancel()
             slot.replica.on_closed(slot)
 
     # ---- to the follower
@@ -394,6 +409,20 @@ class FollowerStream:
         batches = list(tail.read(start, end, LITTLE_BYTES) or ())
         is_all = bool(batches) and batches[-1].last_offset + 1 >= end
         return batches if is_all and size_of(batches) <= LITTLE_BYTES else []
+
+    async def send_seed(self, slot: Slot, leader: LeaderCore, log: Log) -> None:
+        """Send a seed and end the session. Without a seed, the follower asks again."""
+        try:
+            if self._seeding is not None:
+                with slot.replica.retention_pause.seeding():
+                    await self._seeding.send(slot.replica, leader, log, slot.session.slot)
+        except StorageError as error:
+            LOG.warning("partition %s: cannot read the seed for node %d: %s", slot.replica.name, self.node_id, error)
+            await asyncio.sleep(READ_PAUSE_MS / 1000)
+        finally:
+            slot.seeding = None
+            if self._slots.get(slot.session.slot) is slot:
+                slot.refuse(RefusalKind.SESSION_OVER)
 
     async def _read_cold(self, slot: Slot, start: int) -> None:
         log = slot.replica.log

@@ -19,6 +19,8 @@ from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
 SERVICE = "penstock.internal.v1.ReplicationService"
 SLOTS_PER_STREAM = 1_000_000
 """Number of sessions that one stream may open during its life. Then the follower opens a new stream."""
+SEED_CREDIT = 2
+"""Portions of seeds that may be on their way in one stream. It limits what a commit of the follower has of them."""
 REFUSALS = {
     RefusalKind.NOT_LEADER: pb.REFUSAL_REASON_NOT_LEADER,
     RefusalKind.NOT_REPLICA: pb.REFUSAL_REASON_NOT_REPLICA,
@@ -32,6 +34,8 @@ Appended = tuple[int, bool, Sequence[Stored]]
 """The slot, whether the batches use cold credit, and the batches."""
 Reported = tuple[int, int, int, int, int]
 """The slot, high watermark, log start, passed offset and announced start."""
+SeedProducers = tuple[tuple[int, ProducerState], ...]
+"""By producer id."""
 
 
 class Pushed(NamedTuple):
@@ -107,7 +111,13 @@ def seed_message(slot: int, seed: ReplicaSeed) -> pb.PartitionSeed:
     message = pb.PartitionSeed(slot=slot, start_offset=seed.start_offset, tombstones_below=seed.tombstones_below)
     for entry in seed.epochs:
         message.epochs.add(leader_epoch=entry.leader_epoch, start_offset=entry.start_offset)
-    for producer_id, state in seed.producers:
+    add_producers(message, seed.producers)
+    return message
+
+
+def add_producers(message: pb.PartitionSeed | pb.SeedPortion, producers: SeedProducers) -> None:
+    """Encode producers of a seed."""
+    for producer_id, state in producers:
         producer = message.producers.add(
             producer_id=producer_id, producer_epoch=state.producer_epoch, timestamp_ms=state.timestamp_ms
         )
@@ -118,14 +128,17 @@ def seed_message(slot: int, seed: ReplicaSeed) -> pb.PartitionSeed:
                 base_offset=batch.base_offset,
                 last_offset=batch.last_offset,
             )
-    return message
 
 
 def seed_of(message: pb.PartitionSeed) -> ReplicaSeed:
     """Decode a seed."""
     epochs = tuple(EpochStart(entry.leader_epoch, entry.start_offset) for entry in message.epochs)
-    producers = tuple((producer.producer_id, _producer_of(producer)) for producer in message.producers)
-    return ReplicaSeed(message.start_offset, epochs, producers, message.tombstones_below)
+    return ReplicaSeed(message.start_offset, epochs, producers_of(message), message.tombstones_below)
+
+
+def producers_of(message: pb.PartitionSeed | pb.SeedPortion) -> SeedProducers:
+    """Decode producers of a seed."""
+    return tuple((producer.producer_id, _producer_of(producer)) for producer in message.producers)
 
 
 def _producer_of(message: pb.SeedProducer) -> ProducerState:

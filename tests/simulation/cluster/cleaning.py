@@ -9,7 +9,7 @@ from unittest import mock
 
 from penstock.node.partitions.cleanup import cleaner, log_compactor, schedule
 from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
-from penstock.node.partitions.replication import source
+from penstock.node.partitions.replication import seeding, source
 from penstock.storage import Compact, Log, compaction, compaction_run
 from penstock.storage.compaction import StoredRow
 from penstock.storage.compaction_run import End, Run, Stored, Task
@@ -26,6 +26,7 @@ SMALL = (
     (compaction_run, "READ_BYTES", 400),
     (source, "MESSAGE_BYTES", 500),
     (source, "COLD_READ_BYTES", 300),
+    (seeding, "PORTION_PRODUCERS", 1),
 )
 """Limits of the product, made for logs of some hundred records."""
 ID = "id"

@@ -574,6 +574,14 @@ MUTANTS: tuple[Mutant, ...] = (
         cleanup=True,
     ),
     Mutant(
+        "seeds cut short",
+        "14",
+        "a replica starts anew with the first portion of a seed",
+        MANY,
+        ((MemoryLog, "seed_portion", cleanup.first_portion_only),),
+        cleanup=True,
+    ),
+    Mutant(
         "batches not divided",
         "compaction",
         "a replica that ends within a merged batch is sent all of it",

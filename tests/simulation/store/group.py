@@ -18,6 +18,7 @@ from penstock.storage import (
     CheckpointHighWatermark,
     Compact,
     CreateLog,
+    DiscardSeed,
     DropLog,
     EpochStart,
     ExpireProducers,
@@ -33,6 +34,7 @@ from penstock.storage import (
     PartitionKey,
     RecordStart,
     ResetLog,
+    StageSeed,
     StaleCompactionError,
     StaleEpochError,
     StorageError,
@@ -54,6 +56,7 @@ from penstock.storage.refusals import (
     check_start_id,
     dropped,
 )
+from penstock.storage.staged_seeds import Staged, check_staged
 from penstock.storage.transactions import is_of_transaction
 from penstock.storage.types import NO_EPOCH
 from tests.simulation.store.memory import Image, MemoryLog, MemoryStore, Row
@@ -74,6 +77,7 @@ class MemoryGroup:
         self._producers: dict[int, dict[int, ProducerState]] = {}  # by data id; this group's own
         self._created: list[MemoryLog] = []
         self._dropped: list[Log] = []
+        self._portions = store.portions
         self._starts = store.image.starts
         self._next_id = store.image.next_id
         self._expiring_ms = store.expiring_ms
@@ -99,6 +103,7 @@ class MemoryGroup:
         """Make it the store's; what its disk holds from now on."""
         store = self._store
         rows = {**store.image.rows, **self._rows}
+        store.portions = self._portions
         for log in self._created:
             store.created(log)
         for gone in self._dropped:
@@ -262,13 +267,28 @@ class MemoryGroup:
     def _reset(self, write: ResetLog) -> Log:
         row, seed = self._continuing_row(write.log, write.leader_epoch), write.seed
         check_seed(write)
+        staged = [producer for portion in self._staged_before(write) for producer in portion.producers]
+        self._discard_seed(write)
         start, data = seed.start_offset, self._new_id()
         last_epoch = seed.epochs[-1].leader_epoch if seed.epochs else NO_EPOCH
         state = LogState(start, start, start, last_epoch, write.leader_epoch, 0, start, 0, start, seed.tombstones_below)
-        producers = self._producers[data] = dict(seed.producers)
+        producers = self._producers[data] = dict([*staged, *seed.producers])
         self._rows[row.local] = Row(
             row.key, row.local, data, state, [], [], 0, 0, tuple(seed.epochs[-1:]), producers, start, start
         )
+        return write.log
+
+    def _staged_before(self, write: StageSeed | ResetLog) -> tuple[StageSeed, ...]:
+        found = self._portions.get(write.log.local, ())
+        check_staged(Staged(found[0].seed_id, len(found), 0) if found else None, write)
+        return found if write.portions else ()
+
+    def _stage_seed(self, write: StageSeed) -> Log:
+        self._portions = {**self._portions, self._row(write.log).local: (*self._staged_before(write), write)}
+        return write.log
+
+    def _discard_seed(self, write: DiscardSeed | ResetLog) -> Log:
+        self._portions = {local: found for local, found in self._portions.items() if local != write.log.local}
         return write.log
 
     def _move_start(self, write: MoveStart) -> Log:
@@ -410,6 +430,8 @@ class MemoryGroup:
         Truncate: _truncate,
         CreateLog: _create,
         ResetLog: _reset,
+        StageSeed: _stage_seed,
+        DiscardSeed: _discard_seed,
         MoveStart: _move_start,
         Compact: _compact,
         DropLog: _drop,

@@ -24,6 +24,8 @@ from penstock.storage import (
     OpenTransaction,
     PartitionKey,
     ReplicaSeed,
+    SeedPortion,
+    StageSeed,
     StorageError,
     Store,
     StoreIdentity,
@@ -278,17 +280,20 @@ class MemoryLog(Log):
         dirty = row.batches[row.place(start + 1) - 1 : row.stop]
         return sum(BATCH_ROW_BYTES + len(batch.payload) for batch in dirty)
 
-    def replica_seed(self) -> ReplicaSeed:
+    def seed_portion(self, first_id: int, limit: int | None) -> SeedPortion:
         """See Log."""
         row = self._present()
         start = row.state.first_offset
+        ids = sorted(producer_id for producer_id in row.producers if producer_id >= first_id)
         producers = []
-        for producer_id, state in sorted(row.producers.items()):
+        for producer_id in ids[:limit]:
+            state = row.producers[producer_id]
             before = tuple(batch for batch in state.batches if batch.last_offset < start)
             if before or not state.batches or producer_id in row.open:
                 producers.append((producer_id, state._replace(batches=before)))
         epochs = tuple(epoch for epoch in row.epochs if epoch.start_offset < start)
-        return ReplicaSeed(start, epochs, tuple(producers), row.state.tombstones_below)
+        next_id = ids[limit] if limit is not None and len(ids) > limit else None
+        return SeedPortion(ReplicaSeed(start, epochs, tuple(producers), row.state.tombstones_below), next_id)
 
 
 def _summaries(row: Row, start: int, end: int) -> Iterator[BatchSummary]:
@@ -327,6 +332,7 @@ class MemoryStore(Store):
         self.identity = image.identity
         self.closed = False
         self.expiring_ms = None
+        self.portions: Mapping[int, tuple[StageSeed, ...]] = {}  # of seeds, by local id; not on the disk
         self._durability = durability
         self._handles = {row.key: MemoryLog(self, row) for row in image.rows.values()}
 

@@ -62,6 +62,7 @@ class ReplicateRequest(_message.Message):
     CLOSES_FIELD_NUMBER: _builtins.int
     HOT_CREDIT_BYTES_FIELD_NUMBER: _builtins.int
     COLD_CREDIT_BYTES_FIELD_NUMBER: _builtins.int
+    SEED_CREDIT_FIELD_NUMBER: _builtins.int
     node_epoch: _builtins.int
     """The follower's registration; every fetch is made under it (rule 7). It never changes within a stream."""
     hot_credit_bytes: _builtins.int
@@ -69,6 +70,10 @@ class ReplicateRequest(_message.Message):
     leader sends while the class is above zero; the last batch may overdraw.
     """
     cold_credit_bytes: _builtins.int
+    seed_credit: _builtins.int
+    """Added to the number of SeedPortions that the leader may send. A follower that grants none in the first message
+    (0.8 and older) gets all producers in the PartitionSeed.
+    """
     @_builtins.property
     def hello(self) -> Global___Hello:
         """In the first message, and only there."""
@@ -91,10 +96,11 @@ class ReplicateRequest(_message.Message):
         closes: _abc.Iterable[_builtins.int] | None = ...,
         hot_credit_bytes: _builtins.int = ...,
         cold_credit_bytes: _builtins.int = ...,
+        seed_credit: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closes", b"closes", "cold_credit_bytes", b"cold_credit_bytes", "fetches", b"fetches", "hello", b"hello", "hot_credit_bytes", b"hot_credit_bytes", "node_epoch", b"node_epoch", "opens", b"opens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closes", b"closes", "cold_credit_bytes", b"cold_credit_bytes", "fetches", b"fetches", "hello", b"hello", "hot_credit_bytes", b"hot_credit_bytes", "node_epoch", b"node_epoch", "opens", b"opens", "seed_credit", b"seed_credit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -235,8 +241,8 @@ Global___FetchPartition: _TypeAlias = FetchPartition  # noqa: Y015
 
 @_typing.final
 class ReplicateResponse(_message.Message):
-    """Leader to follower. Of one message, a receiver performs appends first, then progress, divergences, seeds, refusals.
-    The refusal that follows an order is in the same message.
+    """Leader to follower. Of one message, a receiver performs appends first, then progress, divergences, portions of seeds,
+    seeds, refusals. The refusal that follows an order is in the same message.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -247,6 +253,7 @@ class ReplicateResponse(_message.Message):
     DIVERGENCES_FIELD_NUMBER: _builtins.int
     SEEDS_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
+    SEED_PORTIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """In the first message, and only there."""
@@ -261,6 +268,8 @@ class ReplicateResponse(_message.Message):
     def seeds(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionSeed]: ...
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionRefusal]: ...
+    @_builtins.property
+    def seed_portions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SeedPortion]: ...
     def __init__(
         self,
         *,
@@ -270,10 +279,11 @@ class ReplicateResponse(_message.Message):
         divergences: _abc.Iterable[Global___PartitionDivergence] | None = ...,
         seeds: _abc.Iterable[Global___PartitionSeed] | None = ...,
         refusals: _abc.Iterable[Global___PartitionRefusal] | None = ...,
+        seed_portions: _abc.Iterable[Global___SeedPortion] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["appends", b"appends", "divergences", b"divergences", "progress", b"progress", "refusals", b"refusals", "seeds", b"seeds", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["appends", b"appends", "divergences", b"divergences", "progress", b"progress", "refusals", b"refusals", "seed_portions", b"seed_portions", "seeds", b"seeds", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -404,12 +414,15 @@ class PartitionSeed(_message.Message):
     EPOCHS_FIELD_NUMBER: _builtins.int
     PRODUCERS_FIELD_NUMBER: _builtins.int
     TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
+    PORTIONS_FIELD_NUMBER: _builtins.int
     slot: _builtins.int
     start_offset: _builtins.int
     tombstones_below: _builtins.int
     """Of the leader's log: compaction may have dropped tombstones below this, but no record is left that one of them
     superseded. A follower whose log ends below it, and that has not begun with such a seed, must start anew (rule 19).
     """
+    portions: _builtins.int
+    """So many SeedPortions of this slot came before it. Their producers belong to the seed too."""
     @_builtins.property
     def epochs(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochStart]: ...
     @_builtins.property
@@ -422,14 +435,40 @@ class PartitionSeed(_message.Message):
         epochs: _abc.Iterable[Global___EpochStart] | None = ...,
         producers: _abc.Iterable[Global___SeedProducer] | None = ...,
         tombstones_below: _builtins.int = ...,
+        portions: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "producers", b"producers", "slot", b"slot", "start_offset", b"start_offset", "tombstones_below", b"tombstones_below"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "portions", b"portions", "producers", b"producers", "slot", b"slot", "start_offset", b"start_offset", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PartitionSeed: _TypeAlias = PartitionSeed  # noqa: Y015
+
+@_typing.final
+class SeedPortion(_message.Message):
+    """Some producers of the PartitionSeed that follows in this slot. If none follows, they mean nothing."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    PRODUCERS_FIELD_NUMBER: _builtins.int
+    slot: _builtins.int
+    @_builtins.property
+    def producers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SeedProducer]: ...
+    def __init__(
+        self,
+        *,
+        slot: _builtins.int = ...,
+        producers: _abc.Iterable[Global___SeedProducer] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["producers", b"producers", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SeedPortion: _TypeAlias = SeedPortion  # noqa: Y015
 
 @_typing.final
 class EpochStart(_message.Message):

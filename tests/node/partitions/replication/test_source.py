@@ -37,6 +37,9 @@ class FakeDependencies:
     def follower_connected(self, node_id: int) -> None:
         pass
 
+    async def read_seed(self, log: Any, first_id: int, limit: int) -> Any:
+        return log.seed_portion(first_id, limit)
+
     async def read_for_follower(self, follower: int, log: Any, start: int, max_bytes: int) -> list[LogBatch]:
         self.reads += 1
         return [batch(offset) for offset in range(start, log.state.log_end_offset)]

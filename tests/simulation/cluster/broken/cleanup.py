@@ -7,7 +7,7 @@ from penstock.node.partitions.cleanup.retention import Batch, Choice, Retention,
 from penstock.node.partitions.replication.events import Outputs, SessionKey, WriteStart
 from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore
-from penstock.storage import BatchSummary, LogBatch
+from penstock.storage import BatchSummary, LogBatch, SeedPortion
 from penstock.storage.compaction import Rewriter, Step, StoredRow
 from penstock.storage.compaction_run import Run, Source, Stored, Task
 from penstock.storage.errors import OffsetBelowStartError
@@ -45,6 +45,14 @@ class SeedForgetsTombstones(FollowerCore):
         self, session: SessionKey, start_offset: int, epochs: tuple[tuple[int, int], ...], tombstones_below: int = 0
     ) -> Outputs:
         return super().on_seed(session, start_offset, epochs)
+
+
+_seed_portion = MemoryLog.seed_portion
+
+
+def first_portion_only(self: MemoryLog, first_id: int, limit: int | None) -> SeedPortion:
+    """Rule 14: a replica starts anew when it has the first portion of the seed."""
+    return _seed_portion(self, first_id, limit)._replace(next_id=None)
 
 
 def keep_half(
