@@ -46,6 +46,8 @@ PATIENCE_S = 60
 RIGHT, DAMAGED, WRONG, ERROR = range(4)
 STOPPED = {signal.SIGABRT, signal.SIGBUS, signal.SIGSEGV}
 """LMDB itself may end the process: at a page that is no leaf where one must be, at a length beyond the file's end."""
+NEEDED_BYTES = 64 * PAGE
+"""So much at the end of the journal is not in a checkpoint. Nothing reads the groups before."""
 LOGS = 3
 PRODUCERS = 150
 """Of one more log, which has no batches any more: enough for several pages under a branch."""
@@ -182,7 +184,7 @@ def written(file: Path) -> bytes:
 
 def answers_of_copy(path: Path) -> list[object]:
     """The same, after a compact copy took the store's place."""
-    compact(path, options())
+    compact(path, options(ballast_bytes=0))
     return answers(path)
 
 
@@ -218,8 +220,11 @@ def main(seed: int, count: int, kind: str, ask: Callable[[Path], list[object]]) 
         targets = sorted(path.glob(FILES[which]))
         for _ in range(count):
             target = chance.choice(targets)
-            copy = bytearray(whole[target][0])
-            what = f"{target.name}: {KINDS[how](copy, chance)}"
+            content = whole[target][0]
+            skipped = len(content) - NEEDED_BYTES if which == "journal" else 0
+            copy = bytearray(content[skipped:])
+            what = f"{target.name} from {skipped} on: {KINDS[how](copy, chance)}"
+            copy[:0] = content[:skipped]
             (path / READERS_FILE).unlink(missing_ok=True)
             for file, (data, length) in whole.items():
                 with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT), "wb") as opened:
