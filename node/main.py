@@ -22,7 +22,7 @@ from penstock.node.process.log_output import configure_logging
 from penstock.node.settings import config as configuration
 from penstock.raft.errors import RaftError
 from penstock.raft.journal import RaftJournal
-from penstock.storage import DamagedStoreError, StorageError, Store
+from penstock.storage import CommitFailedError, DamagedStoreError, StorageError, Store
 
 app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="The Penstock server.", pretty_exceptions_enable=False
@@ -120,7 +120,7 @@ async def _run(config: configuration.NodeConfig) -> None:
     while await Broker(config, platform, stand_in.close).run():
         try:
             await compact_now(config, platform, stand_in)
-        except DamagedStoreError as error:
+        except (DamagedStoreError, CommitFailedError) as error:
             _log.critical("the node must end: %s", error)
             platform.end_process()
 
@@ -131,8 +131,8 @@ def compact_store(
 ) -> None:
     """Return free space in the store of a stopped node to the file system.
 
-    Writes a compact copy, which needs as much free space as there is data, and then replaces the store with it. For a
-    running node, use `penstock broker compact-store`.
+    Rewrites the segments that have deleted records, and replaces the state store with a compact copy. For a running
+    node, use `penstock broker compact-store`.
     """
     from penstock.node.parts.store_compaction import compact_closed  # noqa: PLC0415
 

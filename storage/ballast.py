@@ -1,9 +1,9 @@
-"""The end of the data file, behind the pages that LMDB has used.
+"""The end of the state store's file, behind the pages that LMDB has used.
 
 The file is kept longer than its pages, so that a file that was cut short is recognized. The first part behind the pages
 is the ballast: it is allocated on the file system. Appends are refused long before the ballast is used (`room`). So
-deleting always finds free blocks, whatever others do to the file system. The ballast is allocated, not written. ADR 18
-says what that costs a commit.
+checkpoints and deleting always find free blocks, whatever others do to the file system. The ballast is allocated, not
+written (ADR 18).
 """
 
 import errno
@@ -16,15 +16,21 @@ _log = logging.getLogger(__name__)
 AHEAD_BYTES = 64 * 1024 * 1024
 """The file is longer than its pages by at least half of this. Beyond the ballast it is a hole that uses no space."""
 SMALL_SHARE = 8
-"""Ballast and reserve each take at most one part in this many of the file system."""
+"""The ballast for deleting and the reserve each take at most one part in this many of the file system."""
+JOURNAL_SHARE = 1.25
+"""What the batches of the journal take in the state store, relative to the journal."""
 
 
 class Ballast:
     """The ballast of one data file. Only the thread that commits may call `maintain`."""
 
-    def __init__(self, file: Path, size_bytes: int) -> None:
+    def __init__(self, file: Path, deleting_bytes: int, journal_bytes: int) -> None:
+        """It covers a full journal, whose batches go inline on a full disk. `deleting_bytes` 0: there is no ballast."""
         self.file = file
-        self.size_bytes = size_bytes
+        self.size_bytes = deleting_bytes and deleting_bytes + int(journal_bytes * JOURNAL_SHARE)
+        self.kept_bytes = deleting_bytes // 4
+        """So much is for deleting alone. The rest may hold batches for a while, if that frees a segment."""
+        self._least_bytes = self.size_bytes - deleting_bytes // 2
         self._length = file.stat().st_size
         self._allocated = 0
         """The blocks are allocated from the pages in use up to this position. 0: not known yet."""
@@ -38,7 +44,7 @@ class Ballast:
         if self._length - needed < AHEAD_BYTES // 2:
             self._length = max(self.file.stat().st_size, needed + AHEAD_BYTES)
             os.truncate(self.file, self._length)
-        if self._allocated - needed < self.size_bytes // 2 and (retry or not self._failed):
+        if self._allocated - needed < self._least_bytes and (retry or not self._failed):
             self._failed = not self._allocate(needed)
         return not self._failed
 

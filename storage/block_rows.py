@@ -21,7 +21,10 @@ PIECE_BYTES = 4096 - 16 - layout.CRC_BYTES
 """With LMDB's header and the CRC, a piece fills a page."""
 NEVER = 2**63 - 1
 SOON_MS = 20_000
-"""A segment that is mostly deleted is rewritten after this time. Often the rest of it is deleted by then."""
+"""A segment of which much is deleted is rewritten after this time. Often the rest of it is deleted by then."""
+LEFT_SHARE = 8
+LEFT_BYTES = 1024 * 1024
+"""Much is more than a part in LEFT_SHARE: of the segment, or at a log's start, of the log and also LEFT_BYTES."""
 AT_LATEST_MS = 24 * 3600 * 1000
 """Any other segment is rewritten when it has held deleted records for this long."""
 
@@ -41,6 +44,16 @@ class Segment(NamedTuple):
     start: int = NEVER  # none of them begins before this offset
     due_ms: int = NEVER  # wall time at which they are moved, so that the file can go
 
+    @property
+    def deleted(self) -> int:
+        """Weight of the blocks that are in the file, but no longer in the index."""
+        return self.written - self.live
+
+    @property
+    def is_sparse(self) -> bool:
+        """Whether so much of it is deleted that rewriting it is worthwhile."""
+        return self.deleted * LEFT_SHARE > self.written
+
     def pack(self) -> bytes:
         """Return the content of its row."""
         return _SEGMENT.pack(*self)
@@ -55,6 +68,11 @@ def read_segment_row(rows: Rows, data: int, segment: int) -> Segment | None:
     """Return the row of a segment. Raises DamagedStoreError."""
     body = rows.get("segments", layout.offset_key(data, segment))
     return None if body is None else Segment.unpack(body)
+
+
+def read_segment_rows(rows: Rows) -> dict[SegmentKey, Segment]:
+    """Return the rows of all segments. Raises DamagedStoreError."""
+    return {layout.OFFSET_KEY.unpack(key): Segment.unpack(body) for key, body in rows.all("segments")}
 
 
 def block_before(rows: Rows, data: int, offset: int) -> Block | None:
@@ -170,9 +188,10 @@ class BlockRows:
             return
         found = self.segment(data, segment)
         if log_bytes is None:
-            is_soon = 2 * found.live <= found.written
+            is_soon = found.is_sparse
         else:
-            is_soon = 4 * found.live <= found.written and 4 * (found.written - found.live) > log_bytes
+            is_much = found.deleted > LEFT_BYTES or 4 * found.live <= found.written
+            is_soon = is_much and found.deleted * LEFT_SHARE > log_bytes
         due_ms = now_ms + (SOON_MS if is_soon else AT_LATEST_MS)
         if due_ms < found.due_ms:
             self.changed[data, segment] = found._replace(due_ms=due_ms)

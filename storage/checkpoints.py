@@ -9,7 +9,7 @@ changed meanwhile is found out there, and the log's move is dropped. One checkpo
     a large memtable                     at once
     the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
     inline blocks                        a log has SEGMENT_FROM_BYTES of them
-    the rest of a segment with deleted records   see `block_rows`
+    the rest of a segment with deleted records   see `block_rows`; sooner if the store is full
     batches in the legacy file           see `legacy_moves`
 
 Only segments that this process has created are appended to, and none after a failed or dropped move. So what a crash
@@ -20,16 +20,19 @@ import logging
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, wait
 from functools import partial
+from itertools import takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from penstock.storage import layout
+from penstock.storage.block_rows import NEVER
 from penstock.storage.blocks import INLINE, LEGACY, pack_block
 from penstock.storage.errors import StoreFullError
 from penstock.storage.legacy_moves import LegacyMoves
 from penstock.storage.memtable import Memtable
 from penstock.storage.moves import MOVE_BYTES, ROW_WEIGHT, Move, Moved, Target, perform
-from penstock.storage.room import RoomState
+from penstock.storage.room import OVERHEAD, RoomState
+from penstock.storage.segment_files import SLACK_BYTES
 from penstock.storage.segment_table import SEGMENT_FROM_BYTES
 from penstock.storage.state_transaction import StateTransaction
 
@@ -69,6 +72,8 @@ class Checkpoints:
         """Data ids with a large memtable."""
         self.is_paused = False
         """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
+        self.rewrites_all = False
+        """Segments with deleted records are rewritten before they are due."""
         self._store = store
         self._next_segment = next_segment
         self._targets: dict[tuple[int, bool], Target] = {}
@@ -134,11 +139,12 @@ class Checkpoints:
     def remove_files(self) -> None:
         """Remove the files that the state store has stopped naming."""
         table, environment = self._store.segments, self._store.environment
-        if table.unnamed:
-            gone = set(table.unnamed)
-            self._targets = {key: target for key, target in self._targets.items() if target.segment not in gone}
-            while table.unnamed:
-                self._submit(partial(_remove, partial(environment.segments.remove, table.unnamed.pop())))
+        while table.unnamed:
+            data, segment = table.unnamed.pop()
+            for key in ((data, False), (data, True)):
+                if key in self._targets and self._targets[key].segment == segment:
+                    del self._targets[key]
+            self._submit(partial(_remove, partial(environment.segments.remove, segment)))
         if environment.legacy_bytes and not table.legacy and not self._legacy.is_releasing:
             self._submit(partial(_remove, environment.drop_legacy()))
 
@@ -189,7 +195,9 @@ class Checkpoints:
         yield from _drain(self.large)
         yield from self._to_release()
         if not self.is_paused:
-            yield from ((data, INLINE) for data in store.segments.inline_full)
+            yield from (
+                (data, INLINE) for data in takewhile(lambda _: store.room.growth > 0, store.segments.inline_full)
+            )
             yield from self._to_rewrite()
             legacy = self._legacy.wanted(journal.last, is_paced=self._executor is not None)
             yield from ((data, LEGACY) for data in legacy)
@@ -206,16 +214,26 @@ class Checkpoints:
             yield self._releasing.pop(), INLINE
 
     def _to_rewrite(self) -> Iterator[tuple[int, int]]:
-        table = self._store.segments
+        table, room = self._store.segments, self._store.room
         if not table.due:
             return
         now_ms = self._store.environment.now_ms()
-        if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
-            self._looked_ms = now_ms
-            self._due = [key for key, due_ms in table.due.items() if due_ms <= now_ms]
         while self._due and self._due[-1] not in table.due:
             self._due.pop()
-        yield from self._due[-1:]
+        if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
+            self._looked_ms = now_ms
+            self._due = self._due or self._due_at(now_ms)
+        count = CHECKPOINT_LOGS if room.growth > 2 * CHECKPOINT_BYTES else 1  # each must find the room that it saw
+        yield from (key for key in reversed(self._due[-count:]) if key in table.due)
+
+    def _due_at(self, now_ms: int) -> list[tuple[int, int]]:
+        """Return the segments to rewrite. The last one has the least to copy, and so needs the least room."""
+        table, is_full = self._store.segments, self._store.room.state is RoomState.FULL
+        until_ms = NEVER if self.rewrites_all else now_ms
+        due = [
+            key for key, due_ms in table.due.items() if due_ms <= until_ms or (is_full and table.rows[key].is_sparse)
+        ]
+        return sorted(due, key=lambda key: -table.rows[key].live)
 
     def _move(self, data: int, source: int) -> Move | None:
         store = self._store
@@ -225,12 +243,28 @@ class Checkpoints:
         row, memtable = store.rows()[local], store.memtables.get(data)
         if source != INLINE:
             stored = row if memtable is None else memtable.stored
-            return Move(local, stored, None, source, self._target(row, source))
+            if source == LEGACY:
+                return Move(local, stored, None, source, self._target(row, source))
+            return self._rewrite(
+                Move(local, stored, None, source, None, store.segments.rows[data, source].live), source
+            )
         inline = store.segments.rows.get((data, INLINE))
-        size = (0 if memtable is None else memtable.size) + (0 if inline is None else inline.live)
-        if size >= SEGMENT_FROM_BYTES and not self.is_paused:
+        size = (0 if memtable is None else memtable.size) + (0 if inline is None else min(inline.live, MOVE_BYTES))
+        if size >= SEGMENT_FROM_BYTES and not self.is_paused and store.room.take_growth(size):
             return Move(local, row, memtable and memtable.copy(), inline and INLINE, self._target(row, INLINE))
         return None if memtable is None else Move(local, row, memtable.copy(), None, None)
+
+    def _rewrite(self, move: Move, source: int) -> Move | None:
+        """Find a place for all that a segment still holds, because only then is its space returned.
+
+        That may take the reserve for a moment, and on a full disk a part of the ballast.
+        """
+        if self._store.environment.free_bytes() > move.source_bytes * OVERHEAD + 2 * SLACK_BYTES:
+            return move._replace(target=self._target(move.row, source))
+        if self._store.room.can_spare(move.source_bytes):
+            return move
+        self._due = []
+        return None
 
     def _target(self, row: layout.LogRow, source: int) -> Target:
         """Take the log's open segment. It is given back when its move has been committed."""
@@ -313,7 +347,7 @@ class Checkpoints:
         for move, *_ in running:
             data, target = move.row.data, move.target
             if target is not None and not target.file_bytes and (data, target.segment) not in store.segments.rows:
-                store.segments.unnamed.append(target.segment)
+                store.segments.unnamed.append((data, target.segment))
             memtable = store.memtables.get(data)
             self.large.pop(data, None)
             if memtable is not None:
@@ -324,7 +358,7 @@ class Checkpoints:
 
 def _weight(move: Move) -> int:
     if move.source not in (None, INLINE):
-        return MOVE_BYTES
+        return min(move.source_bytes + _SEGMENT_WEIGHT, MOVE_BYTES)
     size = 0 if move.memtable is None else move.memtable.size + ROW_WEIGHT * len(move.memtable.rows)
     return size + (0 if move.target is None else _SEGMENT_WEIGHT)
 

@@ -1,6 +1,7 @@
-"""Returns the state store's free pages to the file system, by replacing it with a compact copy.
+"""Returns unused space to the file system: what is deleted in segments, and the state store's free pages.
 
-The store is offline and locked meanwhile. The copy is opened and read completely before it replaces the store, in one
+The store is offline and locked meanwhile. Segments are rewritten by checkpoints, as in a running node. The state store
+is replaced with a compact copy. The copy is opened and read completely before it replaces the state store, in one
 step. So a crash at any time leaves either the old store or the copy, and no damage is copied. The copy continues the
 commit numbers (`meta_pages.renumber`). So once the copy's number is recorded, the old file would be refused, and before
 that neither file is.
@@ -15,12 +16,15 @@ from typing import NamedTuple
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.directory import COPY, DATA_FILE, remove_copy
+from penstock.storage.block_rows import read_segment_rows
+from penstock.storage.commit import Committer
+from penstock.storage.directory import COPY, DATA_FILE, JOURNAL_FILE, remove_copy
 from penstock.storage.env import Environment, StoreOptions
 from penstock.storage.errors import DamagedStoreError, StorageError, StoreFullError
 from penstock.storage.integrity import check_state
 from penstock.storage.meta_pages import DamagedMetaPagesError, renumber
 from penstock.storage.rows import STRUCTURE_ERRORS, Rows
+from penstock.storage.segment_table import SegmentTable
 from penstock.storage.store import Store
 
 _log = logging.getLogger(__name__)
@@ -35,23 +39,30 @@ class Figures(NamedTuple):
     """The disk space that a store uses, in bytes."""
 
     used_bytes: int
-    """Pages in use, which is about the size of a copy."""
+    """About what its files take after `compact`, without the ballast."""
     disk_bytes: int
-    """Current size of the file, without the ballast behind its pages."""
+    """What they take now."""
     free_bytes: int
     """Free space on the file system."""
+    state_bytes: int | None = None
+    """The part of `used_bytes` that is copied: the state store's pages in use. None: all of it."""
 
     @property
     def needed_bytes(self) -> int:
         """Free space that a copy needs."""
-        return int(self.used_bytes * MARGIN) + MARGIN_BYTES
+        return int((self.used_bytes if self.state_bytes is None else self.state_bytes) * MARGIN) + MARGIN_BYTES
 
 
-def figures(environment: Environment) -> Figures:
-    """Measure an open store. Any thread may do it, and it does not take long."""
+def figures(environment: Environment, segments: SegmentTable | None = None) -> Figures:
+    """Measure an open store. Any thread may do it. With the store's table of `segments`, it does not take long."""
     with environment.reading(), environment.begin() as txn:
-        used = environment.used_bytes(txn)
-    return Figures(used, min(environment.disk_bytes(), environment.paged_bytes()), environment.free_bytes())
+        state = environment.used_bytes(txn)
+        if segments is None:
+            segments = SegmentTable()
+            segments.update(read_segment_rows(Rows(txn, environment.db)))
+    others = segments.file_bytes + environment.legacy_bytes + (environment.path / JOURNAL_FILE).stat().st_size
+    disk = min(environment.disk_bytes(), environment.paged_bytes()) + others + environment.legacy_spare_bytes
+    return Figures(state + max(0, others - segments.deleted_bytes), disk, environment.free_bytes(), state)
 
 
 def check_room(found: Figures, path: Path) -> None:
@@ -62,18 +73,21 @@ def check_room(found: Figures, path: Path) -> None:
 
 
 def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) -> tuple[Figures, Figures]:
-    """Replace a closed store with a compact copy. Return the figures before and after.
+    """Let a closed store return all that it can. Return the figures before and after.
 
-    Raises the errors of `Store.open`, StoreFullError if there is no space, DamagedStoreError, and StorageError if the
-    disk failed. The store is then unchanged.
+    Raises the errors of `Store.open`, StoreFullError if there is no space, DamagedStoreError, CommitFailedError, and
+    StorageError if the disk failed the copy. The store then has the same content as before.
     """
     store = Store.open(path, options, node_id=node_id)
     environment = store.environment
     try:
-        before = figures(environment)
+        before = figures(store.environment, store.segments)
         check_room(before, path)
+        _tidy(store)
+        tidied = figures(store.environment, store.segments)
+        check_room(tidied, path)
         try:
-            _log.info("copying the %d bytes in use of the store at %s", before.used_bytes, path)
+            _log.info("copying the %d bytes in use of the state store at %s", tidied.state_bytes, path)
             commit = _copy(store)
             _log.info("the copy is written; checking it")
             _check(store)
@@ -89,10 +103,20 @@ def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) ->
     return before, _measure(path, options, node_id)
 
 
+def _tidy(store: Store) -> None:
+    """Delete what waits for that, and rewrite the segments with deleted records, as far as there is room."""
+    _log.info("rewriting the segments that have %d deleted bytes", store.segments.deleted_bytes)
+    committer = Committer(store)
+    store.checkpoints.rewrites_all = True
+    store.room.update()
+    while committer.sweep():
+        store.room.update()
+
+
 def _measure(path: Path, options: StoreOptions, node_id: int | None) -> Figures:
     store = Store.open(path, options, node_id=node_id)
     try:
-        return figures(store.environment)
+        return figures(store.environment, store.segments)
     finally:
         store.close()
 

@@ -128,9 +128,7 @@ class Environment:
         closing.callback(self.journal_file.close)
         self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
         self.journal_bytes = max(self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES)
-        # On a full disk, memtables go into the state store. So the ballast covers the journal too.
-        ballast_bytes = self.options.ballast_bytes and self._share(self.options.ballast_bytes) + self.journal_bytes
-        self.ballast = Ballast(self.path / DATA_FILE, ballast_bytes)
+        self.ballast = Ballast(self.path / DATA_FILE, self._share(self.options.ballast_bytes), self.journal_bytes)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
 
     def _migrate(self, cluster_id: str | None, node_id: int | None) -> None:
@@ -316,11 +314,16 @@ class Environment:
     # ---- space
 
     def used_bytes(self, txn: Any) -> int:
-        """Return the size of the state store's pages that hold rows, including rows that wait to be deleted."""
+        """Return the size of the state store's pages that hold rows, including rows that wait to be deleted.
+
+        Raises DamagedStoreError if LMDB's counts are impossible. The store would otherwise count as full for good.
+        """
         pages: int = 0
         for database in self.db.values():
             stat = txn.stat(database)
             pages += stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
+        if pages * self._page_bytes > self.paged_bytes():
+            raise damaged(f"{self.path / DATA_FILE} counts {pages} pages in use, which is more than it has")
         return pages * self._page_bytes
 
     def disk_bytes(self) -> int:

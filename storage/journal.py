@@ -192,6 +192,11 @@ class Journal:
         self.synced = self._previous
 
     @property
+    def file_bytes(self) -> int:
+        """Length of the file."""
+        return self._length
+
+    @property
     def is_synced(self) -> bool:
         """Whether all groups are durable."""
         return self.synced == self._previous

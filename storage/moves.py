@@ -51,7 +51,8 @@ class Move(NamedTuple):
     row: LogRow  # as it is stored after the move
     memtable: Memtable | None  # a copy
     source: int | None  # the segment, or INLINE or LEGACY, from which stored blocks are moved
-    target: Target | None  # None: the memtable goes inline
+    target: Target | None  # None: all goes inline
+    source_bytes: int = MOVE_BYTES  # of a segment: what it still holds
 
 
 class Moved(NamedTuple):
@@ -67,13 +68,13 @@ class Moved(NamedTuple):
 def perform(move: Move, snapshots: Snapshots, segments: Appendable) -> Moved:
     """Raises DamagedStoreError, CommitFailedError."""
     pending = [] if move.memtable is None else untrimmed(move.memtable.rows, move.row)
-    if move.target is None:
+    if move.target is None and move.source is None:
         return Moved([], 0, encode(pending), None)
     try:
         replaced, stored = _read(move, snapshots)
         blocks = encode(chain(stored, pending))
         legacy_end = blocks[-1].block.end if blocks and move.source == LEGACY else 0
-        if 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
+        if move.target is None or 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
             return Moved(replaced, legacy_end, blocks, None)
         return Moved(replaced, legacy_end, *_append(blocks, move.target, segments))
     except (CommitFailedError, DamagedStoreError):

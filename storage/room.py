@@ -2,7 +2,10 @@
 
 The capacity is the size of the store's files plus the free space on the file system, less reserve and ballast
 (`ballast`). If the operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk.
-The journal counts on neither side, but the batches in it do.
+The journal counts on neither side, but the batches in it do. What it may still grow by is not free.
+
+Free pages of the state store are part of the capacity, but only the state store can use them. So when the files may not
+grow any more, batches stay inline.
 
     state         begins when                                        ends when
     OK            usage is a tenth below the watermark
@@ -52,6 +55,8 @@ class Usage(NamedTuple):
     """Segments and the legacy file."""
     pending: int
     """Batches that are in the journal alone."""
+    journal: int
+    """The journal's file."""
 
     @property
     def needed(self) -> int:
@@ -66,7 +71,7 @@ class RoomFigures(NamedTuple):
     """Used by batches and rows, including those that wait to be deleted, as the capacity counts it."""
     capacity: int
     disk: int
-    """Size of the state store, with its ballast, and of the segments."""
+    """Size of the state store, with its ballast, and of all other files."""
     free: int
     """Free space on the file system."""
 
@@ -80,7 +85,11 @@ class Room:
         self._usage = usage
         self._watermark = environment.options.nearly_full_share
         self._refresh_bytes = min(REFRESH_BYTES, environment.ballast.size_bytes // 4) or REFRESH_BYTES
-        self._disk = self._free = self._files = 0
+        self._disk = self._free = self._files = self._journal = 0
+        self.growth = 0
+        """What the files may still grow by."""
+        self._is_cramped = False
+        """The file system has no more than the reserve."""
         self._capacity = self._measure()
         self._unmeasured = 0
         self._needed = 0
@@ -92,11 +101,16 @@ class Room:
 
     def _measure(self) -> int:
         environment, options = self._environment, self._environment.options
-        self._disk, self._free = environment.disk_bytes() + self._files, environment.free_bytes()
-        self._disk += environment.legacy_spare_bytes
-        growth = max(0, self._free - environment.reserve_bytes)  # not negative if others used up the reserve
-        fits = self._disk - environment.ballast.size_bytes + growth
-        return min([max(0, fits), *filter(None, (options.map_bytes, options.limit_bytes))])
+        self._free = environment.free_bytes()
+        disk = environment.disk_bytes() + self._files + environment.legacy_spare_bytes
+        self._disk = disk + self._journal
+        taken = disk - environment.ballast.size_bytes
+        available = self._free - environment.reserve_bytes - max(0, environment.journal_bytes - self._journal)
+        self._is_cramped = available <= 0
+        fits = taken + max(0, available)  # not less if others used up the reserve
+        capacity = min([max(0, fits), *filter(None, (options.map_bytes, options.limit_bytes))])
+        self.growth = 0 if self._is_cramped else capacity - taken
+        return capacity
 
     @property
     def figures(self) -> RoomFigures:
@@ -127,19 +141,37 @@ class Room:
         """Whether so much more would leave the store far from being nearly full."""
         return self._needed + size_bytes < (self._watermark - CALM_BELOW) * self._capacity
 
+    def take_growth(self, size_bytes: int) -> bool:
+        """Whether so much may be written to a segment. If not, nothing may until the space is measured again."""
+        fits = size_bytes <= self.growth
+        self.growth = self.growth - size_bytes if fits else 0
+        return fits
+
+    def can_spare(self, size_bytes: int) -> bool:
+        """Whether the state store can take so much now, and still has room for all memtables and for deleting."""
+        environment, usage = self._environment, self._usage()
+        unused = environment.disk_bytes() - usage.state + environment.free_bytes()
+        return unused - (usage.pending + size_bytes) * OVERHEAD >= environment.ballast.kept_bytes
+
+    def check_rewrite(self, size_bytes: int) -> None:
+        """Raise StoreFullError if the new batches of a compaction would leave no room for deleting."""
+        if not self.can_spare(size_bytes):
+            text = f"the store at {self._environment.path} has no room for {size_bytes} bytes of compacted batches"
+            raise StoreFullError(f"{text}; {self._remedy()}")
+
     def _is_easy(self) -> bool:
         return self.state is not RoomState.FULL and self._needed <= self._capacity and self._environment.has_ballast
 
     def update(self, appended: int = 0) -> None:
         """Count and measure again, and determine the state. Called about every second by the thread that commits."""
         usage = self._usage()
-        self._needed, self._files = usage.needed, usage.files
+        self._needed, self._files, self._journal = usage.needed, usage.files, usage.journal
         self._uncounted = self._unmeasured = 0
         self._capacity = self._measure()
         share = self.share_used()
         self._needed += appended
         self._ran_out &= not self._environment.has_ballast and share >= self._watermark - CALM_BELOW
-        self._become(self._state_at(share, fits=self._needed <= self._capacity))
+        self._become(self._state_at(share, fits=self._needed <= self._capacity and not self._is_cramped))
 
     def on_exhausted(self) -> None:
         """A commit failed for lack of space."""

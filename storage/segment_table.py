@@ -16,6 +16,8 @@ class SegmentTable:
         self.rows: dict[SegmentKey, Segment] = {}
         self.file_bytes = 0
         """Of all segments."""
+        self.deleted_bytes = 0
+        """What they hold of blocks that are no longer in the index."""
         self.inline_full: dict[int, None] = {}
         """Data ids with enough inline blocks for a segment, in the order in which they got them."""
         self.due: dict[SegmentKey, int] = {}
@@ -24,8 +26,8 @@ class SegmentTable:
         """Data ids with batches in the legacy file."""
         self.legacy_changed: set[int] = set()
         """Data ids of which `legacy_space` is yet to learn what they have there."""
-        self.unnamed: list[int] = []
-        """Segments whose files are to be removed."""
+        self.unnamed: list[SegmentKey] = []
+        """Segments whose files are to be removed. Data id 0: not known."""
 
     def update(self, changed: Mapping[SegmentKey, Segment]) -> None:
         """Take over rows. One without live blocks is gone."""
@@ -40,12 +42,13 @@ class SegmentTable:
                 self.legacy_changed.add(data)
             else:
                 self.file_bytes += (row.file_bytes if row.live else 0) - (former.file_bytes if former else 0)
+                self.deleted_bytes += (row.deleted if row.live else 0) - (former.deleted if former else 0)
                 if row.live and row.due_ms != NEVER:
                     self.due[key] = row.due_ms
                 else:
                     self.due.pop(key, None)
                 if not row.live:
-                    self.unnamed.append(segment)
+                    self.unnamed.append(key)
 
     def files(self) -> dict[int, int]:
         """Return the length that each segment's file has at least, by its id."""

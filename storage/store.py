@@ -7,7 +7,7 @@ from pathlib import Path
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.block_rows import Segment, SegmentKey
+from penstock.storage.block_rows import Segment, SegmentKey, read_segment_rows
 from penstock.storage.blocks import FIRST_SEGMENT
 from penstock.storage.checkpoints import Checkpoints
 from penstock.storage.directory import format_directory
@@ -53,7 +53,7 @@ class Store:
         unnamed = check_files(self)
         self.checkpoints = Checkpoints(self, max([FIRST_SEGMENT - 1, *self.segments.files(), *unnamed]) + 1)
         replay(self, cursor, included)
-        self.segments.unnamed += unnamed
+        self.segments.unnamed += [(0, segment) for segment in unnamed]
 
     @classmethod
     def format(cls, path: Path, *, cluster_id: str, node_id: int) -> StoreIdentity:
@@ -128,8 +128,7 @@ class Store:
                 self.replace_stored({local: row})
             for key, body in rows.all("garbage"):
                 self.garbage[layout.LOCAL.unpack(key)[0]] = layout.U64.unpack(body)[0]
-            found = rows.all("segments")
-            self.segments.update({layout.OFFSET_KEY.unpack(key): Segment.unpack(body) for key, body in found})
+            self.segments.update(read_segment_rows(rows))
             salt, cursor = rows.get("store", b"salt"), rows.get("store", b"journal")
         if salt is None or cursor is None:
             raise layout.damaged("its identity is incomplete")
@@ -141,7 +140,8 @@ class Store:
         environment = self.environment
         with environment.reading(), environment.begin() as txn:
             state_bytes = environment.used_bytes(txn)
-        return Usage(state_bytes, self.segments.file_bytes + environment.legacy_bytes, self.pending_bytes)
+        files = self.segments.file_bytes + environment.legacy_bytes
+        return Usage(state_bytes, files, self.pending_bytes, self.journal.file_bytes)
 
     def row(self, local: int) -> LogRow | None:
         """Return the row of a log."""

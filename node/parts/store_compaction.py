@@ -1,8 +1,8 @@
 """Compacting the store of one node, to return free space to the file system.
 
-The broker asks this module whether the node may go offline, and then stops as usual. `compact_now` copies the store,
-and the node starts again. If the copy fails, the store is unchanged and the node continues with it. Damage, however,
-ends the process, as it does everywhere.
+The broker asks this module whether the node may go offline, and then stops as usual. `compact_now` does the work
+(storage.copying), and the node starts again. If the copy fails, the node continues with the store as it is. Damage or a
+failed commit, however, ends the process, as it does everywhere.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import (
+    CommitFailedError,
     DamagedStoreError,
     Figures,
     StorageError,
@@ -62,7 +63,7 @@ class StoreCompaction:
         Return the store's current figures. Raises NOT_SERVING, NOT_ENOUGH_REPLICAS or STORE_FULL, each with the figures
         in its metadata.
         """
-        found = figures(self._store.environment)
+        found = figures(self._store.environment, self._store.segments)
         try:
             self._check(found)
         except PenstockError as error:
@@ -92,7 +93,7 @@ class StoreCompaction:
 
 
 async def compact_now(config: NodeConfig, platform: Platform, stand_in: StandIn) -> None:
-    """Compact the store of a node that has just stopped. Raises DamagedStoreError, and logs other failures.
+    """Compact the store of a node that has just stopped. Raises DamagedStoreError, CommitFailedError; logs the rest.
 
     From then on `stand_in` answers probes. The caller closes it before the node listens again.
     """
@@ -107,7 +108,7 @@ async def compact_now(config: NodeConfig, platform: Platform, stand_in: StandIn)
     reporting = asyncio.get_running_loop().create_task(_report(config.store_dir / COPY / DATA_FILE))
     try:
         before, after = await asyncio.to_thread(compact_closed, config)
-    except DamagedStoreError:
+    except (DamagedStoreError, CommitFailedError):
         raise
     except StorageError as error:
         _log.error("compacting the store failed; the store is unchanged: %s", error)

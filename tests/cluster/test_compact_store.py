@@ -16,7 +16,9 @@ from tests.forks import program
 
 MIB = 1 << 20
 VALUE = b"v" * 100_000
-VALUES = 250
+VALUES = 100
+TRIMMED = 9
+MARK = b"to be trimmed"
 WAIT_S = 200
 
 
@@ -40,15 +42,23 @@ async def penstock(cluster: DevCluster, *arguments: str) -> tuple[int, str, str]
 
 
 async def leave_free_room(admin: Admin, producer: Producer, node_id: int) -> None:
-    """Fill a topic and delete it, and wait until the node has deleted its data."""
-    await create_topic(admin, "gone", 1)
-    await asyncio.gather(*[await producer.send("gone", VALUE) for _ in range(VALUES)])
-    await admin.delete_topic("gone")
+    """Trim so little of a segment that the node would keep it for a day, and wait until it has done so."""
+    await create_topic(admin, "trimmed", 1)
+    for _ in range(TRIMMED):
+        await (await producer.send("trimmed", MARK + VALUE))
+    await asyncio.gather(*[await producer.send("trimmed", VALUE) for _ in range(VALUES)])
+    before = await admin.store_room(node_id)
+    await admin.trim_topic("trimmed", {0: TRIMMED})
 
     async def swept() -> bool:
-        return (await admin.store_room(node_id)).used_bytes < VALUES * len(VALUE) / 2
+        room = await admin.store_room(node_id)
+        return room.disk_bytes - room.used_bytes > before.disk_bytes - before.used_bytes + MIB / 2
 
     await until(swept)
+
+
+def has_trimmed_records(cluster: DevCluster, node_id: int) -> bool:
+    return any(MARK in file.read_bytes() for file in cluster.data_dir(node_id).glob("store/segments/*"))
 
 
 async def follow(consumer: Consumer, seen: dict[int, list[bytes]]) -> None:
@@ -76,6 +86,7 @@ async def test_a_node_compacts_its_store_while_records_come_and_go(cluster: DevC
         await writer.more(300)
         await healthy(cluster)
         process = cluster.process(node_id)
+        assert has_trimmed_records(cluster, node_id)
 
         dry = await penstock(cluster, "broker", "compact-store", str(node_id), "--dry-run", "--format", "json")
         assert dry[0] == 0, dry
@@ -89,9 +100,10 @@ async def test_a_node_compacts_its_store_while_records_come_and_go(cluster: DevC
         await writer.more(300)
 
         done, could = json.loads(out), json.loads(dry[1])
-        assert could["before"]["disk_bytes"] - could["before"]["used_bytes"] > 15 * MIB
-        assert done["given_back_bytes"] > 15 * MIB
-        assert (await admin.store_room(node_id)).disk_bytes < could["before"]["disk_bytes"] - 10 * MIB
+        assert could["before"]["disk_bytes"] - could["before"]["used_bytes"] > MIB / 2
+        assert done["given_back_bytes"] == max(0, done["before"]["disk_bytes"] - done["after"]["disk_bytes"])
+        assert done["after"]["disk_bytes"] - done["after"]["used_bytes"] < MIB / 2
+        assert not has_trimmed_records(cluster, node_id)
         assert cluster.process(node_id) == process
         assert "compacted the store from" in cluster.log_path(node_id).read_text()
         for topic in (await admin.describe_cluster()).topics:

@@ -143,7 +143,7 @@ VALUE = b"v" * 20_000
 
 
 async def test_retention_alone_brings_writing_back(nodes: DevCluster, disks: Disks) -> None:
-    """All three disks stay filled to the last byte; a smaller retention makes room in the stores: that is enough."""
+    """Others fill all three disks to the last byte and keep what they took; a smaller retention is enough."""
     cluster = nodes
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
         await healthy(cluster)
@@ -164,7 +164,11 @@ async def test_retention_alone_brings_writing_back(nodes: DevCluster, disks: Dis
             pass
         await admin.alter_topic(HEAP_TOPIC, {"retention_bytes": 2_000_000})
         await until(lambda: all_are("ok"))
-        assert all(disks.free_bytes(node_id) < 64 * 1024 for node_id in NODES)
+
+        async def is_returned() -> bool:
+            return all(disks.free_bytes(node_id) > 400 * len(VALUE) for node_id in NODES)
+
+        await until(is_returned)
         await healthy(cluster)
         assert await isrs(admin, KEPT_TOPIC) == [NODES] * 3
         await asyncio.gather(*[await producer.send(KEPT_TOPIC, b"again %d" % number) for number in range(100)])

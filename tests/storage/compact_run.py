@@ -2,7 +2,7 @@
 
 python -m tests.storage.compact_run PATH LINES
 
-The lines are those of `copying` and of what `env` does for it. Prints one JSON object: how often it was killed, how
+The lines are those of `copying` and its helpers that write. Prints one JSON object: how often it was killed, how
 often the store was then still the former file, and what was wrong.
 """
 
@@ -14,14 +14,14 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from penstock.storage import copying, env, meta_pages
+from penstock.storage import copying, directory, env, meta_pages, segment_files
 from penstock.storage.directory import COPY, DATA_FILE
 from tests.storage.damage_run import answers
 from tests.storage.support import options
 
-FILES = {copying.__file__, meta_pages.__file__}
-NAMES = {"replace_data_file", "remove_copy", "_sync_directory"}
-"""Of `env`, which has much else."""
+FILES = {module.__file__ for module in (copying, directory, env, meta_pages, segment_files)}
+NAMES = {"compact", "_tidy", "_copy", "_write", "renumber", "replace_data_file", "remove_copy", "sync_directory"}
+"""Of these files, the functions that change something on the disk."""
 MOST = 1_000
 
 
@@ -34,7 +34,7 @@ def compact_until(path: Path, lines: int) -> int:
         def trace(frame: FrameType, event: str, _: object) -> Any:
             nonlocal left
             code = frame.f_code
-            if code.co_filename not in FILES and not (code.co_filename == env.__file__ and code.co_name in NAMES):
+            if code.co_filename not in FILES or code.co_name not in NAMES:
                 return None
             if event == "line":
                 left -= 1
@@ -45,7 +45,7 @@ def compact_until(path: Path, lines: int) -> int:
         code = 1
         try:
             sys.settrace(trace)
-            copying.compact(path, options())
+            copying.compact(path, options(ballast_bytes=0))
             code = 0
         finally:
             os._exit(code)

@@ -1,8 +1,9 @@
-"""A compact copy takes a store's place: the same content in less room, whatever comes between."""
+"""A store gives back what it can: the same content in less room, whatever comes between."""
 
 import contextlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -15,7 +16,6 @@ from penstock.protocol.batch import ProducerStamp
 from penstock.storage import (
     Append,
     CommitFailedError,
-    Committer,
     DamagedStoreError,
     DropLog,
     ForeignStoreError,
@@ -32,13 +32,13 @@ from penstock.storage.directory import COPY, DATA_FILE, LOCK_FILE
 from penstock.storage.env import StoreOptions
 from penstock.storage.meta_pages import DamagedMetaPagesError, read_meta_page, renumber
 from tests.storage.damage_run import answers, fill
-from tests.storage.support import append, batch, done, formatted, key, new_log, new_store, options
-from tests.storage.test_damage import MANY
-from tests.storage.test_room import MIB, small_disk, sweep_all
+from tests.storage.support import append, batch, done, formatted, key, new_log, new_store, options, settle
+from tests.storage.test_room import BIG, MIB, leave_free_pages, on_disk, small_disk, sweep_all
 
 __all__ = ["small_disk"]  # a fixture
 
 SEED = 7
+INLINE_VALUE = b"inline" * 500
 ROOT = Path(__file__).parents[2]
 KINDS = {"bit": 40, "structure": 40, "zeros": 60, "misplaced": 60}
 
@@ -48,29 +48,46 @@ def bare() -> StoreOptions:
     return options(ballast_bytes=0)
 
 
-def grown(path: Path) -> Path:
-    """A store with content, whose file has much more room than that takes."""
+def grown(path: Path, free_bytes: int = MIB) -> Path:
+    """A store with content, whose state store has much more room than that takes."""
     fill(path)
     with contextlib.closing(Store.open(path, bare())) as store:
-        log = new_log(store, 90)
-        for at in range(100):
-            append(store, log, batch(at, value=b"v" * 100_000))
-        done(store, DropLog(log.key))
-        sweep_all(store)
+        settle(store)
+        leave_free_pages(store, free_bytes)
     return path
 
 
-def test_content_is_the_same_in_a_smaller_file(tmp_path: Path) -> None:
+def test_content_is_the_same_in_less_space(tmp_path: Path) -> None:
     """Batches, epochs, producers, times, moved starts, high watermarks, identity, start ids."""
-    path = grown(tmp_path / "store")
+    path = grown(tmp_path / "store", 10 * MIB)
     expected = answers(path)
     before, after = compact(path, bare(), node_id=1)
-    assert before.disk_bytes > 14 * MIB
     assert after.disk_bytes < before.disk_bytes - 9 * MIB
-    assert after.disk_bytes < after.used_bytes + MIB
+    assert after.disk_bytes == pytest.approx(before.used_bytes, abs=MIB / 4)
+    assert after.disk_bytes == pytest.approx(after.used_bytes, abs=MIB / 4)
     assert answers(path) == expected
-    assert sorted(entry.name for entry in path.iterdir()) == [DATA_FILE, "lock.mdb", LOCK_FILE]
+    assert sorted(entry.name for entry in path.iterdir()) == [DATA_FILE, "journal", "lock.mdb", LOCK_FILE, "segments"]
     assert (path / DATA_FILE).stat().st_mode & 0o777 == 0o600
+
+
+def test_the_figures_are_those_of_all_files_and_segments_are_rewritten_before_they_are_due(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path / "store", ballast_bytes=0)) as store:
+        logs = [new_log(store, number) for number in range(3)]
+        for log in logs:
+            append(store, log, *(batch(at, value=BIG) for at in range(30)))
+        settle(store)
+        done(store, *(MoveStart(log, 0, 9) for log in logs))
+        settle(store)
+        append(store, logs[0], batch(30))  # in the journal alone
+        found = figures(store.environment, store.segments)
+        assert found[:2] == figures(store.environment)[:2]
+        assert found.disk_bytes == pytest.approx(on_disk(store), rel=0.02)
+    assert found.disk_bytes - found.used_bytes == pytest.approx(27 * len(BIG), rel=0.05)
+    _, after = compact(tmp_path / "store", bare())
+    assert after.disk_bytes == pytest.approx(found.used_bytes, rel=0.02)
+    with contextlib.closing(Store.open(tmp_path / "store", bare())) as store:
+        assert after.disk_bytes == pytest.approx(on_disk(store), rel=0.02)
+        assert [len(log.read(9, 40, 2**40)) for log in store.logs()] == [22, 21, 21]
 
 
 def test_a_store_goes_on_after_it(tmp_path: Path) -> None:
@@ -88,21 +105,18 @@ def test_a_store_goes_on_after_it(tmp_path: Path) -> None:
         assert answers(path) == expected
 
 
-def test_what_waits_to_be_deleted_is_copied_and_deleted_later(tmp_path: Path) -> None:
+def test_what_waits_to_be_deleted_is_deleted(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store")) as store:
         logs = [new_log(store, number) for number in range(2)]
-        for at in range(1_500):
-            done(store, *(Append(log, 0, (batch(at),)) for log in logs))
-        done(store, DropLog(logs[0].key), MoveStart(logs[1], 0, 1_200))
-        Committer(store).sweep()
-    compact(tmp_path / "store", bare())
+        done(store, *(Append(log, 0, tuple(batch(at, value=BIG) for at in range(15))) for log in logs))
+        settle(store)
+        done(store, DropLog(logs[0].key), MoveStart(logs[1], 0, 11))
+    before, after = compact(tmp_path / "store", bare())
+    assert before.disk_bytes - after.disk_bytes > 26 * len(BIG)
     with contextlib.closing(Store.open(tmp_path / "store", bare())) as store:
-        assert len(store.garbage) == 2
-        sweep_all(store)
         assert store.garbage == {}
         (log,) = store.logs()
-        assert [b.base_offset for b in log.read(1_200, 1_500, 2**30)] == list(range(1_200, 1_500))
-    compact(tmp_path / "store", bare())
+        assert [b.base_offset for b in log.read(11, 15, 2**30)] == list(range(11, 15))
 
 
 def test_an_empty_store(tmp_path: Path) -> None:
@@ -171,12 +185,17 @@ def test_only_a_new_copy_is_renumbered(tmp_path: Path) -> None:
 # ---- room
 
 
+def with_state(path: Path, count: int) -> Figures:
+    """Make a store of logs with 50 KB each, which stay in the state store."""
+    with contextlib.closing(new_store(path, ballast_bytes=0)) as store:
+        for number in range(count):
+            append(store, new_log(store, number), batch(0, value=BIG[:50_000]))
+        settle(store)
+        return figures(store.environment)
+
+
 def test_without_room_nothing_is_done(small_disk: Path) -> None:
-    with contextlib.closing(new_store(small_disk / "store", ballast_bytes=0)) as store:
-        log = new_log(store)
-        for at in range(80):
-            append(store, log, batch(at, value=b"v" * 100_000))
-        found = figures(store.environment)
+    found = with_state(small_disk / "store", 160)
     before = (small_disk / "store" / DATA_FILE).read_bytes()
     with pytest.raises(StoreFullError) as refused:
         compact(small_disk / "store", bare())
@@ -187,28 +206,27 @@ def test_without_room_nothing_is_done(small_disk: Path) -> None:
 def test_room_that_goes_while_it_copies(small_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Somebody else's file: the copy is given up, and the room it took is free again."""
     path = small_disk / "store"
-    with contextlib.closing(new_store(path, ballast_bytes=0)) as store:
-        log = new_log(store)
-        for at in range(100):
-            append(store, log, batch(at, value=b"v" * 100_000))
-        free = store.environment.free_bytes()
+    free = with_state(path, 200).free_bytes
     monkeypatch.setattr(copying, "check_room", lambda *_: None)  # as if there was room a moment ago
     with pytest.raises(StoreFullError, match="could not be copied"):
         compact(path, bare())
     assert not (path / COPY).exists()
     with contextlib.closing(Store.open(path, bare())) as store:
         assert store.environment.free_bytes() >= free - MIB
-        (log,) = store.logs()
-        assert len(log.read(0, 100, 2**30)) == 100
+        assert [len(log.read(0, 1, 2**30)) for log in store.logs()] == [1] * 200
 
 
 def test_a_copy_fits_where_the_check_says_so(small_disk: Path) -> None:
+    """Segments need no room, not even those with deleted records, which then stay."""
     path = small_disk / "store"
-    with contextlib.closing(new_store(path, ballast_bytes=0)) as store:
-        log = new_log(store)
-        for at in range(20):
-            append(store, log, batch(at, value=b"v" * 100_000))
+    with_state(path, 40)
+    with contextlib.closing(Store.open(path, bare())) as store:
+        append(store, log := new_log(store, 90), *(batch(at, value=BIG) for at in range(40)))
+        settle(store)
+        done(store, MoveStart(log, 0, 1))
+        settle(store)
         found = figures(store.environment)
+    assert found.needed_bytes < found.used_bytes / 2
     (small_disk / "somebody").write_bytes(bytes(found.free_bytes - found.needed_bytes - 64 * 1024))
     compact(path, bare())
 
@@ -224,7 +242,7 @@ def test_what_a_copy_needs() -> None:
 # ---- damage
 
 
-@MANY
+@pytest.mark.parametrize("share", [4, pytest.param(1, marks=pytest.mark.long)])
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_damaged_store_is_never_copied_into_other_data(kind: str, share: int) -> None:
     count = KINDS[kind] // share
@@ -237,28 +255,45 @@ def test_a_damaged_store_is_never_copied_into_other_data(kind: str, share: int) 
     assert tally["damaged"] > count // 10
 
 
-def test_a_damaged_row_that_nobody_has_read_yet_stops_it(tmp_path: Path) -> None:
-    path = grown(tmp_path / "store")
+def with_inline_batch(path: Path) -> Path:
+    with contextlib.closing(Store.open(grown(path), bare())) as store:
+        append(store, new_log(store, 91), batch(0, value=INLINE_VALUE))
+        settle(store)
+    return path
+
+
+def test_a_damaged_count_of_pages_is_no_full_store(tmp_path: Path) -> None:
+    path = formatted(tmp_path / "store")
     data = bytearray((path / DATA_FILE).read_bytes())
-    at = data.index(bytes([3]) * 40_000)
-    data[at + 20_000] ^= 1
+    for found in re.finditer(b"epochs", data):
+        data[found.end() + 12] ^= 1  # behind its name, LMDB's MDB_db has eight bytes and then the branch pages
     (path / DATA_FILE).write_bytes(data)
+    with pytest.raises(DamagedStoreError, match="pages in use"):
+        compact(path, bare())
+
+
+def test_a_damaged_row_that_nobody_has_read_yet_stops_it(tmp_path: Path) -> None:
+    path = with_inline_batch(tmp_path / "store")
+    data = bytearray((path / DATA_FILE).read_bytes())
+    data[data.index(INLINE_VALUE)] ^= 1
+    (path / DATA_FILE).write_bytes(data)
+    former = (path / DATA_FILE).stat().st_ino
     with pytest.raises(DamagedStoreError, match="checksum"):
         compact(path, bare())
-    assert (path / DATA_FILE).read_bytes()[: len(data)] == data
+    assert (path / DATA_FILE).stat().st_ino == former
     assert not (path / COPY).exists()
 
 
 def test_a_copy_that_the_disk_spoils_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The store itself is whole: that is no reason to give it up."""
-    path = grown(tmp_path / "store")
+    path = with_inline_batch(tmp_path / "store")
     expected = answers(path)
     numbered = renumber
 
     def spoil(file: Path, after: int) -> int:
         with file.open("r+b") as data:
             content = data.read()
-            data.seek(content.index(bytes([3]) * 40_000) + 20_000)
+            data.seek(content.index(INLINE_VALUE))
             data.write(b"\xff")
         return numbered(file, after)
 
@@ -301,12 +336,13 @@ def test_the_copy_is_durable_before_its_name_and_the_name_before_the_note(
         monkeypatch.setattr(module, name, call)
 
     followed(copying, "renumber", "written")
-    followed(copying, "check_integrity", "checked")
+    followed(copying, "check_state", "checked")
     followed(os, "fsync", "synced")
     followed(Path, "replace", "named")
     followed(env, "note_commit", "noted")
     compact(path, bare())
-    assert steps == ["written", "synced", "checked", "named", "synced", "noted"]
+    at = steps.index("written")  # opening the store notes how far its journal is synced
+    assert steps[at : at + 6] == ["written", "synced", "checked", "named", "synced", "noted"]
 
 
 @pytest.fixture

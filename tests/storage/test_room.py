@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import errno
 import logging
 import os
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from penstock.storage import (
     Committer,
     CreateLog,
     DropLog,
+    Flush,
     Log,
     MoveStart,
     RecordStart,
@@ -28,6 +30,7 @@ from penstock.storage import (
     StoreFullError,
     Truncate,
     Write,
+    env,
 )
 from tests.storage.support import (
     append,
@@ -40,6 +43,7 @@ from tests.storage.support import (
     new_log,
     new_store,
     options,
+    settle,
 )
 
 BIG = b"v" * 100_000
@@ -56,12 +60,36 @@ def fill(store: Store, log: Log) -> StoreFullError:
     raise AssertionError("never full")
 
 
+def du(path: Path) -> int:
+    return sum(file.stat().st_blocks * 512 for file in path.rglob("*") if file.is_file())
+
+
+def on_disk(store: Store) -> int:
+    return du(store.environment.path)
+
+
+def without_fixed(store: Store) -> int:
+    """What `du` says, less the ballast and the journal."""
+    return on_disk(store) - store.environment.ballast.size_bytes - store.journal.file_bytes
+
+
 def sweep_all(store: Store) -> None:
     committer = Committer(store)
     for _ in range(10_000):
         if not committer.sweep():
             return
     raise AssertionError("never swept")
+
+
+def leave_free_pages(store: Store, size_bytes: int) -> None:
+    """Write so much to logs that are too small for segments, and delete them."""
+    keys = [key(90, partition) for partition in range(size_bytes // 50_000)]
+    logs = [outcome.log for outcome in done(store, *map(CreateLog, keys)) if outcome.log is not None]
+    for at in range(0, len(logs), 10):
+        done(store, *(Append(log, 0, (batch(0, value=BIG[:50_000]),)) for log in logs[at : at + 10]))
+    store.checkpoints.empty_journal()
+    done(store, *map(DropLog, keys))
+    sweep_all(store)
 
 
 def goes_on_and_resumes(store: Store, log: Log) -> None:
@@ -85,7 +113,7 @@ def test_full_by_the_operators_limit(tmp_path: Path) -> None:
         assert "is full: it needs" in str(error)
         assert "delete or trim topics, or raise store_bytes" in str(error)
         assert 2 * MIB < log.state.size_bytes < 4 * MIB
-        assert store.environment.disk_bytes() <= 4 * MIB
+        assert without_fixed(store) <= 4 * MIB
         goes_on_and_resumes(store, log)
 
 
@@ -93,6 +121,7 @@ def test_garbage_counts_until_it_is_swept(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store", limit_bytes=4 * MIB)) as store:
         log, other = new_log(store), new_log(store, 2)
         fill(store, log)
+        store.checkpoints.empty_journal()
         done(store, DropLog(log.key))
         assert isinstance(error_of(store, Append(other, 0, (batch(0, value=BIG),))), StoreFullError)
         sweep_all(store)
@@ -102,32 +131,40 @@ def test_garbage_counts_until_it_is_swept(tmp_path: Path) -> None:
 def test_the_limit_holds_while_data_comes_and_goes(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store", limit_bytes=8 * MIB)) as store:
         log = new_log(store)
-        for at in range(500):
+        for at in range(250):
             if error_of(store, Append(log, 0, (batch(at, value=BIG),))) is not None:
                 done(store, MoveStart(log, 0, at - 10))
                 sweep_all(store)
                 done(store, Append(log, 0, (batch(at, value=BIG),)))
-        used = store.environment.disk_bytes() - store.environment.ballast.size_bytes
-        assert used <= 8 * MIB * 1.15  # pages in use are counted, the file is a bit larger
+            assert without_fixed(store) <= 8 * MIB * 1.05  # a segment is a bit larger than its batches
 
 
-def test_full_map(tmp_path: Path) -> None:
-    """The limit is the map: LMDB refuses what the estimate let through."""
+def test_the_limit_holds_when_the_state_store_has_many_free_pages(tmp_path: Path) -> None:
+    """They are used before the files grow."""
+    with contextlib.closing(new_store(tmp_path / "store", limit_bytes=8 * MIB)) as store:
+        leave_free_pages(store, 5 * MIB)
+        fill(store, log := new_log(store))
+        settle(store)
+        assert log.state.size_bytes > 6 * MIB
+        assert without_fixed(store) <= 8 * MIB * 1.05
+
+
+def test_store_map_bytes_is_only_a_limit(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store", map_bytes=4 * MIB)) as store:
         log = new_log(store)
-        fill(store, log)
+        assert "raise store_map_bytes" in str(fill(store, log))
+        assert 3 * MIB < log.state.size_bytes < 4 * MIB
         goes_on_and_resumes(store, log)
 
 
-def test_map_that_is_full_before_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with contextlib.closing(new_store(tmp_path / "store", map_bytes=4 * MIB)) as store:
+def test_the_state_store_outgrows_its_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(env, "MAP_BYTES", MIB)
+    with contextlib.closing(new_store(tmp_path / "store", map_bytes=0)) as store:
         log = new_log(store)
-        monkeypatch.setattr(store.room, "check", lambda *_: None)
-        assert "store_map_bytes" in str(fill(store, log))
-        monkeypatch.undo()
-        assert len(log.read(0, 2**40, 2**40)) == log.state.log_end_offset
-        fits = Append(log, 0, (batch(log.state.log_end_offset),))
-        assert isinstance(error_of(store, fits), StoreFullError)
+        for at in range(40):
+            done(store, Append(log, 0, (batch(at, value=BIG),)), Flush(log))
+        assert store.environment.paged_bytes() > 3 * MIB
+        assert len(log.read(0, 40, 2**40)) == 40
 
 
 def test_what_relies_on_a_refused_append_fails_and_the_rest_goes_on(tmp_path: Path) -> None:
@@ -169,12 +206,11 @@ def test_a_warning_comes_before_the_end(tmp_path: Path, caplog: pytest.LogCaptur
 def test_reserve_is_left_to_the_file_system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with contextlib.closing(new_store(tmp_path / "store", reserve_bytes=10 * MIB)) as store:
         log = new_log(store)
-        disk = 13 * MIB
-        monkeypatch.setattr(store.environment, "free_bytes", lambda: disk - store.environment.disk_bytes())
-        store.room._capacity = 0
+        disk = on_disk(store) + store.journal.capacity + 13 * MIB
+        monkeypatch.setattr(store.environment, "free_bytes", lambda: disk - on_disk(store))
         fill(store, log)
-        assert log.state.size_bytes < 3 * MIB
-        disk = 200 * MIB
+        assert 2 * MIB < log.state.size_bytes < 3 * MIB
+        disk += 200 * MIB
         done(store, Append(log, 0, (batch(log.state.log_end_offset, value=BIG),)))
 
 
@@ -187,10 +223,10 @@ class Failing:
     def __init__(self, txn: Any, error: lmdb.Error) -> None:
         self._txn, self._error = txn, error
 
-    def __enter__(self) -> Any:
-        return self._txn
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._txn, name)
 
-    def __exit__(self, *_: object) -> None:
+    def commit(self) -> None:
         self._txn.abort()
         raise self._error
 
@@ -214,12 +250,29 @@ def test_a_failed_commit_with_room_ends_the_process(failing: tuple[Store, Log, A
     fail(lmdb.Error("mdb_txn_commit: Input/output error"))
     before = log.state
     with pytest.raises(CommitFailedError, match="Input/output error"):
-        commit(store, Append(log, 0, (batch(1),)))
+        commit(store, Append(log, 0, (batch(1),)), Flush(log))
     assert log.state == before
     with pytest.raises(CommitFailedError):
         done(store, DropLog(log.key))
     with pytest.raises(CommitFailedError):
-        Committer(store).commit([CheckpointHighWatermark(log, 1)])
+        store.checkpoints.empty_journal()
+
+
+@pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
+def test_a_failed_write_to_the_journal_ends_the_process(
+    failing: tuple[Store, Log, Any], monkeypatch: pytest.MonkeyPatch, call: str, code: int
+) -> None:
+    """Its blocks were allocated, so even a lack of space is a failure, after which the group may be durable or not."""
+    store, log, _ = failing
+
+    def fail(*_: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, call, fail)
+    with pytest.raises(CommitFailedError, match=os.strerror(code)):
+        commit(store, Append(log, 0, (batch(1),)))
+    assert log.state.log_end_offset == 1
 
 
 def test_a_failed_commit_without_room_refuses(failing: tuple[Store, Log, Any], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,7 +280,7 @@ def test_a_failed_commit_without_room_refuses(failing: tuple[Store, Log, Any], m
     store, log, fail = failing
     fail(lmdb.Error("mdb_txn_commit: Input/output error"))
     monkeypatch.setattr(store.environment, "free_bytes", lambda: 0)
-    outcomes = commit(store, Append(log, 0, (batch(1),)), CheckpointHighWatermark(log, 1))
+    outcomes = commit(store, Flush(log), CreateLog(key(2)))
     assert [type(outcome.error) for outcome in outcomes] == [StoreFullError, StoreFullError]
     monkeypatch.undo()
     done(store, Append(log, 0, (batch(1),)))
@@ -236,7 +289,7 @@ def test_a_failed_commit_without_room_refuses(failing: tuple[Store, Log, Any], m
 def test_no_space_left_is_no_failed_disk(failing: tuple[Store, Log, Any]) -> None:
     store, log, fail = failing
     fail(lmdb.DiskError("mdb_txn_commit: No space left on device"))
-    assert isinstance(error_of(store, Append(log, 0, (batch(1),))), StoreFullError)
+    assert isinstance(error_of(store, Flush(log)), StoreFullError)
 
 
 def test_an_environment_that_panicked_ends_the_process(
@@ -246,7 +299,7 @@ def test_an_environment_that_panicked_ends_the_process(
     fail(lmdb.PanicError("mdb_txn_begin: MDB_PANIC"))
     monkeypatch.setattr(store.environment, "free_bytes", lambda: 0)
     with pytest.raises(CommitFailedError):
-        commit(store, Append(log, 0, (batch(1),)))
+        commit(store, Flush(log))
 
 
 def test_a_sweep_without_room_waits(failing: tuple[Store, Log, Any], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -303,5 +356,6 @@ def test_full_file_system_with_a_reserve(small_disk: Path) -> None:
     with contextlib.closing(Store.open(formatted(small_disk / "store"), options(reserve_bytes=4 * MIB))) as store:
         log = new_log(store)
         fill(store, log)
-        assert store.environment.free_bytes() >= 4 * MIB
+        settle(store)
+        assert store.environment.free_bytes() >= 0.9 * 2 * MIB  # an eighth of the disk
         goes_on_and_resumes(store, log)

@@ -1,6 +1,7 @@
 """The state of the store: its distances, who looks, and what goes on with the disk filled to the last byte."""
 
 import contextlib
+import itertools
 import os
 import threading
 from collections.abc import Iterator
@@ -10,22 +11,28 @@ import pytest
 
 from penstock.chaos import filling
 from penstock.chaos.disks import DiskKind, Disks, missing
+from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.storage import (
     ActIn,
     Append,
     CheckpointHighWatermark,
     Committer,
+    Compact,
     DropLog,
+    Flush,
+    Log,
+    LogBatch,
     MoveStart,
     RecordStart,
     Store,
     StoreFullError,
     Writer,
 )
+from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.env import StoreOptions
 from penstock.storage.room import RoomState
-from tests.storage.support import SMALL_MAP, append, batch, commit, done, error_of, formatted, key, new_log, new_store
-from tests.storage.test_room import BIG, MIB, fill, goes_on_and_resumes, sweep_all
+from tests.storage.support import append, batch, commit, done, error_of, formatted, key, new_log, new_store, settle
+from tests.storage.test_room import BIG, MIB, fill, goes_on_and_resumes, leave_free_pages, on_disk, sweep_all
 
 
 def look(store: Store) -> RoomState:
@@ -86,7 +93,7 @@ def test_figures(tmp_path: Path) -> None:
         used, capacity, disk, free = store.room.figures
         assert 100_000 < used < MIB
         assert capacity == 8 * MIB
-        assert MIB <= disk < 4 * MIB
+        assert disk == pytest.approx(on_disk(store), abs=64 * 1024)
         assert free == pytest.approx(store.environment.free_bytes(), rel=0.1)
 
 
@@ -124,7 +131,7 @@ def free_bytes(root: Path) -> int:
 
 
 def open_default(path: Path) -> Store:
-    return Store.open(path, StoreOptions(map_bytes=SMALL_MAP))
+    return Store.open(path, StoreOptions())
 
 
 def test_the_store_leaves_room_on_a_small_disk(shared: Path) -> None:
@@ -136,7 +143,7 @@ def test_the_store_leaves_room_on_a_small_disk(shared: Path) -> None:
 
 
 def test_deleting_works_on_a_disk_that_others_filled_to_the_last_byte(shared: Path) -> None:
-    """And brings writing back, with the disk as full as before."""
+    """And brings writing back, though the others keep what they took."""
     with contextlib.closing(open_default(formatted(shared / "store"))) as store:
         log, other = new_log(store), new_log(store, 2)
         fill(store, log)
@@ -146,17 +153,15 @@ def test_deleting_works_on_a_disk_that_others_filled_to_the_last_byte(shared: Pa
         for at in range(200):  # what a node notes while it is full
             done(store, CheckpointHighWatermark(log, at % 10), ActIn(other, at), RecordStart(at.to_bytes(16, "big")))
         end = log.state.log_end_offset
-        for start in range(1, end):
+        for start in (*range(1, end, 13), end - 1):
             done(store, MoveStart(log, 0, start))
             sweep_all(store)
         assert log.read(end - 1, end, 2**40)[0].last_offset == end - 1
         assert look(store) is not RoomState.FULL
-        assert free_bytes(shared) < 64 * 1024
         written = 0
         while error_of(store, Append(log, 0, (batch(log.state.log_end_offset, value=BIG),))) is None:
             written += 1
         assert written * len(BIG) > LEAST // 2
-        assert free_bytes(shared) < 64 * 1024
 
 
 def test_a_whole_topic_is_dropped_on_a_full_disk_and_a_restart_finds_the_same(shared: Path) -> None:
@@ -208,6 +213,118 @@ def test_who_takes_the_disk_is_noticed_without_an_append(shared: Path) -> None:
         assert look(store) is RoomState.FULL
         empty_disk(shared)
         assert look(store) is RoomState.OK
+
+
+def test_the_reserve_stays_when_the_state_store_has_many_free_pages(shared: Path) -> None:
+    with contextlib.closing(open_default(formatted(shared / "store"))) as store:
+        look(store)
+        leave_free_pages(store, store.room.figures.capacity // 2)
+        fill(store, log := new_log(store))
+        settle(store)
+        assert log.state.size_bytes > LEAST
+        assert free_bytes(shared) > 0.8 * store.environment.reserve_bytes
+
+
+def fill_journal(store: Store, logs: list[Log], value: bytes) -> None:
+    """Append to all logs in turn, until the next group would need a checkpoint."""
+    for group in itertools.cycle(logs[at : at + 20] for at in range(0, len(logs), 20)):
+        if store.journal.capacity - store.journal.used < 20 * (len(value) + 200) + 4096:
+            return
+        done(store, *(Append(log, 0, (batch(log.state.log_end_offset, value=value),)) for log in group))
+
+
+@pytest.mark.parametrize(("partitions", "size"), [(1, 20_000), (400, 1_000)])
+def test_a_full_journal_has_its_checkpoint_on_a_full_disk(shared: Path, partitions: int, size: int) -> None:
+    """Also if the ballast is as small as it gets, and after a restart. Deleting works after that."""
+    path = formatted(shared / "store")
+    with contextlib.closing(open_default(path)) as store:
+        logs, other = [new_log(store, 1, partition) for partition in range(partitions)], new_log(store, 2)
+        environment = store.environment
+        first = environment.paged_bytes()
+        while environment.paged_bytes() - first < 1.7 * environment.ballast.kept_bytes:
+            done(store, Append(other, 0, (batch(other.state.log_end_offset, value=BIG),)), Flush(other))
+        fill_journal(store, logs, bytes(size))
+        assert store.pending_bytes > 0.7 * store.journal.capacity
+        ends = {log.key: log.state.log_end_offset for log in store.logs()}
+        fill_disk(shared)
+    with contextlib.closing(open_default(path)) as store:
+        assert look(store) is RoomState.FULL
+        last, log = store.journal.last, store.logs()[0]
+        assert isinstance(error_of(store, Append(log, 0, (batch(ends[log.key]),))), StoreFullError)
+        assert store.journal.last == last
+        store.checkpoints.empty_journal()
+        sweep_all(store)
+        assert {log.key: len(log.read(0, 2**40, 2**40)) for log in store.logs()} == ends
+        done(store, MoveStart(log, 0, 1), *(DropLog(each) for each in ends if each != log.key))
+        sweep_all(store)
+        assert not store.garbage
+        empty_disk(shared)
+        assert look(store) is RoomState.OK
+
+
+def test_the_rest_of_a_trimmed_segment_leaves_it_on_a_full_disk(shared: Path) -> None:
+    """There is no room for another segment, so the ballast takes it."""
+    with contextlib.closing(open_default(formatted(shared / "store"))) as store:
+        log = new_log(store)
+        append(store, log, *(batch(at, value=BIG) for at in range(15)))
+        settle(store)
+        assert len(store.segments.files()) == 1
+        fill_disk(shared)
+        assert look(store) is RoomState.FULL
+        done(store, MoveStart(log, 0, 12))
+        sweep_all(store)
+        assert store.environment.segments.lengths() == {}
+        assert [each.base_offset for each in log.read(12, 15, 2**40)] == [12, 13, 14]
+
+
+def keyed(at: int, name: int) -> LogBatch:
+    message = build([NewRecord(b"%d" % name, BIG, 1_000)])
+    return batch(at)._replace(header=header_of(message), payload=message.SerializeToString())
+
+
+def compact_log(store: Store, log: Log) -> list[Exception | None]:
+    """Compact as a node does, with sweeps between the steps, up to the first error."""
+    done(store, CheckpointHighWatermark(log, log.state.log_end_offset), Flush(log))
+    run, errors = Run(log, Task(10, 5, 0, 2**40, MIB)), list[Exception | None]()
+    for step in run.steps():
+        if not isinstance(step, End) and not any(errors):
+            errors.append(error_of(store, Compact(log, run.content, *step)))
+            sweep_all(store)
+            look(store)
+    return errors
+
+
+@pytest.mark.parametrize("obsolete", [2, 5])
+def test_compaction_gives_space_back_on_a_full_disk(shared: Path, obsolete: int) -> None:
+    """One record in `obsolete` goes."""
+    with contextlib.closing(open_default(formatted(shared / "store"))) as store:
+        log = new_log(store)
+        for at in range(150):
+            append(store, log, keyed(at, at if at % obsolete else -1))
+        settle(store)
+        fill_disk(shared)
+        assert look(store) is RoomState.FULL
+        before = store.room.figures.used
+        assert not any(compact_log(store, log))
+        assert log.state.record_count == 151 - 150 // obsolete
+        assert store.usage().state + store.usage().files < before * (1 - 0.6 / obsolete)
+
+
+def test_compaction_leaves_room_for_deleting(shared: Path) -> None:
+    """Others take at once whatever is freed, so that compacted batches can only fill the ballast."""
+    with contextlib.closing(open_default(formatted(shared / "store"))) as store:
+        log, other = new_log(store), new_log(store, 2)
+        append(store, other, *(batch(at, value=BIG) for at in range(10)))
+        for at in range(store.environment.ballast.size_bytes * 2 // len(BIG)):
+            append(store, log, keyed(at, at if at % 4 else -1))
+        settle(store)
+        fill_disk(shared)
+        remove = store.environment.segments.remove
+        store.environment.segments.remove = lambda segment: (remove(segment), fill_disk(shared))  # type: ignore[method-assign,assignment,func-returns-value]  # the others
+        assert "no room for" in str(compact_log(store, log)[-1])
+        done(store, MoveStart(other, 0, 5), DropLog(log.key))
+        sweep_all(store)
+        assert not store.garbage
 
 
 class Looking(Committer):

@@ -24,9 +24,9 @@ def meet(what: str) -> None:
 if __name__ == "__main__":
     word = sys.argv.pop(1)
 
-    def check_integrity(store: Store) -> None:
+    def check_state(store: Store) -> None:
         meet(word)
 
-    assert copying.check_integrity  # the name that `copying` uses: another would replace nothing
-    copying.check_integrity = check_integrity
+    assert copying.check_state  # the name that `copying` uses: another would replace nothing
+    copying.check_state = check_state
     main()

@@ -17,7 +17,7 @@ from penstock.client import Admin, BrokerDescription, PenstockError, Producer, U
 from penstock.node.cluster.downtime_checks import objections, single_replica_partitions
 from penstock.node.cluster.rebalancing.retiring import check_downtime
 from penstock.node.parts import store_compaction
-from penstock.node.parts.platform import Platform
+from penstock.node.parts.platform import Platform, store_options
 from penstock.node.parts.stand_in import StandIn
 from penstock.node.parts.store_compaction import StoreCompaction, compact_now
 from penstock.node.settings.config import load
@@ -30,6 +30,7 @@ from tests.node.parts.compacting_node import HANGS
 from tests.node.test_main import Node, penstockd
 from tests.storage.support import new_store
 from tests.storage.test_copying import grown
+from tests.storage.test_room import MIB, du
 
 WAIT_S = 200
 SERVES = '"serving, node_epoch'
@@ -309,14 +310,14 @@ async def test_the_log_says_that_it_begins_goes_on_and_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node, told = Node(tmp_path), threading.Event()
-    grown(node.data / "store")
-    check = copying.check_integrity
+    grown(node.data / "store", 10 * MIB)
+    check = copying.check_state
 
     def check_when_told(store: Store) -> None:
         assert told.wait(WAIT_S)
         check(store)
 
-    monkeypatch.setattr(copying, "check_integrity", check_when_told)
+    monkeypatch.setattr(copying, "check_state", check_when_told)
     monkeypatch.setattr(store_compaction, "REPORT_S", 0.01)
     caplog.set_level(logging.INFO)
     config, platform = load(node.config), Platform()
@@ -337,18 +338,18 @@ async def test_the_log_says_that_it_begins_goes_on_and_ends(
 
 def test_the_store_of_a_stopped_node(tmp_path: Path) -> None:
     node = Node(tmp_path)
-    with node.config.open("a") as config:  # its last table is [limits]
-        config.write("store_ballast_bytes = 1048576\n")
-    grown(node.data / "store")
-    before = (node.data / "store" / DATA_FILE).stat().st_blocks * 512
+    Store.open(
+        grown(node.data / "store", 10 * MIB), store_options(load(node.config))
+    ).close()  # with the node's ballast
+    before = du(node.data / "store")
     done = penstockd("compact-store", "--config", str(node.config))
     assert done.returncode == 0, done.stderr
-    after = (node.data / "store" / DATA_FILE).stat().st_blocks * 512
-    assert after < before / 2
+    after = du(node.data / "store")
+    assert after < before - 9 * MIB
     told = re.search(r"from (\d+) to (\d+) bytes on disk", done.stdout)
     assert told is not None
     assert int(told[1]) < before
-    assert int(told[2]) < int(told[1]) / 2
+    assert int(told[1]) - int(told[2]) == pytest.approx(before - after, abs=MIB)
 
 
 def test_offline_refusals_are_clear(tmp_path: Path) -> None:

@@ -183,7 +183,7 @@ MUTANTS = [
         6,
         "unnamed files stay",
         "a start leaves the files that are not named",
-        (Store, "__init__", "self.segments.unnamed += unnamed", "pass"),
+        (Store, "__init__", "for segment in unnamed]", "for segment in ()]"),
     ),
     Mutant(
         6,
