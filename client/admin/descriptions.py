@@ -116,7 +116,7 @@ class BrokerUsage:
     store_capacity_bytes: int | None = None
     """The node refuses appends when `store_used_bytes` reaches this."""
     store_disk_bytes: int | None = None
-    """The size of the store's file on the disk."""
+    """The size of the store's files on the disk."""
     disk_free_bytes: int | None = None
     """Free space on the store's file system."""
     retention_paused: bool | None = None
@@ -184,9 +184,9 @@ class StoreRoom:
 
     node_id: int
     used_bytes: int
-    """The approximate size of its rows, and of its file after `compact_store`."""
+    """The approximate size of its files after `compact_store`."""
     disk_bytes: int
-    """The size of its file."""
+    """The size of its files."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,9 +77,10 @@ def compact_store(
 ) -> int:
     """Return unused space in a node's store to the file system.
 
-    The node leaves the cluster as in an orderly shutdown, copies its store, comes back and catches up. The command
-    waits for this, at most --timeout seconds if given. It is refused if a partition or the controller quorum needs the
-    node, or if the disk has no room for the copy.
+    Most space returns by itself. For the rest, the node leaves the cluster as in an orderly shutdown, rewrites segments
+    with deleted records, copies its state store, comes back and catches up. The command waits for this, at most
+    --timeout seconds if given. It is refused if a partition or the controller quorum needs the node, or if the disk has
+    no room for the copy.
 
     \b
     Example: penstock broker compact-store 2 --dry-run

@@ -17,7 +17,7 @@ SLOWEST_BYTES = 5_000_000
 """The slowest copying that is waited for, in bytes per second."""
 SLACK = 1.1
 SLACK_BYTES = 16 * 1024 * 1024
-"""A store is not expected to shrink if its file is at most SLACK times the used bytes, plus SLACK_BYTES."""
+"""A store is not expected to shrink if its files are at most SLACK times the used bytes, plus SLACK_BYTES."""
 
 
 def missing(cluster: ClusterDescription, node_id: int, former_epoch: int) -> str | None:
@@ -59,7 +59,7 @@ async def until_back(admin: Admin, before: StoreRoom, former_epoch: int, limit_s
 
 
 def could_give_back(room: StoreRoom) -> int:
-    """Return about how many bytes of the file are unused; 0 if the store is not expected to shrink."""
+    """Return about how many bytes of the files are unused; 0 if the store is not expected to shrink."""
     slack = room.used_bytes * SLACK + SLACK_BYTES
     return room.disk_bytes - room.used_bytes if room.disk_bytes > slack else 0
 

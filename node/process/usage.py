@@ -48,7 +48,7 @@ class StoreUsage:
     """Size of all rows, including those that wait to be deleted. Appends are refused when it reaches the capacity."""
     capacity_bytes: int
     disk_bytes: int
-    """Size of the store's file on disk."""
+    """Size of the store's files on disk."""
     free_bytes: int
     """Free space on the store's file system."""
     state: "common_pb2.StoreState.ValueType"

@@ -90,11 +90,11 @@ class Limits:
     """Space that is left free on the file system. At most an eighth of it."""
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk. At most an eighth of the file system, or of
-    store_bytes."""
+    store_bytes. The ballast for the journal's batches comes on top."""
     store_watermark_percent: int = 85
     """The store counts as nearly full when it uses this share of its capacity."""
     store_map_bytes: int = 0
-    """Address space reserved for the store's memory map (sparse)."""
+    """A further limit like store_bytes. 0: none. No address space is reserved for it."""
     compaction_interval_ms: int = 15_000
     """Time between two checks which logs need compaction."""
     compaction_key_bytes: int = 160 * 1024 * 1024

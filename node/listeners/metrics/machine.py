@@ -34,7 +34,7 @@ def store(usage: StoreUsage) -> Iterator[Metric]:
             usage.used_bytes,
         ),
         ("store_capacity_bytes", "Capacity of the store", usage.capacity_bytes),
-        ("store_disk_bytes", "Size of the store's file on disk", usage.disk_bytes),
+        ("store_disk_bytes", "Size of the store's files on disk", usage.disk_bytes),
         ("store_free_bytes", "Free space on the store's file system", usage.free_bytes),
         (
             "retention_paused",
