@@ -131,9 +131,7 @@ def migrate(path: Path, old: OldStore) -> None:
     began = time.monotonic()
     try:
         _prepare_migration(path, old)
-        with (path / DATA_FILE).open("r+b") as file:
-            file.truncate(old.pages.length)  # its ballast
-            os.fsync(file.fileno())  # below durability `commit`, it may not be on the disk yet
+        _finish_writing(old)
         (path / DATA_FILE).rename(path / LEGACY_FILE)
         sync_directory(path)
         (path / UNFINISHED).rename(path / DATA_FILE)
@@ -150,13 +148,20 @@ def _prepare_migration(path: Path, old: OldStore) -> None:
     except DamagedStoreError:
         raise
     except StorageError:
-        os.truncate(path / DATA_FILE, old.pages.length)
+        _finish_writing(old)  # the commit before the last one may need the free pages
         with contextlib.suppress(OSError, DamagedStoreError):
             runs, wanted = old.pages.free_runs(), _FIRST_MAP_BYTES + _STATE_GROWTH * old.state_bytes()
             while wanted > 0 and (found := [(0, run) for run in islice(runs, STEP_RUNS)]):
                 punch_runs(old.pages, found)
                 wanted -= sum(count for _, (_, count) in found) * old.pages.page_bytes
         _copy_state(path, old)
+
+
+def _finish_writing(old: OldStore) -> None:
+    """Cut the old store's ballast off, and sync it: below durability `commit`, it may not be on the disk yet."""
+    with old.pages.open_for_writing() as file:
+        file.truncate(old.pages.length)
+        os.fsync(file.fileno())
 
 
 def _copy_state(path: Path, old: OldStore) -> None:

@@ -108,6 +108,8 @@ class LegacyMoves:
         """A move must not make the store full, not even where a snapshot of the file system keeps what is punched."""
         room = self._room
         room.update()
-        if not space.can_punch:
-            return room.fits(self._table.legacy_bytes())
-        return room.figures.used + 2 * moves.MOVE_BYTES <= RESUME_SHARE * room.figures.capacity
+        rest, portions = self._table.legacy_bytes(), 2 * moves.MOVE_BYTES
+        if rest <= portions and rest + portions <= room.figures.free:  # the reserve takes it, and then the file goes
+            return True
+        needed = portions if space.can_punch else rest + portions
+        return room.figures.used + needed <= RESUME_SHARE * room.figures.capacity

@@ -6,7 +6,8 @@
     a leaf or branch of `batches`              the same holds for all keys that a search could look for in it
 
 Nothing is recorded. A page becomes a hole after all below it, so each start finds what is left by walking down from the
-root. A page is given up only if its keys and a CRC show that it is what its parent says; a damaged one stays.
+root. A page is given up only if its keys and a CRC show that it is what its parent says; a damaged one stays. Free
+pages have neither: their list must be in order, and with the trees' pages make up the file.
 """
 
 import logging
@@ -200,7 +201,7 @@ def punch_runs(pages: Pages, found: Iterable[Found]) -> None:
         if run[1]:
             by_height[height].add(run)
     if by_height:
-        with pages.path.open("r+b") as file:
+        with pages.open_for_writing() as file:
             for height in sorted(by_height):
                 for first, count in joined(sorted(by_height[height])):
                     holes.punch(file.fileno(), first * pages.page_bytes, count * pages.page_bytes)

@@ -5,13 +5,14 @@ LMDB 0.9's format for 64 bits (mdb.c: MDB_meta, MDB_db, MDB_page, MDB_node) is a
 spaces without duplicates and with keys in byte order. Whether a row is intact, its own CRC must tell.
 """
 
+import errno
 import os
 import struct
 import weakref
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from penstock.storage.errors import DamagedStoreError
 from penstock.storage.layout import damaged
@@ -109,6 +110,14 @@ class Pages:
         """Return what the file takes on the disk."""
         return os.fstat(self._descriptor).st_blocks * 512
 
+    def open_for_writing(self) -> BinaryIO:
+        """Open the same file once more. Raises OSError, also if another file has its name by now."""
+        file = self.path.open("r+b")
+        if not os.path.sameopenfile(file.fileno(), self._descriptor):
+            file.close()
+            raise OSError(errno.ESTALE, "the file was replaced", str(self.path))
+        return file
+
     # ---- rows
 
     def nodes(self, tree: Tree, first: bytes = b"") -> Iterator[Node]:
@@ -183,6 +192,12 @@ class Pages:
 
     def branch(self, number: int) -> Branch:
         """Return a page above the leaves."""
+        found = self._unordered_branch(number)
+        if found.keys != sorted(set(found.keys)):
+            raise self._bad(number)
+        return found
+
+    def _unordered_branch(self, number: int) -> Branch:
         page, positions = self._page(number, _BRANCH)
         keys, children = [], []
         for position in positions:
@@ -190,8 +205,6 @@ class Pages:
             keys.append(page[position + _NODE.size : position + _NODE.size + key_bytes])
             children.append(high << 32 | low)
         keys[0] = b""
-        if keys != sorted(set(keys)):
-            raise self._bad(number)
         return Branch(keys, children)
 
     def _cached_branch(self, number: int) -> Branch:
@@ -227,7 +240,7 @@ class Pages:
 
     def _free_lists(self) -> Iterator[memoryview]:
         """Each row of the tree of free pages has a count, and then so many page numbers, in falling order."""
-        for node in self.nodes(self._free):
+        for node in self._free_rows(self._free.root, self._free.height):
             value = self.value(node)
             if not value or len(value) % _NUMBER.size:
                 raise damaged(f"a list of free pages of {self.path} has {len(value)} bytes")
@@ -238,6 +251,14 @@ class Pages:
             if listed:
                 self._check_run(listed[-1], listed[0] - listed[-1] + 1)
             yield listed
+
+    def _free_rows(self, number: int, height: int) -> Iterator[Node]:
+        """Their keys are numbers of commits as the machine has them, which are not in byte order."""
+        if height == 1:
+            yield from self.leaf(number)
+        elif height:
+            for child in self._unordered_branch(number).children:
+                yield from self._free_rows(child, height - 1)
 
     def _check_run(self, first: int, count: int) -> None:
         if first < _META_PAGES or (first + count) * self.page_bytes > self.length:
