@@ -27,7 +27,7 @@ from penstock.storage.journal import SALT_BYTES, Cursor
 from penstock.storage.layout import DATABASES, FORMAT_VERSION, LOCAL, damaged
 from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.legacy_space import STEP_RUNS, punch_runs
-from penstock.storage.meta_pages import NEW_FILE
+from penstock.storage.meta_pages import NEW_FILE, renumber
 from penstock.storage.migration import OldStore
 from penstock.storage.rows import STRUCTURE_ERRORS, Rows
 from penstock.storage.segment_files import sync_directory
@@ -118,8 +118,11 @@ def _is_unused(entry: Path) -> bool:
     return entry.name in (UNFINISHED, f"{UNFINISHED}-lock")
 
 
-def migrate(path: Path, old: OldStore) -> None:
+def migrate(path: Path, old: OldStore, commit: int) -> None:
     """Make a state store from the store of format 3 to 5 in DATA_FILE, which becomes the legacy file.
+
+    Its commits are numbered on from `commit`, the old store's last one. Former versions compare that number with the
+    lock file before they look at the format, and must not take the state store for an old copy.
 
     Raises DamagedStoreError, StorageError. The old store is then as good as before.
     """
@@ -131,6 +134,9 @@ def migrate(path: Path, old: OldStore) -> None:
     began = time.monotonic()
     try:
         _prepare_migration(path, old)
+        renumber(path / UNFINISHED, commit)
+        with (path / UNFINISHED).open("r+b") as file:
+            os.fsync(file.fileno())
         _finish_writing(old)
         (path / DATA_FILE).rename(path / LEGACY_FILE)
         sync_directory(path)

@@ -59,7 +59,7 @@ MAP_BYTES = 1 << 30
 SMALLEST_JOURNAL_BYTES = 64 * 1024
 _META_BYTES = 2 * 4096
 _IDENTITY = (b"format", b"cluster_id", b"node_id", b"store_id")
-_LEGACY_NOTE, _STATE_NOTE, _JOURNAL_NOTE = range(3)  # slots in the lock file
+_STATE_NOTE, _JOURNAL_NOTE = range(2)  # slots in the lock file
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,9 +144,9 @@ class Environment:
             raise
         if old.format in FORMATS:
             if commit is not None:
-                check_commit_number(file, self._lock, commit, _LEGACY_NOTE)
+                check_commit_number(file, self._lock, commit, _STATE_NOTE)
             check_identity(self, old.identity(), cluster_id, node_id)
-            migrate(self.path, old)
+            migrate(self.path, old, max(old.pages.commit, noted_commit(self._lock, _STATE_NOTE)))
 
     def _open_state(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
         """Open and check DATA_FILE."""

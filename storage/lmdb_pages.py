@@ -83,7 +83,8 @@ class Pages:
         first = self._meta(0)
         second = self._meta(_META.unpack(first)[2])
         meta = second if _META.unpack(second)[-1] > _META.unpack(first)[-1] else first
-        _, _, page_bytes, last_page, _ = _META.unpack(meta)
+        _, _, page_bytes, last_page, commit = _META.unpack(meta)
+        self.commit: int = commit
         self.page_bytes: int = page_bytes
         self.length: int = (last_page + 1) * page_bytes
         """Of the file up to its last page."""

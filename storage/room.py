@@ -137,10 +137,6 @@ class Room:
         limits = {options.map_bytes: "raise store_map_bytes", options.limit_bytes: "raise store_bytes", 0: ""}
         return f"delete or trim topics, or {limits.get(self._capacity) or 'add disk space'}"
 
-    def fits(self, size_bytes: int) -> bool:
-        """Whether so much more would leave the store far from being nearly full."""
-        return self._needed + size_bytes < (self._watermark - CALM_BELOW) * self._capacity
-
     def take_growth(self, size_bytes: int) -> bool:
         """Whether so much may be written to a segment. If not, nothing may until the space is measured again."""
         fits = size_bytes <= self.growth

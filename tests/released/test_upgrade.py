@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import sys
+import zlib
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from penstock.client import Admin
-from penstock.client.local.cluster import PENSTOCKD, DevCluster
+from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
@@ -79,8 +80,8 @@ async def compare(cluster: DevCluster, topic: str, told: dict[str, Any]) -> None
     assert read == {(place.partition, offset): value for place, rows in found.items() for offset, value in rows}
 
 
-async def restart(cluster: DevCluster, admin: Admin, node_id: int, program: Sequence[str]) -> None:
-    """Stop the node as the documentation says, and start it with this program."""
+async def stop(cluster: DevCluster, admin: Admin, node_id: int) -> None:
+    """Stop the node as the documentation says."""
     await healthy(cluster)
 
     async def may_stop() -> bool:
@@ -88,9 +89,35 @@ async def restart(cluster: DevCluster, admin: Admin, node_id: int, program: Sequ
 
     await until(may_stop)
     assert await asyncio.to_thread(cluster.stop, [node_id], STOP_S) == []
+
+
+async def start(cluster: DevCluster, node_id: int, program: Sequence[str]) -> None:
     cluster.program = program
     cluster.start([node_id])
     await asyncio.to_thread(cluster.wait_serving)
+
+
+async def upgrade(cluster: DevCluster, admin: Admin, node_id: int) -> None:
+    await stop(cluster, admin, node_id)
+    await start(cluster, node_id, PENSTOCKD)
+
+
+async def go_back(cluster: DevCluster, admin: Admin, node_id: int, former: Sequence[str]) -> None:
+    """The former version refuses the migrated store, and copies everything to an empty disk."""
+    await stop(cluster, admin, node_id)
+    store = cluster.data_dir(node_id) / "store"
+    before = await asyncio.to_thread(digests, store)
+    with pytest.raises(DevClusterError, match=r"has format 6, .* only up to \d; start it with the version that wrote"):
+        await start(cluster, node_id, former)
+    assert await asyncio.to_thread(digests, store) == before
+    await asyncio.to_thread(cluster.replace_disk, node_id)
+    await start(cluster, node_id, former)
+
+
+def digests(store: Path) -> dict[Path, int]:
+    """Leaves out LMDB's table of readers, which each process starts anew."""
+    files = (file for file in store.rglob("*") if file.is_file() and file.name != "lock.mdb")
+    return {file: zlib.crc32(file.read_bytes()) for file in files}
 
 
 @pytest.mark.long
@@ -118,13 +145,13 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
 
             await work()
             for node_id in (1, 2):
-                await restart(cluster, admin, node_id, PENSTOCKD)
+                await upgrade(cluster, admin, node_id)
                 await work()
-            await restart(cluster, admin, 2, former)  # the way back is open while one node has the former version
+            await go_back(cluster, admin, 2, former)  # possible while one node has the former version
             await work()
             assert not await has_uuid()
             for node_id in (2, 3):
-                await restart(cluster, admin, node_id, PENSTOCKD)
+                await upgrade(cluster, admin, node_id)
                 await work()
             await until(has_uuid)
             await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")

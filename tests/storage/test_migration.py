@@ -34,6 +34,7 @@ from penstock.storage.errors import ForeignStoreError
 from penstock.storage.legacy import BATCHES, LEGACY_FILE
 from penstock.storage.legacy_moves import LegacyMoves
 from penstock.storage.lmdb_pages import Pages
+from penstock.storage.meta_pages import DamagedMetaPagesError, check_commit_number, note_commit, read_meta_page
 from tests.storage.old_format import turn_old
 from tests.storage.support import (
     SimulatedCrash,
@@ -163,6 +164,17 @@ def test_the_store_of_another_node_is_not_migrated(old: Path) -> None:
     with pytest.raises(ForeignStoreError):
         Store.open(old, node_id=2)
     assert files(old) == before
+
+
+def test_to_a_former_version_the_state_store_is_newer_and_the_legacy_file_is_outdated(old: Path) -> None:
+    """It makes this check before it reads the format."""
+    with (old / "penstock.lock").open("r+b") as lock:
+        note_commit(lock.fileno(), read_meta_page(old / "data.mdb").commit)
+        with opened(old) as store:
+            check_commit_number(old, lock.fileno(), read_meta_page(old / "data.mdb").commit)
+            new_log(store, 4)
+        with pytest.raises(DamagedMetaPagesError):
+            check_commit_number(old, lock.fileno(), read_meta_page(old / LEGACY_FILE).commit)
 
 
 @pytest.mark.parametrize("lost", ["data.mdb", LEGACY_FILE])
