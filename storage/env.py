@@ -121,6 +121,7 @@ class Environment:
         self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
         self._migrate(cluster_id, node_id)
         self._open_state(closing, cluster_id, node_id)
+        sync_directory(self.path)  # whoever gave the state store its name may have ended before this sync
         self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in DATABASES}
         self._fit_map()
         self._open_legacy()
@@ -175,7 +176,6 @@ class Environment:
         with self.begin() as txn:
             row = txn.get(b"legacy", db=self.db["store"])
             length = None if row is None else U64.unpack(unseal(b"legacy", row))[0]
-        sync_directory(self.path)  # after a crash, a power loss could still undo the migration
         if length is None:
             self._unneeded_bytes = max(1, file.stat().st_blocks * 512)
             return
