@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.cluster import World, run
+from penstock.node.partitions.cleanup import cleaner
+from tests.simulation.cluster import World, cleaning, run
 from tests.simulation.cluster.mutants import MUTANTS, Mutant, caught
 from tests.simulation.cluster.plan import options_of
 
@@ -71,12 +72,22 @@ def _hashes(seeds: Iterable[int], hash_seed: str) -> dict[int, int]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("durability", ["commit", "interval", "os"])
-def test_the_real_store_makes_the_same_world(durability: str) -> None:
+def test_the_real_store_makes_the_same_world(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every answer of the store in memory is the real one's, or the traces would part."""
+    # Retention counts a whole block as one batch, so it must not meet its limit of batches.
+    monkeypatch.setattr(cleaning, "SMALL", [limit for limit in cleaning.SMALL if limit[0] is not cleaner])
     for seed in range(2):
-        options = dataclasses.replace(options_of(seed), durability=durability)
-        assert run(seed, store="lmdb", options=options) == run(seed, store="memory", options=options)
+        options = dataclasses.replace(options_of(seed), durability="commit")
+        result = run(seed, store="lmdb", options=options)
+        assert result.failure is None
+        assert result == run(seed, store="memory", options=options)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("seed", "durability"), [(500, "interval"), (501, "os")])
+def test_worlds_on_the_real_store(seed: int, durability: str) -> None:
+    options = dataclasses.replace(options_of(seed), durability=durability, single_copies=False)
+    assert run(seed, store="lmdb", options=options).failure is None
 
 
 @pytest.mark.long

@@ -1,23 +1,24 @@
 """Worlds of the store alone: they keep its rules, can be repeated, and show its deliberate bugs."""
 
-from collections import Counter
-
 import pytest
 
 from tests.simulation import store
 from tests.simulation.store import mutants
+from tests.simulation.store.plan import THEMES
 
 QUICK = ("acknowledged unsynced",)
 """Mutants that many worlds show. `make mutants WORLD=store` has all."""
 
 
 def test_a_store_recovers_all_that_was_acknowledged():
-    facts = Counter()
-    for seed in range(6):
+    missing = {"torn journal", "recoveries that ended", "migrations that ended", "lost unlinks", "segments at rest"}
+    for seed in range(40):
         result = store.run(seed)
         assert result.failure is None, f"replay: make replay WORLD=store SEED={seed}"
-        facts.update(result.facts)
-    assert all(facts[what] for what in ("torn journal", "recoveries that ended", "segments at rest")), facts
+        missing -= result.facts.keys()
+        if not missing and seed >= len(THEMES):
+            break
+    assert not missing
 
 
 @pytest.mark.long

@@ -27,6 +27,7 @@ from tests.simulation.cluster.strangers import ReassigningNetwork, Strangers
 from tests.simulation.cluster.workload import Workload
 from tests.simulation.kernel.network import Weather
 from tests.simulation.kernel.scheduler import START, Scheduler
+from tests.simulation.store.plan import in_small
 
 STORE_VARIABLE = "SIMULATION_STORE"
 TMPFS = Path("/dev/shm")
@@ -293,7 +294,10 @@ def run(
     """Run a seed's world. `store`: "memory" or "lmdb"; by default what STORE_VARIABLE says in the environment."""
     if (store or os.environ.get(STORE_VARIABLE, "memory")) == "memory":
         return World(seed, plan, options=options, record=record).run()
-    with tempfile.TemporaryDirectory(prefix="penstock-world-", dir=TMPFS if TMPFS.is_dir() else None) as folder:
+    with (
+        tempfile.TemporaryDirectory(prefix="penstock-world-", dir=TMPFS if TMPFS.is_dir() else None) as folder,
+        in_small(random.Random(f"{seed} store limits")),
+    ):
         return World(seed, plan, options=options, record=record, folder=Path(folder)).run()
 
 

@@ -8,17 +8,20 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.storage import store
+from penstock.storage import directory, env, store
 from penstock.storage.block_rows import BlockRows
 from penstock.storage.checkpoints import Checkpoints
 from penstock.storage.commit import Committer
+from penstock.storage.env import Environment
 from penstock.storage.journal import Journal
 from penstock.storage.journal_file import JournalFile
+from penstock.storage.legacy_moves import LegacyMoves
 from penstock.storage.segment_files import SegmentFiles
 from penstock.storage.snapshots import LiveSnapshots
 from penstock.storage.state_transaction import StateTransaction
 from penstock.storage.store import Store
 from penstock.storage.write_group import WriteGroup
+from tests.simulation.store.plan import theme_of
 from tests.simulation.store.world import run
 
 
@@ -26,11 +29,12 @@ from tests.simulation.store.world import run
 class Mutant:
     """A change to the source of one function."""
 
-    number: int  # of the rule
+    number: int | str  # of the rule, or the step that has none
     name: str
     what: str
-    change: tuple[Any, str, str, str]  # where its callers look for the function, its name, a piece of it, a substitute
-    budget: int = 1_000
+    change: tuple[Any, ...]  # where its callers look for the function, its name; pieces of it, each with a substitute
+    theme: str | None = None  # only worlds of this one are tried
+    budget: int = 2_000
 
     @property
     def rule(self) -> str:
@@ -38,11 +42,13 @@ class Mutant:
 
     def apply(self) -> AbstractContextManager[object]:
         """While this lasts the rule is broken."""
-        owner, name, text, substitute = self.change
+        owner, name, *pieces = self.change
         function, scope = getattr(owner, name), {}
         source = textwrap.dedent(inspect.getsource(function))
-        assert text in source, f"{function.__qualname__} does not have {text!r}"
-        exec(source.replace(text, substitute), function.__globals__, scope)
+        for text, substitute in zip(pieces[::2], pieces[1::2], strict=True):
+            assert text in source, f"{function.__qualname__} does not have {text!r}"
+            source = source.replace(text, substitute)
+        exec(source, function.__globals__, scope)
         return mock.patch.object(owner, name, scope[name])
 
 
@@ -50,7 +56,7 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
     """Return the first of these seeds whose world violates a rule. A mere exception does not count."""
     with mutant.apply():
         for seed in seeds:
-            failure = run(seed).failure
+            failure = run(seed).failure if mutant.theme in (None, theme_of(seed)) else None
             if failure is not None and not failure.startswith("Traceback"):
                 return seed
     return None
@@ -68,12 +74,14 @@ MUTANTS = [
         "visible unsynced",
         "readers see a group before it is synced",
         (Committer, "_perform", "self.sync()", "store.replace(group._logs); self.sync()"),
+        "faults",
     ),
     Mutant(
         1,
         "recovered unsynced",
         "a start serves groups that the last process did not sync",
         (Journal, "recover", "self.sync()", "self.synced = self._previous"),
+        "faults",
     ),
     Mutant(
         2,
@@ -86,6 +94,30 @@ MUTANTS = [
         "folder unsynced",
         "the state store names a file whose name is not synced",
         (SegmentFiles, "append", "sync_directory(self.path)", "pass"),
+    ),
+    Mutant(
+        2,
+        "state unsynced",
+        "commits of the state store are not synced",
+        (env, "_open", "writemap=False", "writemap=False, sync=False"),
+    ),
+    Mutant(
+        2,
+        "freed before the commit",
+        "groups are freed before the commit that makes them needless, which may fail",
+        (
+            StateTransaction,
+            "commit",
+            "with store.snapshots.pub",
+            "store.journal.release(cursor)\n    with store.snapshots.pub",
+        ),
+        "faults",
+    ),
+    Mutant(
+        2,
+        "segment length unsynced",
+        "the state store names a length of a file that is not synced",
+        (SegmentFiles, "_append", "os.fdatasync(descriptor)", "pass"),
     ),
     Mutant(
         2,
@@ -110,6 +142,7 @@ MUTANTS = [
         "numbers given twice",
         "after a recovery, groups get numbers that rows of logs name already",
         (Journal, "recover", "max(self._previous, cursor.last)", "self._previous"),
+        "faults",
     ),
     Mutant(
         4,
@@ -122,48 +155,69 @@ MUTANTS = [
         "late checkpoint counts",
         "a checkpoint is committed although its log was written to the state store meanwhile",
         (Checkpoints, "_is_valid", "store.memtables.get(data) is not running.memtable", "False"),
+        "races",
     ),
     Mutant(
         4,
         "late move counts",
         "blocks are moved although they were cut, trimmed or compacted meanwhile",
         (Checkpoints, "_is_valid", "body == pack_block(block)", "True"),
+        "races",
     ),
     Mutant(
         4,
         "expired producer replayed",
         "a producer is forgotten in the state store, and stays in the journal",
         (WriteGroup, "_expire_producers", "self._to_state_store(local)", "pass"),
+        "faults",
     ),
     Mutant(
         5,
         "torn group replayed",
         "the CRC of a group is not checked",
         (Journal, "_read", "content, position + SALT_BYTES)[0] !=", "content, position + SALT_BYTES)[0] == -1 -"),
+        "faults",
     ),
     Mutant(
         5,
         "foreign group replayed",
         "the salt of a group is not checked",
         (Journal, "_read", "not content.startswith(self._salt, position)", "False"),
+        "damage",
     ),
     Mutant(
         5,
         "strays stay",
         "a group behind a torn one is left, and later passes for a successor",
         (Journal, "recover", "self._file.write(position, bytes(ALIGN))", "pass"),
+        "faults",
     ),
     Mutant(
         5,
         "damage taken for the end",
         "later groups do not show that a missing one was synced",
         (Journal, "recover", ", *witnesses)", ")"),
+        "damage",
     ),
     Mutant(
         5,
         "note ignored",
         "a damaged last group is cut although the lock file says that it was synced",
         (Journal, "recover", "max(noted, ", "max(0, "),
+        "damage",
+    ),
+    Mutant(
+        5,
+        "group noted before its sync",
+        "the lock file says that a group is synced before it is",
+        (Committer, "sync", "journal.sync()", "self._store.environment.note_synced(journal.last); journal.sync()"),
+        "faults",
+    ),
+    Mutant(
+        5,
+        "commit noted too soon",
+        "the lock file names a commit of the state store that is yet to come",
+        (Environment, "after_commit", "self.commit_number()", "self.commit_number() + 1"),
     ),
     Mutant(
         6,
@@ -178,30 +232,56 @@ MUTANTS = [
                 "[store.environment.segments.remove(key[1]) for key, r in self.blocks.changed.items() if not r.live]"
             ),
         ),
+        "faults",
     ),
     Mutant(
         6,
         "unnamed files stay",
         "a start leaves the files that are not named",
         (Store, "__init__", "for segment in unnamed]", "for segment in ()]"),
+        "faults",
     ),
     Mutant(
         6,
         "short file accepted",
         "a start does not look at the lengths of segments",
         (store, "check_files", "length < needed", "False"),
+        "damage",
     ),
     Mutant(
         6,
         "removed file is damage",
         "a reader whose segment was removed meanwhile does not begin again",
         (LiveSnapshots, "check_gone", "is not None", "is None"),
+        "races",
+    ),
+    Mutant(
+        6,
+        "holes in named batches",
+        "the legacy file loses batches that the state store still names",
+        (LegacyMoves, "_step", "blocks_in(rows, data, LEGACY)", "list(blocks_in(rows, data, LEGACY))[1:]"),
+        "migration",
+    ),
+    Mutant(
+        6,
+        "legacy file unlinked while named",
+        "the legacy file is removed while one log has batches in it",
+        (Checkpoints, "remove_files", "not table.legacy", "len(table.legacy) < 2"),
+        "migration",
+    ),
+    Mutant(
+        6,
+        "hole is damage",
+        "a reader whose batch became a hole meanwhile does not begin again",
+        (LiveSnapshots, "check_gone", "isinstance(error, UnreadableBatchError)", "False"),
+        "migration",
     ),
     Mutant(
         7,
         "appended to after a dropped move",
         "a segment is used again that has rows beyond its noted end",
         (Checkpoints, "_target", "self._targets.pop(", "self._targets.get("),
+        "races",
     ),
     Mutant(
         7,
@@ -210,16 +290,25 @@ MUTANTS = [
         (BlockRows, "note_deleted", "due_ms < found.due_ms", "False"),
     ),
     Mutant(
+        7,
+        "trimmed while rewritten",
+        "records that are trimmed while their segment is rewritten stay",
+        (Checkpoints, "_apply", "first > move.row.state.first_offset", "False"),
+        "races",
+    ),
+    Mutant(
         8,
         "unwritten cache replayed",
         "after a failed sync, a start builds on groups that only the cache has",
         (JournalFile, "read", "os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)", "pass"),
+        "faults",
     ),
     Mutant(
         8,
         "failed sync ignored",
         "the process goes on after a failed sync of the journal",
         (JournalFile, "sync", "raise CommitFailedError(", "return  # "),
+        "faults",
     ),
     Mutant(
         8,
@@ -244,5 +333,57 @@ MUTANTS = [
         "readers wait for commits",
         "a reader waits while the state store is synced",
         (LiveSnapshots, "_begin", "(not unpublished or txn.id() < unpublished)", "not unpublished"),
+    ),
+    Mutant(
+        "format",
+        "format unsynced",
+        "formatting returns before the name of the state store is synced",
+        (store, "format_directory", "sync_directory(path)", "pass"),
+    ),
+    Mutant(
+        "format",
+        "new state unsynced",
+        "a new state store gets its name before it is synced",
+        (directory, "_write_state", "environment.sync(True)", "pass", "**options)", "sync=False, **options)"),
+    ),
+    Mutant(
+        "format",
+        "new files unsynced",
+        "the state store gets its name before those of journal and segments are synced",
+        (directory, "_prepare", "sync_directory(path)", "pass"),
+    ),
+    Mutant(
+        "format",
+        "unsynced name used",
+        "a start builds on a state store whose name a process did not live to sync",
+        (Environment, "_open", "sync_directory(self.path)", "pass"),
+    ),
+    Mutant(
+        "migration",
+        "old store unsynced",
+        "the old store becomes the legacy file before it is synced",
+        (env, "migrate", "os.fsync(file.fileno())", "pass"),
+        "migration",
+    ),
+    Mutant(
+        "migration",
+        "renames unordered",
+        "the new state store may take the name before the old store has another",
+        (env, "migrate", "LEGACY_FILE)\n        sync_directory(path)", "LEGACY_FILE)"),
+        "migration",
+    ),
+    Mutant(
+        "migration",
+        "not undone",
+        "a start after half a migration does not give the old store its name back",
+        (env, "lock_directory", "_undo_migration(path)", "pass"),
+        "migration",
+    ),
+    Mutant(
+        "migration",
+        "undoing unsynced",
+        "a migration begins again before the old store has its name back durably",
+        (directory, "_undo_migration", "sync_directory(path)", "pass"),
+        "migration",
     ),
 ]

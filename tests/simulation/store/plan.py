@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.storage import blocks, checkpoints, commit, env, journal, moves, segment_table
+from penstock.storage import blocks, checkpoints, commit, env, journal, legacy_space, moves, segment_table
 from tests.simulation.store import drawing
 
 KINDS = {
@@ -23,10 +23,19 @@ KINDS = {
     "fill": 0.7,
     "free": 4,
     "damage": 1,
+    "migrate": 0.7,
     "observe": 0.3,
     "rest": 0.5,
 }
 """Each is a method of the world."""
+THEMES: dict[str, dict[str, float]] = {
+    "plain": {},
+    "faults": {"arm": 30, "power": 6},
+    "migration": {"migrate": 10, "read": 20},
+    "damage": {"damage": 10},
+    "races": {"read": 30, "wait": 15, "sweep": 60},
+}
+"""Other weights. Seeds take turns at them."""
 WRITES = drawing.WEIGHTS | {"create": 4, "drop": 0.4, "expire": 2, "append": 50, "truncate": 3, "reset": 0.6}
 
 
@@ -38,10 +47,15 @@ class Action:
     seed: int
 
 
+def theme_of(seed: int) -> str:
+    return list(THEMES)[seed % len(THEMES)]
+
+
 def plan_of(seed: int) -> tuple[Action, ...]:
     rng = random.Random(f"{seed} store plan")
-    weights = [weight * rng.choice((0.2, 1, 1, 2)) if kind != "write" else weight for kind, weight in KINDS.items()]
-    kinds = rng.choices(tuple(KINDS), weights, k=rng.choice((50, 100, 160)))
+    weights = {kind: weight * rng.choice((0.2, 1, 1, 2)) for kind, weight in KINDS.items()} | {"write": KINDS["write"]}
+    weights |= THEMES[theme_of(seed)]
+    kinds = rng.choices(tuple(weights), tuple(weights.values()), k=rng.choice((40, 80, 120)))
     return tuple(Action(kind, rng.getrandbits(32)) for kind in kinds)
 
 
@@ -64,6 +78,7 @@ def in_small(rng: random.Random) -> Iterator[None]:
         (checkpoints, "MAX_BATCHES", rng.choice((8, 1_000))),
         (checkpoints, "CHECKPOINT_LOGS", rng.choice((1, 2, 128))),
         (checkpoints, "SEGMENT_BYTES", rng.choice(((1, 1), (40_000, 200_000), (1 << 20, 1 << 20)))),
+        (legacy_space, "STEP_RUNS", rng.choice((8, 1_024))),
         (commit, "SWEEP_ROWS", rng.choice((2, 3, 512))),
         (env, "SMALLEST_JOURNAL_BYTES", 2 * journal.ALIGN),
         (journal, "GROWTH_BYTES", rng.choice(((journal.ALIGN, 2 * journal.ALIGN), journal.GROWTH_BYTES))),

@@ -10,7 +10,7 @@ from penstock.protocol.markers import marker
 from penstock.storage import Append, CommitFailedError, Committer, Flush, LogBatch, MoveStart, Store
 from penstock.storage.block_rows import AT_LATEST_MS
 from tests.simulation.store.jobs import Jobs
-from tests.simulation.store.volume import Volume
+from tests.simulation.store.volume import Ended, Volume
 from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits
 
 
@@ -56,6 +56,27 @@ def test_a_start_after_a_failed_sync_builds_only_on_what_the_disk_has(tmp_path):
         volume.lose_power()
         with contextlib.closing(Store.open(path, options(ballast_bytes=0))) as store:
             assert store.log(key(1)).state == log.state
+
+
+def test_a_store_stays_whose_formatting_was_killed_before_its_last_sync(tmp_path):
+    for seed in range(6):
+        volume = Volume(tmp_path / str(seed), random.Random(seed))
+        volume.path.mkdir()
+        with contextlib.ExitStack() as stack:
+            stack.callback(volume.unmount)
+            while not (volume.path / "data.mdb").exists():
+                volume.unmount()
+                volume.mount()
+                volume.arm("crash", "rename", 0)
+                with pytest.raises(Ended):
+                    Store.format(volume.path, cluster_id="cluster", node_id=1)
+            volume.unmount()
+            volume.mount()
+            store = stack.enter_context(contextlib.closing(Store.open(volume.path, options(ballast_bytes=0))))
+            append(store, new_log(store), batch(0))
+        volume.lose_power()
+        with contextlib.closing(Store.open(volume.path, options(ballast_bytes=0))) as store:
+            assert store.log(key(1)).state.log_end_offset == 1
 
 
 def test_a_checkpoint_does_not_change_which_batches_are_aborted(tmp_path):

@@ -6,8 +6,12 @@ and `lmdb` that change its files go through it. So all of the store's code runs,
     what                   is durable                  until then, a power loss leaves
     a written sector       after its file's sync       any content that it has had since, whatever the others have
     a file's length        after its file's sync       any length that it has had since
-    a name, an unlink      after the folder's sync     any file that has had the name since, or none
-    a commit of LMDB       when it returns             all of it or nothing
+    a hole                 after its file's sync       each of its blocks as it was, or as zeros
+    a change of a name     after the folder's sync     any subset of these changes (`names`)
+    a commit of LMDB       when it returns             all of it; or any sectors of its pages, without its meta page
+
+LMDB writes from C, so its own calls are not seen: that it syncs its pages before it writes the meta page, and that this
+write is atomic, is taken on trust. Commits of an environment that was opened without syncs may be lost.
 
 A sync that fails may leave sectors in the cache that are never written, as Linux does. A process that ends loses
 nothing. Each of these calls is a step, before or after which something can happen (`arm`).
@@ -26,15 +30,26 @@ from unittest import mock
 
 import lmdb
 
-from penstock.storage.directory import DATA_FILE, SEGMENTS
+from penstock.storage import holes
+from penstock.storage.directory import DATA_FILE, SEGMENTS, UNFINISHED
+from penstock.storage.meta_pages import read_meta_page
+from tests.simulation.store.names import Names
 
 SECTOR = 512
 SIZE_BYTES = 1 << 40
-STEPS = ("write journal", "sync journal", "grow", "commit state", "create", "commit segment", "sync folder", "unlink")
+BLOCK = 4096
+STEPS = (
+    *("write journal", "sync journal", "grow", "commit state"),
+    *("create", "commit segment", "sync segments", "unlink", "punch"),
+)
+"""Those of a store that is open."""
 ENDS = ("crash", "power")
-_HOOKED = ("open", "pwrite", "fsync", "fdatasync", "posix_fallocate", "posix_fadvise", "unlink", "statvfs")
+_HOOKED = (
+    *("open", "pwrite", "fsync", "fdatasync", "posix_fallocate", "posix_fadvise", "truncate", "ftruncate"),
+    *("mkdir", "rename", "replace", "unlink", "statvfs"),
+)
 _os = {name: getattr(os, name) for name in _HOOKED}
-_open_lmdb = lmdb.open
+_open_lmdb, _punch = lmdb.open, holes.punch
 
 
 class Ended(BaseException):
@@ -69,13 +84,16 @@ class Volume:
         """The step that the disk has failed, since the volume was mounted."""
         self.failed_when_full = False
         """Then the store cannot tell a failure from a lack of space."""
+        self.can_punch = True
+        self.unwritten: set[str] = set()
+        """Files that a former version has not synced. A power loss spares them until they are renamed."""
         self.facts: Counter[str] = Counter()
         self.on_step: Callable[[str], None] = lambda _: None
         self._prefix = f"{self.path}/"
         self._armed: tuple[str, str | None, int] | None = None
         self._unsynced: dict[str, _Unsynced] = {}
-        self._former: dict[str, list[bytes | None]] = {}  # what else a name may hold. None: there is no such file
-        self._uncommitted: dict[str, list[bytes]] = {}  # likewise, for commits of LMDB without a sync
+        self._names = Names(self.path)
+        self._uncommitted: dict[str, list[bytes]] = {}  # what else a file may hold: before commits without a sync
 
     def mount(self) -> None:
         """A process begins."""
@@ -84,6 +102,7 @@ class Volume:
             for name in _HOOKED:
                 Volume._hooks.enter_context(mock.patch.object(os, name, _hook(_os[name], f"_{name}")))
             Volume._hooks.enter_context(mock.patch.object(lmdb, "open", _hook(_open_lmdb, "_open_lmdb")))
+            Volume._hooks.enter_context(mock.patch.object(holes, "punch", _hook(_punch, "_punch")))
         Volume.mounted.append(self)
 
     def unmount(self) -> None:
@@ -106,23 +125,18 @@ class Volume:
     def lose_power(self) -> None:
         """Make of the files what a power loss may leave. The volume is not mounted."""
         for name, unsynced in self._unsynced.items():
-            self._tear(self.path / name, unsynced)
-        for versions in (self._uncommitted, self._former):
-            for name, former in versions.items():
-                if self.rng.random() < 0.7:
-                    self._put(self.path / name, self.rng.choice(former))
+            if unsynced != _Unsynced():
+                self._tear(self.path / name, unsynced)
+        for name, former in self._uncommitted.items():
+            if self.rng.random() < 0.7:
+                (self.path / name).write_bytes(self.rng.choice(former))
+        self._names.lose_power(self.rng, self.facts)
         self.settle()
 
     def settle(self) -> None:
         """All that the cache shows is durable."""
-        self._unsynced, self._former, self._uncommitted = {}, {}, {}
-
-    def _put(self, file: Path, content: bytes | None) -> None:
-        self.facts["lost names" if content is None else "files that came back"] += 1
-        if content is None:
-            file.unlink(missing_ok=True)
-        else:
-            file.write_bytes(content)
+        self._unsynced, self._uncommitted = {}, {}
+        self._names.settle()
 
     def _tear(self, file: Path, unsynced: _Unsynced) -> None:
         lost = self.rng.choice((0, 0.02, 0.2, 0.5, 1))
@@ -134,20 +148,30 @@ class Volume:
                 data.write(content)
             is_shorter = unsynced.lengths and self.rng.random() < lost
             data.truncate(self.rng.choice(unsynced.lengths) if is_shorter else length)
-        self.facts[f"torn {file.name}"] += bool(sectors)
+        self.facts[f"torn {'unlinked files' if file.name.isdigit() else file.name}"] += bool(sectors)
 
     # ---- steps
 
-    def step(self, step: str, act: Callable[[], Any], *, fails: Callable[[], Exception] | None = None) -> Any:
-        """Do something to the disk, unless what is armed comes between. `fails`: gives the error of a failure."""
+    def step(
+        self,
+        step: str,
+        act: Callable[[], Any],
+        *,
+        fails: Callable[[], Exception] | None = None,
+        half: Callable[[], Any] | None = None,
+    ) -> Any:
+        """Do something to the disk, unless what is armed comes between.
+
+        `fails`: gives the error of a failure. `half`: does the part of it in which the process may end too.
+        """
         if self.ended:
             raise Ended
         self.on_step(step)
         event = self._event(step)
         if event in ENDS:
-            if self.rng.random() < 0.5:
+            if done := self.rng.choice((None, act, half) if half else (None, act)):
                 with contextlib.suppress(OSError, lmdb.Error):
-                    act()
+                    done()
             self.ended = event
             raise Ended
         if event == "fail" and fails is not None:
@@ -184,15 +208,64 @@ class Volume:
     # ---- in the place of the functions of `os`; `name` is the file's within the folder
 
     def _open(self, name: str, path: Any, flags: int, *arguments: Any, **options: Any) -> int:
-        def create() -> int:
-            self._allocate()
-            self._former.setdefault(name, []).append(None)
-            return _os["open"](path, flags, *arguments, **options)
+        def create() -> None:
+            if name.endswith((".mdb", UNFINISHED)):
+                self._allocate()
+            os.close(_os["open"](path, flags, *arguments, **options))
+            self._names.created(name)
 
-        if flags & os.O_CREAT and name.startswith(SEGMENTS) and not os.path.exists(path):
-            self.step("create", lambda: os.close(create()), fails=_io_error)
+        if flags & os.O_CREAT and not os.path.exists(path):
+            self.step("create", create, fails=_io_error)
             flags &= ~os.O_EXCL
         return _os["open"](path, flags & ~os.O_DIRECT, *arguments, **options)
+
+    def _mkdir(self, name: str, path: Any, *arguments: Any, **options: Any) -> None:
+        def create() -> None:
+            _os["mkdir"](path, *arguments, **options)
+            self._names.created(name)
+
+        self.step("create", create, fails=_io_error) if not os.path.exists(path) else create()
+
+    def _rename(self, name: str, _: Any, path: Any) -> None:
+        def rename() -> None:
+            if name in self.unwritten:
+                self.unwritten.remove(name)
+                self._uncommitted[name] = [b""]
+            target = os.fsdecode(path).removeprefix(self._prefix)
+            self._names.rename(name, target)
+            self._follow(name, target)
+
+        self.step("rename", rename, fails=_io_error)
+
+    _replace = _rename
+
+    def _follow(self, name: str, target: str) -> None:
+        """What is not durable of a file goes with it."""
+        for known in (self._unsynced, self._uncommitted):
+            known.pop(target, None)
+            if name in known:
+                known[target] = known.pop(name)
+
+    def _truncate(self, name: str, file: Any, length: int) -> None:
+        def resize() -> None:
+            self._unsynced.setdefault(name, _Unsynced()).lengths.append(os.stat(file).st_size)
+            _os["truncate"](file, length)
+
+        self.step("resize", resize)
+
+    _ftruncate = _truncate
+
+    def _punch(self, name: str, descriptor: int, position: int, size: int) -> None:
+        def punch() -> None:
+            sectors = self._unsynced.setdefault(name, _Unsynced()).sectors
+            for at in range(position, position + size, BLOCK):
+                sectors.setdefault(at, []).append(os.pread(descriptor, BLOCK, at))
+            _punch(descriptor, position, size)
+
+        if not self.can_punch:
+            raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
+        if position < os.fstat(descriptor).st_size:
+            self.step("punch", punch, fails=_io_error)
 
     def _pwrite(self, name: str, descriptor: int, data: Any, position: int) -> int:
         def write(size: int = len(data)) -> int:
@@ -215,8 +288,8 @@ class Volume:
             self.step("grow", grow, fails=_io_error)
 
     def _fsync(self, name: str, _: int) -> None:
-        if name == SEGMENTS:
-            self.step("sync folder", self._former.clear, fails=_io_error)
+        if name in ("", SEGMENTS):
+            self.step(f"sync {name or 'folder'}", lambda: self._names.sync(name), fails=_io_error)
         else:
             step = "sync segment" if name.startswith(SEGMENTS) else f"sync {name}"
             self.step(step, lambda: self.synced(name), fails=lambda: self._fail_sync(name))
@@ -225,6 +298,7 @@ class Volume:
 
     def synced(self, name: str) -> None:
         self._uncommitted.pop(name, None)
+        self.unwritten.discard(name)
         if name in self._unsynced:
             self._unsynced[name] = _Unsynced(stale=self._unsynced[name].stale)
 
@@ -244,13 +318,9 @@ class Volume:
                     file.write(content)
 
     def _unlink(self, name: str, path: Any, **options: Any) -> None:
-        def unlink() -> None:
-            content = Path(path).read_bytes()
-            self._former.setdefault(name, []).append(self.rng.choice([content, *self._uncommitted.pop(name, ())]))
-            self._unsynced.pop(name, None)
+        if not os.path.exists(path):
             _os["unlink"](path, **options)
-
-        self.step("unlink", unlink)
+        self.step("unlink", lambda: self._follow(name, self._names.unlink(name)))
 
     def _statvfs(self, *_: object) -> os.statvfs_result:
         blocks = SIZE_BYTES // 4096
@@ -258,6 +328,8 @@ class Volume:
         return os.statvfs_result((4096, 4096, blocks, free, free, 0, 0, 0, 0, 255))
 
     def _open_lmdb(self, name: str, path: str, **options: Any) -> Any:
+        if name == UNFINISHED:
+            os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
         environment = _open_lmdb(path, **options | {"sync": False})
         if options.get("readonly"):
             return environment
@@ -273,6 +345,20 @@ class Volume:
         else:
             self._uncommitted.setdefault(name, []).append(content_of(self.path / name))
         txn.commit()
+
+    def begin_commit(self, name: str, txn: Any) -> None:
+        """Write the pages of a transaction of LMDB, and neither sync them nor write its meta page."""
+        file = self.path / name
+        before, length = content_of(file), file.stat().st_size
+        txn.commit()
+        after, meta_bytes = content_of(file), 2 * read_meta_page(file).page_bytes
+        with file.open("r+b") as data:
+            data.write(before[:meta_bytes])
+        unsynced = self._unsynced.setdefault(name, _Unsynced())
+        unsynced.lengths.append(length)
+        for at in range(meta_bytes, len(after), SECTOR):
+            if (old := before[at : at + SECTOR].ljust(SECTOR, b"\0")) != after[at : at + SECTOR]:
+                unsynced.sectors.setdefault(at, []).append(old)
 
 
 class _Environment:
@@ -297,8 +383,11 @@ class _Environment:
         txn = self._real.begin(write=write, **options)
         return _Transaction(txn, self._commit) if write else txn
 
+    def open_db(self, name: bytes, txn: "_Transaction | None" = None, **options: Any) -> Any:
+        return self._real.open_db(name, txn=txn and txn._real, **options)
+
     def sync(self, *_: object) -> None:
-        self._volume.step("sync segment", lambda: self._volume.synced(self._name), fails=_lmdb_error)
+        self._volume.step("sync LMDB", lambda: self._volume.synced(self._name), fails=_lmdb_error)
 
     def _commit(self, txn: Any) -> None:
         def commit() -> None:
@@ -310,8 +399,9 @@ class _Environment:
                 self._has_panicked = True
             return _lmdb_error()
 
+        step = {DATA_FILE: "commit state", UNFINISHED: "commit new state"}.get(self._name, "commit segment")
         try:
-            self._volume.step("commit state" if self._name == DATA_FILE else "commit segment", commit, fails=fails)
+            self._volume.step(step, commit, fails=fails, half=lambda: self._volume.begin_commit(self._name, txn))
         finally:
             txn.abort()
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest import mock
 
+from penstock.node.partitions.cleanup.retention import Retention, choose
 from penstock.storage import (
     ActIn,
     Append,
@@ -29,18 +30,23 @@ from penstock.storage import (
     ExpireProducers,
     Log,
     Outcome,
+    StorageError,
     Store,
     StoreFullError,
+    StoreIdentity,
     StoreOptions,
     checkpoints,
     compaction,
+    directory,
     write_group,
 )
 from penstock.storage.block_rows import AT_LATEST_MS, SOON_MS
-from penstock.storage.directory import SEGMENTS
+from penstock.storage.directory import DATA_FILE, SEGMENTS
 from penstock.storage.env import DURABILITIES
 from penstock.storage.integrity import check_integrity, row_counts
 from penstock.storage.journal import ALIGN
+from penstock.storage.legacy import LEGACY_FILE
+from penstock.storage.lmdb_pages import Pages
 from penstock.storage.room import RoomState
 from tests.simulation.store import damage
 from tests.simulation.store.damage import Damage
@@ -51,10 +57,13 @@ from tests.simulation.store.lmdb_disk import TMPFS, copy_of, format_store, open_
 from tests.simulation.store.observing import answer, observe
 from tests.simulation.store.plan import Action, in_small, plan_of, writes_of
 from tests.simulation.store.volume import ENDS, STEPS, Ended, Volume
+from tests.storage.old_format import turn_old
 
 MAX_SWEEPS = 1_000
 """A store that has more to do than this never comes to rest."""
 MAX_PRODUCERS = 100
+MIGRATION_STEPS = ((None, 16), (None, 16), ("rename", 2), ("rename", 2), ("create", 1), ("sync folder", 4))
+"""Sorts of steps, and how many of each a migration has."""
 _TAG = re.compile(rb"<at (\d+)>")
 
 
@@ -90,6 +99,7 @@ class World:
         self.lines: list[str] = []
         self.volume = Volume(path, rng)
         self.volume.on_step = self._on_step
+        self.volume.can_punch = rng.random() < 0.85
         self.jobs = Jobs()
         self._durability = rng.choice((*DURABILITIES, "commit"))
         self._has_threads = rng.random() < 0.85
@@ -97,7 +107,8 @@ class World:
         self._drawing = Drawing(rng)
         self._drawing.weights = writes_of(rng)
         self._drawing.sizes = rng.choice(((30,), (1, 30, 300), (1, 30, 30, 300, 3_000), (30, 300, 3_000, 20_000)))
-        self._expected = Expected(format_store(path, "simulated", 1, rng.randbytes(16)))
+        self._expected = Expected(StoreIdentity("simulated", 1, rng.randbytes(16)))
+        self._is_migrating = False
         self._now_ms = 0
         self._readers: list[_Reader] = []
         self._appended: dict[bytes, tuple[int, int]] = {}  # by the tag of a value: local id and last offset
@@ -112,6 +123,7 @@ class World:
     def run(self, plan: Sequence[Action]) -> None:
         self._trace(self._durability, "threads" if self._has_threads else "no threads")
         try:
+            self._format()
             self._start()
             self._commit([lambda _, key=key: CreateLog(key) for key in KEYS[: self.rng.randint(1, 3)]])
             for action in plan:
@@ -171,19 +183,46 @@ class World:
             self._store = None
         self.volume.unmount()
 
+    def _format(self) -> None:
+        """Format until there is a store."""
+        volume, rng = self.volume, self.rng
+        volume.path.mkdir()
+        while not (volume.path / DATA_FILE).exists():
+            volume.mount()
+            if rng.random() < 0.4:
+                volume.arm(rng.choice(ENDS), *rng.choice(((None, rng.randrange(9)), ("rename", 0))))
+            with contextlib.suppress(Ended):
+                format_store(volume.path, *self._expected.store.identity)
+            is_formatted = not volume.ended
+            self._end(volume.ended or rng.choice(ENDS))
+            if is_formatted:
+                return
+
+    def _arm_start(self) -> None:
+        volume, rng = self.volume, self.rng
+        if self._is_migrating and rng.random() < 0.75:
+            step, count = rng.choice(MIGRATION_STEPS)
+            volume.arm(rng.choice((*ENDS, *ENDS, "fail")), step, rng.randrange(count))
+        elif rng.random() < 0.25:
+            volume.arm(rng.choice((*ENDS, "power", "fail")), None, rng.randrange(6))
+
     def _start(self) -> None:
         """Start processes until one has recovered."""
-        volume, rng = self.volume, self.rng
+        volume = self.volume
         while self._store is None:
-            if rng.random() < 0.25:
-                volume.arm(rng.choice((*ENDS, "power", "fail")), None, rng.randrange(4))
+            self._arm_start()
             try:
                 self._open()
-            except (Ended, CommitFailedError):
-                if not volume.failed and not volume.ended:
-                    raise
-                volume.facts["recoveries that ended"] += 1
-                self._end(volume.ended or rng.choice(ENDS))
+            except DamagedStoreError:
+                raise
+            except (Ended, StorageError, OSError) as error:
+                lacks_room = self._is_migrating and volume.is_full
+                if not volume.failed and not volume.ended and not lacks_room:
+                    raise Violation(f"no start: {str(error).replace(str(volume.path), '')}") from error
+                volume.is_full &= not lacks_room
+                volume.facts["migrations that ended" if self._is_migrating else "recoveries that ended"] += 1
+                self._end(volume.ended or self.rng.choice(ENDS))
+        self._is_migrating = False
         volume.disarm()
         volume.facts["recoveries"] += 1
         self._expected.recovered(self.store)
@@ -238,10 +277,14 @@ class World:
         start = self.rng.choice((log.state.first_offset, self.rng.randint(0, log.state.log_end_offset)))
         time_ms, expected = self.rng.randint(300, 410), self._expected.store.log(log.key)
         assert expected is not None
+        end, kept = log.state.high_watermark, Retention(self.rng.choice((None, 0)), self.rng.choice((0, 500, 5_000)))
         asks: list[Callable[[Log], object]] = [
             lambda log: log.read_decided(start, EVERYTHING, EVERYTHING),
             lambda log: log.find_timestamp(time_ms, EVERYTHING, committed=True),
             lambda log: log.summaries(start, EVERYTHING, 1_000),
+            lambda log: log.look_at_oldest(
+                end, lambda size, found: choose(found, size, end, kept, time_ms), merged=True
+            ),
         ]
         ask = self.rng.choice(asks)
         result = self.jobs.submit(answer, lambda: ask(log))
@@ -306,6 +349,21 @@ class World:
         self.volume.settle()
         self._start()
 
+    def migrate(self) -> None:
+        """Put a store of format 5 with the same content in the store's place, and start."""
+        volume = self.volume
+        self.free()
+        volume.disarm()
+        self.sync()
+        self._close()
+        volume.settle()
+        store = open_store(volume.path, StoreOptions(reserve_bytes=0, ballast_bytes=0), lambda: self._now_ms)
+        turn_old(store, free_bytes=self.rng.choice((100, 30_000)))
+        volume.unwritten = set() if self._durability == "commit" else {DATA_FILE}
+        volume.is_full, self._is_migrating = self.rng.random() < 0.1, True
+        volume.facts["migrations"] += 1
+        self._start()
+
     def rest(self) -> None:
         """Let all work end, and a day pass. Then nothing is left of what was deleted."""
         self.volume.disarm()
@@ -313,12 +371,14 @@ class World:
         for _ in range(3):  # a trimmed log is stored, its segment is due, and so is the one that took its place
             self._now_ms += AT_LATEST_MS
             self._settle()
-        if self.volume.failed and not self.volume.failed_when_full:
+        if self.volume.failed not in (None, "punch") and not self.volume.failed_when_full:  # a hole is tried again
             raise Violation(f"goes on: the disk has failed at `{self.volume.failed}`")
         check_integrity(self.store)
         named, found = set(self.store.segments.files()), set(self.store.environment.segments.lengths())
         if named != found or self.store.garbage:
             raise Violation(f"left over: the files {sorted(found - named)}, the garbage {self.store.garbage}")
+        if (self.volume.path / LEGACY_FILE).exists():
+            raise Violation("left over: the legacy file")
         self._check_deleted()
 
     # ---- commits
@@ -450,13 +510,14 @@ def _surroundings(seed: int) -> Iterator[World]:
     with (
         tempfile.TemporaryDirectory(prefix="penstock-world-", dir=TMPFS) as folder,
         in_small(rng),
+        patch(directory.secrets, "token_bytes", rng.randbytes),
         patch(write_group, "EXPIRE_ROWS", rng.choice((1, 3, 512, 512))),
         patch(compaction, "MERGED_BATCHES", rng.choice((2, 6, compaction.MERGED_BATCHES))),
         patch(logging.getLogger("penstock.storage"), "propagate", new=False),
         patch(logging.getLogger("penstock.storage"), "handlers", [logging.NullHandler()]),
     ):
         world = World(seed, Path(folder) / "store")
-        with patch(checkpoints, "wait", world.jobs.wait):
+        with patch(checkpoints, "wait", world.jobs.wait), patch(Pages, "value", world.jobs.pausing(Pages.value)):
             yield world
 
 
