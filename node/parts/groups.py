@@ -14,6 +14,7 @@ from penstock.node.cluster.controller import ControllerClient
 from penstock.node.coordinators.group.coordinator import Coordinator, CoordinatorDependencies
 from penstock.node.coordinators.group.local_coordinators import LocalCoordinators
 from penstock.node.coordinators.group.membership.dependencies import MembershipDependencies
+from penstock.node.coordinators.group.membership.group_difference import DifferenceCache
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
 from penstock.node.coordinators.group.membership.pauses import Pauses
 from penstock.node.coordinators.group.membership.shell import MembershipShell
@@ -24,6 +25,7 @@ from penstock.node.coordinators.internal_log.leaderships import LocalReplicas
 from penstock.node.coordinators.internal_log.local_coordinators import Host
 from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.transaction_ports import Registrar
+from penstock.node.process.pace import Pace
 from penstock.node.services.consumer_service import ConsumerService
 from penstock.node.services.group_forward import CoordinatorCalls
 from penstock.node.services.group_service import GroupService
@@ -61,6 +63,7 @@ class Groups:
         self._dependencies = dependencies
         self._channel_to = channel_to
         self._catalogs, self._pauses = CatalogCache(), Pauses()
+        self._differences, self._pace = DifferenceCache(), Pace()
         node_id, limits = dependencies.config.node_id, dependencies.config.limits
         self.leaders = LeaderOffsets(node_id, dependencies.locator, dependencies.consumer, channel_to)
         """Looks up offsets in any partition."""
@@ -73,6 +76,8 @@ class Groups:
             retention_ms=limits.offsets_retention_ms,
             registrar=dependencies.registrar,
             producer_expiry_ms=limits.producer_expiry_ms,
+            pace=self._pace,
+            differences=self._differences,
         )
         host = Host(
             node_id,
@@ -94,6 +99,8 @@ class Groups:
             dependencies.locator.is_serving,
             catalog_cache=self._catalogs,
             pauses=self._pauses,
+            differences=self._differences,
+            pace=self._pace,
         )
         bounds = GroupLimits(
             limits.group_session_timeout_min_ms,

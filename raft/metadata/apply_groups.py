@@ -46,7 +46,8 @@ def _alter(draft: Draft, change: pb.GroupChange, index: int) -> None:
         _delete(draft, change.group_id)
         return
     if present is None and len(draft.groups) >= MAX_GROUPS:
-        raise Refused(pb.REFUSAL_LIMIT, f"there are already {MAX_GROUPS} groups")
+        text = f"there are already {MAX_GROUPS} groups: delete those that are not used, or lower offsets_retention_ms"
+        raise Refused(pb.REFUSAL_LIMIT, text)
     before = present or GroupInfo(change.group_id, group_epoch=0)
     after = _changed(before, change, index)
     check_group(before, after)

@@ -6,7 +6,7 @@ if nothing is being reassigned. The partition_epoch rises with every change of a
 every change of its leadership. An image never changes; `raft.metadata.draft` builds the next one.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
@@ -261,6 +261,21 @@ class MetadataImage:
         """Return the partition of __offsets whose leader coordinates the group. None: the topic does not exist yet."""
         topic = self.topics.get(self.topic_ids.get(OFFSETS_TOPIC, b""))
         return topic.partitions[offsets_index(group_id, len(topic.partitions))] if topic is not None else None
+
+    def groups_of(self, index: int) -> list[GroupInfo]:
+        """Return the groups that the leader of a partition of __offsets coordinates."""
+        return self._groups_in(lambda info: info.partition == index)
+
+    def groups_led_by(self, node_id: int) -> list[GroupInfo]:
+        """Return the groups that a node coordinates."""
+        return self._groups_in(lambda info: info.leader == node_id)
+
+    def _groups_in(self, is_wanted: Callable[[PartitionInfo], bool]) -> list[GroupInfo]:
+        topic = self.topics.get(self.topic_ids.get(OFFSETS_TOPIC, b""))
+        if topic is None:
+            return []
+        wanted, count = [is_wanted(info) for info in topic.partitions], len(topic.partitions)
+        return [group for group_id, group in self.groups.items() if wanted[offsets_index(group_id, count)]]
 
 
 @lru_cache(maxsize=GROUPS_PLACED)

@@ -17,10 +17,12 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Set
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
 
+from penstock.node.coordinators.group.membership.core import MEMBER_ITEMS
+from penstock.node.coordinators.group.membership.group_difference import DifferenceCache
 from penstock.node.coordinators.group.membership.shell import MembershipShell
 from penstock.node.coordinators.group.offsets.commit_fencing import in_transaction
 from penstock.node.coordinators.group.offsets.committer import Committer, LogEnds, committed_message
@@ -45,9 +47,10 @@ from penstock.node.partitions import AppendRequest, Done, Partition
 from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.transaction_ports import Registrar, Transaction
 from penstock.node.process.clock import loop_s, monotonic_ms
+from penstock.node.process.pace import Pace
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage, offsets_index
+from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
 from penstock.storage import StorageError
 from penstock.v1 import group_service_pb2 as pb
 
@@ -58,6 +61,8 @@ LOAD_RETRY_S = 1.0
 EXPIRY_MAX_MS = 30_000
 EXPIRY_MIN_MS = 500
 """Limits of the time between two checks for expired offsets, which is a tenth of the retention time."""
+EXPIRING_GROUPS = 32
+"""So many expired groups are deleted at a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +80,9 @@ class CoordinatorDependencies:
     """Asks the coordinators of transactions."""
     producer_expiry_ms: int
     """How long a group remembers that a producer's transaction has ended."""
+    pace: Pace = field(default_factory=Pace)
+    """Shared by all coordinators of the node, like the following."""
+    differences: DifferenceCache = field(default_factory=DifferenceCache)
 
 
 class Coordinator:
@@ -95,6 +103,7 @@ class Coordinator:
         self._log: OffsetsLog | None = None
         self._deleting: set[str] = set()
         self._expire_ms = 0
+        self._expiring: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._spawn(self._load_and_serve())
 
@@ -105,10 +114,11 @@ class Coordinator:
 
     # ---- loading and closing
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
+        return task
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
@@ -133,6 +143,7 @@ class Coordinator:
                 LOG.warning("reading partition %s failed, trying again: %s", self.partition.name, error)
             await asyncio.sleep(LOAD_RETRY_S)
         await asyncio.to_thread(self._groups)  # slow the first time only: the groups' partitions are cached
+        await self._dependencies.pace.admit(len(self._dependencies.image().groups))
         self._start_serving(table)
 
     def _start_serving(self, table: OffsetTable) -> None:
@@ -181,9 +192,7 @@ class Coordinator:
 
     def _groups(self) -> list[GroupInfo]:
         """Return the groups that this coordinator is responsible for."""
-        image = self._dependencies.image()
-        count = len(image.topics[self.partition.key.topic_id].partitions)
-        return [group for group in image.groups.values() if offsets_index(group.group_id, count) == self.index]
+        return self._dependencies.image().groups_of(self.index)
 
     # ---- for the members' shell
 
@@ -371,11 +380,11 @@ class Coordinator:
         removed = set() if new.topics is old.topics else old.topics.keys() - new.topics.keys()
         if removed:
             self._housekeeping.delete_topics(removed)
-        deleted = self._deleting - new.groups.keys()
+        deleted = {group_id for group_id in self._deleting if group_id not in new.groups}
         self._deleting -= deleted
         self._housekeeping.delete_groups(deleted)
         self.membership.on_image(old, new)
-        for group_id in old.groups.keys() - new.groups.keys():
+        for group_id in self._dependencies.differences.of(old.groups, new.groups).deleted:
             if self.opaque.has_members(group_id):  # they joined while the deletion was on its way
                 self.membership.create_group(group_id)
             else:
@@ -389,24 +398,29 @@ class Coordinator:
         self._log.retry()
         self._staging.tick(now_ms)
         self.opaque.tick(now_ms, is_serving=self.membership.is_serving())
-        if now_ms >= self._expire_ms:
+        if now_ms >= self._expire_ms and (self._expiring is None or self._expiring.done()):
             self._expire_ms = now_ms + min(EXPIRY_MAX_MS, max(EXPIRY_MIN_MS, self._dependencies.retention_ms // 10))
-            self._expire()
+            self._expiring = self._spawn(self._expire())
 
-    def _expire(self) -> None:
+    async def _expire(self) -> None:
         """Delete expired offsets and groups, unless the clock is not trusted (rule 30)."""
-        wall = self._dependencies.wall
+        wall, pace = self._dependencies.wall, self._dependencies.pace
+        await pace.admit(len(self._dependencies.image().groups))
         if not wall.is_trusted():
             return
         now_ms, retention_ms = wall.now_ms(), self._dependencies.retention_ms
         self._housekeeping.expire_fences(now_ms, self._dependencies.producer_expiry_ms)
-        for group in self._groups():
-            if self._unused_group(group.group_id) is None:
-                continue
-            if self._housekeeping.is_deletable(group, now_ms, retention_ms):
-                self._spawn(self._delete_expired(group.group_id, now_ms))
-            else:
-                self._housekeeping.expire(partial(self._unused_group, group.group_id), now_ms, retention_ms)
+        deletable = []
+        for group_id in [group.group_id for group in self._groups() if not group.members]:
+            await pace.admit(MEMBER_ITEMS + len(self._housekeeping.of_group(group_id)))
+            group = self._unused_group(group_id)
+            if group is not None and self._housekeeping.is_deletable(group, now_ms, retention_ms):
+                deletable.append(group_id)
+            elif group is not None:
+                self._housekeeping.expire(partial(self._unused_group, group_id), now_ms, retention_ms)
+        for first in range(0, len(deletable), EXPIRING_GROUPS):
+            some = deletable[first : first + EXPIRING_GROUPS]
+            await asyncio.wait([self._spawn(self._delete_expired(group_id, now_ms)) for group_id in some])
 
     def _group(self, group_id: str) -> GroupInfo | None:
         return self._dependencies.image().groups.get(group_id)

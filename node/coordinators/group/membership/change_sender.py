@@ -61,23 +61,24 @@ class ChangeSender:
         while True:
             await self._due.wait()
             self._due.clear()
-            asked = self._gather()
+            asked = await self._gather()
             if asked:
                 await self._propose(asked)
 
-    def _gather(self) -> _Asked:
+    async def _gather(self) -> _Asked:
         """Ask the scheduled groups for their changes, in turn.
 
         A group without a change is scheduled again when its core becomes due or something happens to it.
         """
         asked: _Asked = []
         size = 0
-        now_ms, wall_ms = self._dependencies.now_ms(), self._dependencies.wall_ms()
         while self._scheduled and len(asked) < CHANGES_PER_REQUEST and size < BYTES_PER_REQUEST:
             group_id = next(iter(self._scheduled))
+            if (core := self._cores.get(group_id)) is not None:
+                await self._dependencies.pace.admit(core.decision_items)
             del self._scheduled[group_id]
             core = self._cores.get(group_id)
-            change = None if core is None else core.decide(now_ms, wall_ms)
+            change = None if core is None else core.decide(self._dependencies.now_ms(), self._dependencies.wall_ms())
             if core is not None and change is not None:
                 asked.append((core, change))
                 size += change.ByteSize()

@@ -11,7 +11,7 @@ monotonic milliseconds, except `wall_ms`. Invariants:
   node/coordinators/group/opaque). While it has any, none of another kind join, and the reverse.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -52,6 +52,8 @@ from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
 
 REASON_CHARACTERS = 100
 """Maximum length of the reason that a member gives when it leaves."""
+MEMBER_ITEMS = 8
+"""In a decision, the group itself and each member take as long as so many partitions."""
 
 
 class CoordinatorEpoch(NamedTuple):
@@ -90,7 +92,7 @@ class GroupCore:
         self._limits = limits
         self._catalog = catalog
         self._opaque_members = opaque_members
-        self._names = dict(catalog.names)
+        self._former_names = catalog.names
         self._topics_changed = True
         self._joins: dict[str, _Join] = {}
         self._left_early: dict[str, str] = {}
@@ -137,6 +139,14 @@ class GroupCore:
     def is_idle(self) -> bool:
         """Whether this object can be dropped without losing information."""
         return not (self.exists or self._joins or self._must_exist or self._committing or self._change.is_under_way)
+
+    @property
+    def decision_items(self) -> int:
+        """About how much work `decide` is: see Pace."""
+        members = self.group.members.values()
+        patterns = len({member.pattern for member in members if member.pattern})
+        shares = sum(MEMBER_ITEMS + len(member.target) for member in members)
+        return MEMBER_ITEMS * (1 + len(self._joins)) + shares + patterns * len(self._catalog.ids)
 
     def due_ms(self, now_ms: int) -> int | None:
         """Return when `tick` or `decide` must be called next, unless an event comes first."""
@@ -359,11 +369,19 @@ class GroupCore:
         for session in self.sessions.values():
             session.extend(pause_ms)
 
-    def on_catalog(self, catalog: TopicCatalog) -> None:
-        """Topics were created or deleted, or got more partitions."""
-        self._names = {**self._catalog.names, **catalog.names}
-        self._catalog = catalog
-        self._topics_changed = self.is_dirty = True
+    def on_catalog(self, catalog: TopicCatalog, changed: Set[str] | None = None) -> None:
+        """Topics were created or deleted, or got more partitions. `changed`: their names, if the caller has them.
+
+        That alone is a reason to decide only if a member may have to do with one of them.
+        """
+        if changed is None:
+            changed = catalog.changed_since(self._catalog)
+        self._former_names, self._catalog = self._catalog.names, catalog
+        self._topics_changed = True
+        for member in self.group.members.values():
+            if member.pattern or not changed.isdisjoint(member.topics) or not member.target.issuperset(member.owned):
+                self.is_dirty = True
+                return
 
     def on_group(self, group: GroupInfo | None, now_ms: int) -> Outputs:
         """The group's metadata changed; None: the group was deleted."""
@@ -428,7 +446,7 @@ class GroupCore:
             self._updates,
             self._committing,
             self._catalog,
-            self._names,
+            self._former_names,
             self._topics_changed,
             now_ms,
             wall_ms,

@@ -33,8 +33,8 @@ class GroupFacts:
     committing: Container[GroupPartition]
     """The partitions with commits in flight (rule 31)."""
     catalog: TopicCatalog
-    names: Mapping[bytes, str]
-    """Names of existing and recently deleted topics."""
+    former_names: Mapping[bytes, str]
+    """Of the catalog before this one, for topics that were deleted."""
     topics_changed: bool
     """Topics may have changed since the targets were computed."""
     now_ms: int
@@ -186,7 +186,7 @@ def _assign_targets(decision: Decision) -> None:
         member_id: member for member_id, member in decision.members.items() if _gets_partitions(decision, member)
     }
     if facts.topics_changed and not decision.must_reassign:
-        causes = topic_change_causes(decision.members, staying, facts.catalog, facts.names)
+        causes = topic_change_causes(decision.members, staying, facts.catalog, facts.former_names)
         decision.causes += causes
         decision.must_reassign = bool(causes)
     if decision.must_reassign:

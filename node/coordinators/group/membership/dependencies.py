@@ -5,9 +5,11 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from penstock.internal.v1 import metadata_pb2
+from penstock.node.coordinators.group.membership.group_difference import DifferenceCache
 from penstock.node.coordinators.group.membership.pauses import Pauses
 from penstock.node.coordinators.group.membership.subscription import CatalogCache
 from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.pace import Pace
 from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
@@ -42,7 +44,9 @@ class MembershipDependencies:
     catalog_cache: CatalogCache = field(default_factory=CatalogCache)
     """Shared by all coordinators of the node."""
     pauses: Pauses = field(default_factory=Pauses)
-    """Shared as well."""
+    """Shared as well, like the following."""
+    differences: DifferenceCache = field(default_factory=DifferenceCache)
+    pace: Pace = field(default_factory=Pace)
 
 
 class CommittedOffsets(Protocol):

@@ -31,10 +31,10 @@ class DueTimes:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
-    def take(self, now_ms: int) -> list[str]:
-        """Return the groups that are due. The caller must put each of them in again."""
-        due = []
-        while (next_ms := self.next_ms()) is not None and next_ms <= now_ms:
+    def take(self, now_ms: int, most: int) -> list[str]:
+        """Return groups that are due, the earliest first. The caller must put each of them in again."""
+        due: list[str] = []
+        while len(due) < most and (next_ms := self.next_ms()) is not None and next_ms <= now_ms:
             _, group_id = heapq.heappop(self._heap)
             del self._entries[group_id]
             due.append(group_id)

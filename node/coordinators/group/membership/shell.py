@@ -32,6 +32,8 @@ from penstock.v1 import group_service_pb2 as pb
 
 TICK_MS = 500
 """Longest time between two timer checks."""
+TICKED_GROUPS = 50
+"""Groups whose timers are checked at a time. After a takeover, all are due at once."""
 PAUSE_MS = 500
 """If the event loop was blocked for longer than this, all sessions are extended."""
 CALL_TIMEOUT_S = 10.0
@@ -51,6 +53,7 @@ class MembershipShell:
         self.streams = Streams()
         """Those of members that speak another protocol are opened and closed by its package."""
         self._cores: dict[str, GroupCore] = {}
+        """Each group with members has one. Others get it when something happens to them."""
         self._due = DueTimes()
         self._wake = asyncio.Event()
         self._ticked_ms = dependencies.now_ms()
@@ -74,8 +77,8 @@ class MembershipShell:
 
     def _start(self, image: MetadataImage) -> None:
         self._catalog = self._dependencies.catalog_cache.of(image.topics)
-        for group in image.groups.values():
-            if self._is_coordinated_here(group.group_id, image):
+        for group in image.groups_of(self._dependencies.partition):
+            if group.members:
                 self._add_core(group)
 
     def _is_coordinated_here(self, group_id: str, image: MetadataImage) -> bool:
@@ -319,27 +322,27 @@ class MembershipShell:
         if self._error is not None:
             return
         self._apply_topics(new)
-        if new.groups is not old.groups:
-            self._apply_groups(old, new)
+        self._apply_groups(old, new)
         self._notify_waiters()
 
     def _apply_groups(self, old: MetadataImage, new: MetadataImage) -> None:
-        for core in list(self._cores.values()):
-            group = new.groups.get(core.group_id)
-            if group is not core.group and (group is not None or core.exists):
-                self._apply_group(core, group)
-        for group_id in sorted(new.groups.keys() - old.groups.keys() - self._cores.keys()):
-            # created by a change whose outcome was unknown, after its caller had stopped waiting
-            if self._is_coordinated_here(group_id, new):
-                self._add_core(new.groups[group_id])
+        changed, deleted = self._dependencies.differences.of(old.groups, new.groups)
+        for group_id in (*changed, *deleted):
+            core, group = self._cores.get(group_id), new.groups.get(group_id)
+            if core is not None:
+                if group is not core.group and (group is not None or core.exists):
+                    self._apply_group(core, group)
+            elif group is not None and group.members and self._is_coordinated_here(group_id, new):
+                self._add_core(group)  # created by a change of unknown outcome, after its caller had stopped waiting
 
     def _apply_topics(self, image: MetadataImage) -> None:
         catalog = self._dependencies.catalog_cache.of(image.topics)
         if catalog is not self._catalog:
-            self._catalog = catalog
-            for core in self._cores.values():
-                core.on_catalog(catalog)
-                self._schedule(core)
+            changed, self._catalog = catalog.changed_since(self._catalog), catalog
+            for group_id, core in self._cores.items():
+                core.on_catalog(catalog, changed)
+                if core.is_dirty:
+                    self._change_sender.schedule(group_id)
 
     def _apply_group(self, core: GroupCore, group: GroupInfo | None) -> None:
         generation = core.group.generation
@@ -407,10 +410,11 @@ class MembershipShell:
                 await occasion(self._wake, TICK_MS / 1000)
                 continue
             self._check_pause(now_ms)
-            for group_id in self._due.take(now_ms):
+            for group_id in self._due.take(now_ms, TICKED_GROUPS):
                 core = self._cores.get(group_id)
                 if core is not None:
                     self.perform(core, core.tick(now_ms))
+                    self._due.put(group_id, core.due_ms(now_ms))  # also what has become due since `now_ms`
             next_ms = self._due.next_ms()
             wait_ms = TICK_MS if next_ms is None else max(1, min(TICK_MS, next_ms - now_ms))
             self._wake.clear()
@@ -425,5 +429,4 @@ class MembershipShell:
                 self._dependencies.pauses.tell(pause_ms)
         if lost_ms:
             for core in self._cores.values():
-                core.on_pause(lost_ms)
-                self._schedule(core)
+                core.on_pause(lost_ms)  # its entry among the due times comes too early now, which does no harm

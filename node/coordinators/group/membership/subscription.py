@@ -20,6 +20,8 @@ from penstock.raft.metadata.image import TopicInfo
 PATTERN_BYTES = 1 << 20
 """Memory limit of a compiled pattern."""
 COMPILED_PATTERNS = 1_024
+MATCHED_PATTERNS = 256
+"""For so many patterns, a catalog remembers what they select."""
 _LITERALS = re.compile(r"(?:[\w-]|\\[^\w\s])(?![*?{])|", re.ASCII)
 """A character that stands for itself and is there at least once, or else an empty text."""
 
@@ -33,6 +35,7 @@ class TopicCatalog:
     names: Mapping[bytes, str] = field(default_factory=dict)
     counts: Mapping[bytes, int] = field(default_factory=dict)
     """Number of partitions."""
+    _matched: dict[str, frozenset[bytes]] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @classmethod
     def of(cls, topics: Iterable[TopicInfo]) -> "TopicCatalog":
@@ -43,6 +46,21 @@ class TopicCatalog:
             names={topic.topic_id: topic.name for topic in readable},
             counts={topic.topic_id: len(topic.partitions) for topic in readable},
         )
+
+    def matching(self, pattern: str) -> frozenset[bytes]:
+        """Return the ids of the topics that a pattern selects. Raises INVALID_SUBSCRIPTION."""
+        found = self._matched.get(pattern)
+        if found is None:
+            matches, beginning = compiled(pattern).fullmatch, Matching(pattern).beginning
+            found = frozenset(one for name, one in self.ids.items() if name.startswith(beginning) and matches(name))
+            if len(self._matched) < MATCHED_PATTERNS:
+                self._matched[pattern] = found
+        return found
+
+    def changed_since(self, former: "TopicCatalog") -> frozenset[str]:
+        """Return the names of the topics that were created or deleted, or got more partitions."""
+        changed = self.counts.items() ^ former.counts.items()
+        return frozenset(self.names.get(topic_id) or former.names[topic_id] for topic_id, _ in changed)
 
 
 class CatalogCache:
@@ -74,11 +92,8 @@ class Subscription:
 
     def selected(self, catalog: TopicCatalog) -> frozenset[bytes]:
         """Return the ids of the topics that are selected now."""
-        ids = {catalog.ids[name] for name in self.topics if name in catalog.ids}
-        if self.pattern:
-            matches = compiled(self.pattern).fullmatch
-            ids.update(topic_id for name, topic_id in catalog.ids.items() if matches(name))
-        return frozenset(ids)
+        ids = frozenset(catalog.ids[name] for name in self.topics if name in catalog.ids)
+        return ids | catalog.matching(self.pattern) if self.pattern else ids
 
 
 class Matching(NamedTuple):

@@ -39,11 +39,11 @@ def compute_targets(members: Members, catalog: TopicCatalog) -> Targets:
 
 
 def topic_change_causes(
-    members: Members, staying: Members, catalog: TopicCatalog, names: Mapping[bytes, str]
+    members: Members, staying: Members, catalog: TopicCatalog, former_names: Mapping[bytes, str]
 ) -> list[str]:
     """Return texts for the topic changes since the targets were computed; empty if the targets still fit.
 
-    `staying`: the members whose subscriptions count. `names`: also those of deleted topics.
+    `staying`: the members whose subscriptions count. `former_names`: for topics that were deleted.
     """
     selects = _selections(catalog)
     selected: set[bytes] = set().union(*(selects(subscription_of(member)) for member in staying.values()))
@@ -56,11 +56,12 @@ def topic_change_causes(
         for topic_id in selected | targeted.keys()
         if topic_id not in selected or targeted.get(topic_id, 0) != catalog.counts[topic_id]
     )
-    return sorted(_topic_cause(topic_id, targeted.get(topic_id, 0), catalog, names) for topic_id in changed)
+    return sorted(_topic_cause(topic_id, targeted.get(topic_id, 0), catalog, former_names) for topic_id in changed)
 
 
-def _topic_cause(topic_id: bytes, targeted: int, catalog: TopicCatalog, names: Mapping[bytes, str]) -> str:
-    name = f"topic {names[topic_id]}" if topic_id in names else "a topic"
+def _topic_cause(topic_id: bytes, targeted: int, catalog: TopicCatalog, former_names: Mapping[bytes, str]) -> str:
+    known = catalog.names.get(topic_id) or former_names.get(topic_id)
+    name = f"topic {known}" if known else "a topic"
     present = catalog.counts.get(topic_id, 0)
     if not present:
         return f"{name} was deleted"

@@ -71,7 +71,7 @@ class Committer:
         log: OffsetsLog,
         ends: LogEnds,
         image: Callable[[], MetadataImage],
-        spawn: Callable[[Coroutine[Any, Any, None]], None],
+        spawn: Callable[[Coroutine[Any, Any, None]], object],
         *,
         timeout_ms: int,
     ) -> None:

@@ -17,8 +17,8 @@ from penstock.node.coordinators.group.offsets.table import OffsetTable
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
 
-TOMBSTONES = 1_000
-"""Offsets of deleted topics that one batch deletes. Encoding them blocks the event loop for some milliseconds."""
+TOMBSTONES = 200
+"""Offsets of deleted topics that one batch deletes. All coordinators of a node may encode theirs in one turn."""
 _NOTHING: Mapping[GroupPartition, Commit] = MappingProxyType({})
 
 
