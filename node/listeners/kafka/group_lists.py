@@ -3,8 +3,9 @@
 Both descriptions are given for every group of consumers, whatever its members speak: clients ask for one or the other.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
+from penstock.node.coordinators.group.membership.core import MEMBER_ITEMS
 from penstock.node.coordinators.group.membership.group_state import group_state
 from penstock.node.coordinators.group.opaque.core import OpaqueCore
 from penstock.node.guard.access.call_rules import GROUP, TOPIC
@@ -49,6 +50,7 @@ from penstock.node.listeners.kafka.messages.list_groups import (
 )
 from penstock.node.listeners.kafka.metadata import NOT_ASKED
 from penstock.node.listeners.kafka.partition_names import indexes_by_name, indexes_by_topic
+from penstock.node.process.pace import Pace
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
@@ -69,22 +71,15 @@ async def list_groups(request: ListGroupsRequest, context: Context) -> ListGroup
     """List the groups that this node coordinates: clients ask every node."""
     states = {state.lower() for state in request.states_filter}
     types = {kind.lower() for kind in request.types_filter}
-    listed, shows_all = [], context.rights.has_cluster
-    for group in _coordinated(context):
+    listed, shows_all, pace = [], context.rights.has_cluster, Pace()
+    for group in context.services.image.groups_led_by(context.services.config.node_id):
+        await pace.admit(MEMBER_ITEMS * (1 + len(group.members)))
         if not shows_all and not context.rights.may(GROUP, group.group_id):
             continue
         entry, names = _listed(group, context)
         if (not states or states & names) and (not types or entry.group_type in types):
             listed.append(entry)
     return ListGroupsResponse(groups=listed)
-
-
-def _coordinated(context: Context) -> Iterator[GroupInfo]:
-    image, node_id = context.services.image, context.services.config.node_id
-    for group in image.groups.values():
-        place = image.offsets_partition(group.group_id)
-        if place is not None and place.leader == node_id:
-            yield group
 
 
 def _listed(group: GroupInfo, context: Context) -> tuple[ListedGroup, set[str]]:

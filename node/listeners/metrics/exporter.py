@@ -54,7 +54,10 @@ class Exporter:
             if loop_s() - self._taken_s >= FRESH_S:
                 if self._refresh is not None:
                     await self._refresh()
-                self._taken = [metric for source in self._sources for metric in source()]
+                self._taken = []
+                for source in self._sources:
+                    await asyncio.sleep(0)  # each takes a while in a large cluster
+                    self._taken += source()
                 self._taken += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
                 self._taken_s = loop_s()
             encode, media_type = choose_encoder(accept)

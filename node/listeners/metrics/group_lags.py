@@ -7,10 +7,12 @@ number of partitions, and only while somebody reads the metrics. The groups whos
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.local_coordinators import LocalCoordinators
 from penstock.node.process.clock import loop_s, wall_ms
+from penstock.node.process.pace import Pace
 from penstock.node.services.group_lag import add_lag
 from penstock.node.services.group_messages import partition_rows
 from penstock.node.services.leader_offsets import LeaderOffsets
@@ -26,6 +28,8 @@ ROUND_PARTITIONS = 1_000
 """No further group is measured in a round after so many partitions."""
 MAX_GROUPS = 1_000
 """Groups whose members and lag are shown: the first ones by name."""
+GROUP_ITEMS = 20
+"""Work for a group, and for each of its partitions: see Pace."""
 TIMEOUT_S = 3.0
 WAIT_S = 3.0
 """How long a reader waits for a round. After that it gets what was measured so far."""
@@ -58,10 +62,7 @@ class GroupLags:
 
     def groups(self) -> list[GroupInfo]:
         """Return the groups that this node coordinates."""
-        image = self._image()
-        places = {group_id: image.offsets_partition(group_id) for group_id in image.groups}
-        ids = sorted(name for name, place in places.items() if place is not None and place.leader == self._node_id)
-        return [image.groups[group_id] for group_id in ids]
+        return sorted(self._image().groups_led_by(self._node_id), key=attrgetter("group_id"))
 
     async def refresh(self) -> None:
         """Measure again if it is time. Nobody read the last figures for minutes, perhaps, and they are as old."""
@@ -86,7 +87,7 @@ class GroupLags:
         present = [group.group_id for group in self.groups()[:MAX_GROUPS]]
         former, self._measured = self._measured, {}
         self._measured = {group_id: former[group_id] for group_id in present if group_id in former}
-        left = ROUND_PARTITIONS
+        left, pace = ROUND_PARTITIONS, Pace()
         for group_id in sorted(present, key=lambda group_id: self._measured.get(group_id, (0.0, []))[0]):
             if left <= 0:
                 return
@@ -96,6 +97,7 @@ class GroupLags:
                 _log.debug("the lag of group %r cannot be measured now: %s", group_id, error)
                 continue
             left -= len(rows)
+            await pace.admit(GROUP_ITEMS * (1 + len(rows)))
             self._measured[group_id] = (loop_s(), _by_topic(rows))
 
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
