@@ -4,26 +4,14 @@ Invariant: until then, their data id is garbage on disk, but not in memory. So n
 them, and the next start deletes them. A reset takes them only if each portion of this very seed was stored.
 """
 
-from collections.abc import Callable, Hashable, Mapping
-from typing import NamedTuple
+from collections.abc import Callable
 
 from penstock.storage import layout
 from penstock.storage.errors import AppendFailedError
 from penstock.storage.producer_rows import write_producer
 from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.types import Staged, StagedSeeds
 from penstock.storage.writes import ResetLog, StageSeed
-
-
-class Staged(NamedTuple):
-    """What has arrived of a seed."""
-
-    seed_id: Hashable
-    portions: int
-    data: int
-
-
-StagedSeeds = Mapping[int, Staged]
-"""By local id. Replaced, never changed."""
 
 
 def check_staged(found: Staged | None, write: StageSeed | ResetLog) -> None:

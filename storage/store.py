@@ -23,8 +23,7 @@ from penstock.storage.room import Room, Usage
 from penstock.storage.rows import Rows
 from penstock.storage.segment_table import SegmentTable
 from penstock.storage.snapshots import LiveSnapshots
-from penstock.storage.staged_seeds import StagedSeeds
-from penstock.storage.types import PartitionKey, StoreIdentity
+from penstock.storage.types import PartitionKey, StagedSeeds, StoreIdentity
 
 
 class Store:

@@ -1,5 +1,6 @@
 """The values that storage takes and returns. Offsets count records. Timestamps are in ms since the Unix epoch."""
 
+from collections.abc import Hashable, Mapping
 from typing import NamedTuple
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader
@@ -110,6 +111,18 @@ class SeedPortion(NamedTuple):
 
     seed: ReplicaSeed
     next_id: int | None  # producer id with which the next portion begins; None: this is the last one
+
+
+class Staged(NamedTuple):
+    """What has arrived of a seed."""
+
+    seed_id: Hashable
+    portions: int
+    data: int
+
+
+StagedSeeds = Mapping[int, Staged]
+"""By local id. Replaced, never changed."""
 
 
 class StoreIdentity(NamedTuple):

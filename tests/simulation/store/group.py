@@ -56,9 +56,9 @@ from penstock.storage.refusals import (
     check_start_id,
     dropped,
 )
-from penstock.storage.staged_seeds import Staged, check_staged
+from penstock.storage.staged_seeds import check_staged
 from penstock.storage.transactions import is_of_transaction
-from penstock.storage.types import NO_EPOCH
+from penstock.storage.types import NO_EPOCH, Staged
 from tests.simulation.store.memory import Image, MemoryLog, MemoryStore, Row
 
 Open = Mapping[int, OpenTransaction]
