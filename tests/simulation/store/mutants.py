@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.storage import directory, env, store
+from penstock.storage import copying, directory, env, store
 from penstock.storage.block_rows import BlockRows
 from penstock.storage.checkpoints import Checkpoints
 from penstock.storage.commit import Committer
@@ -183,7 +183,7 @@ MUTANTS = [
         "foreign group replayed",
         "the salt of a group is not checked",
         (Journal, "_read", "not content.startswith(self._salt, position)", "False"),
-        "damage",
+        "offline",
     ),
     Mutant(
         5,
@@ -197,14 +197,14 @@ MUTANTS = [
         "damage taken for the end",
         "later groups do not show that a missing one was synced",
         (Journal, "recover", ", *witnesses)", ")"),
-        "damage",
+        "offline",
     ),
     Mutant(
         5,
         "note ignored",
         "a damaged last group is cut although the lock file says that it was synced",
         (Journal, "recover", "max(noted, ", "max(0, "),
-        "damage",
+        "offline",
     ),
     Mutant(
         5,
@@ -246,7 +246,7 @@ MUTANTS = [
         "short file accepted",
         "a start does not look at the lengths of segments",
         (store, "check_files", "length < needed", "False"),
-        "damage",
+        "offline",
     ),
     Mutant(
         6,
@@ -351,6 +351,7 @@ MUTANTS = [
         "new files unsynced",
         "the state store gets its name before those of journal and segments are synced",
         (directory, "_prepare", "sync_directory(path)", "pass"),
+        "migration",
     ),
     Mutant(
         "format",
@@ -362,6 +363,20 @@ MUTANTS = [
         "migration",
         "old store unsynced",
         "the old store becomes the legacy file before it is synced",
+        (env, "migrate", "_finish_writing(old)", "pass"),
+        "migration",
+    ),
+    Mutant(
+        "migration",
+        "holes before the sync",
+        "on a full disk, the old store gives up its free pages before its last commit is synced",
+        (directory, "_prepare_migration", "_finish_writing(old)", "pass"),
+        "migration",
+    ),
+    Mutant(
+        "migration",
+        "new numbers unsynced",
+        "the new state store gets its name before its renumbered meta pages are synced",
         (env, "migrate", "os.fsync(file.fileno())", "pass"),
         "migration",
     ),
@@ -385,5 +400,19 @@ MUTANTS = [
         "a migration begins again before the old store has its name back durably",
         (directory, "_undo_migration", "sync_directory(path)", "pass"),
         "migration",
+    ),
+    Mutant(
+        "copy",
+        "copy unsynced",
+        "`compact-store` puts a copy in the state store's place before it is synced",
+        (copying, "_copy", "os.fsync(descriptor)", "pass"),
+        "offline",
+    ),
+    Mutant(
+        "copy",
+        "copy noted too soon",
+        "the lock file names the copy's commit before the copy's name is synced",
+        (Environment, "replace_data_file", "sync_directory(self.path)", "pass"),
+        "offline",
     ),
 ]

@@ -44,7 +44,7 @@ class Names:
         self._changes.append(_Change(name, target, gone))
 
     def sync(self, folder: str) -> None:
-        self._changes = [one for one in self._changes if os.path.dirname(one.source or one.target or "") != folder]
+        self._changes = [one for one in self._changes if os.path.dirname(one.target or one.source or "") != folder]
 
     def settle(self) -> None:
         """All changes are durable."""

@@ -24,6 +24,8 @@ KINDS = {
     "free": 4,
     "damage": 1,
     "migrate": 0.7,
+    "compact_store": 0.4,
+    "overtake": 1,
     "observe": 0.3,
     "rest": 0.5,
 }
@@ -31,9 +33,9 @@ KINDS = {
 THEMES: dict[str, dict[str, float]] = {
     "plain": {},
     "faults": {"arm": 30, "power": 6},
-    "migration": {"migrate": 10, "read": 20},
-    "damage": {"damage": 10},
-    "races": {"read": 30, "wait": 15, "sweep": 60},
+    "migration": {"migrate": 10, "overtake": 8},
+    "offline": {"damage": 10, "compact_store": 4},
+    "races": {"read": 30, "wait": 15, "sweep": 60, "overtake": 5},
 }
 """Other weights. Seeds take turns at them."""
 WRITES = drawing.WEIGHTS | {"create": 4, "drop": 0.4, "expire": 2, "append": 50, "truncate": 3, "reset": 0.6}

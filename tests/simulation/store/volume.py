@@ -30,9 +30,9 @@ from unittest import mock
 
 import lmdb
 
-from penstock.storage import holes
+from penstock.storage import directory, holes
 from penstock.storage.directory import DATA_FILE, SEGMENTS, UNFINISHED
-from penstock.storage.meta_pages import read_meta_page
+from penstock.storage.meta_pages import read_meta_page, renumber
 from tests.simulation.store.names import Names
 
 SECTOR = 512
@@ -46,7 +46,7 @@ STEPS = (
 ENDS = ("crash", "power")
 _HOOKED = (
     *("open", "pwrite", "fsync", "fdatasync", "posix_fallocate", "posix_fadvise", "truncate", "ftruncate"),
-    *("mkdir", "rename", "replace", "unlink", "statvfs"),
+    *("mkdir", "rename", "replace", "unlink", "rmdir", "statvfs"),
 )
 _os = {name: getattr(os, name) for name in _HOOKED}
 _open_lmdb, _punch = lmdb.open, holes.punch
@@ -86,7 +86,7 @@ class Volume:
         """Then the store cannot tell a failure from a lack of space."""
         self.can_punch = True
         self.unwritten: set[str] = set()
-        """Files that a former version has not synced. A power loss spares them until they are renamed."""
+        """What a former version has not synced. A power loss spares these files until they are renamed or get holes."""
         self.facts: Counter[str] = Counter()
         self.on_step: Callable[[str], None] = lambda _: None
         self._prefix = f"{self.path}/"
@@ -99,10 +99,10 @@ class Volume:
         """A process begins."""
         self.ended = self.failed = None
         if not Volume.mounted:
-            for name in _HOOKED:
-                Volume._hooks.enter_context(mock.patch.object(os, name, _hook(_os[name], f"_{name}")))
-            Volume._hooks.enter_context(mock.patch.object(lmdb, "open", _hook(_open_lmdb, "_open_lmdb")))
-            Volume._hooks.enter_context(mock.patch.object(holes, "punch", _hook(_punch, "_punch")))
+            hooked = [(os, name, f"_{name}") for name in _HOOKED]
+            hooked += [(lmdb, "open", "_open_lmdb"), (holes, "punch", "_punch"), (directory, "renumber", "_renumber")]
+            for module, name, method in hooked:
+                Volume._hooks.enter_context(mock.patch.object(module, name, _hook(getattr(module, name), method)))
         Volume.mounted.append(self)
 
     def unmount(self) -> None:
@@ -228,9 +228,7 @@ class Volume:
 
     def _rename(self, name: str, _: Any, path: Any) -> None:
         def rename() -> None:
-            if name in self.unwritten:
-                self.unwritten.remove(name)
-                self._uncommitted[name] = [b""]
+            self._rely_on(name)
             target = os.fsdecode(path).removeprefix(self._prefix)
             self._names.rename(name, target)
             self._follow(name, target)
@@ -238,6 +236,20 @@ class Volume:
         self.step("rename", rename, fails=_io_error)
 
     _replace = _rename
+
+    def _rely_on(self, name: str) -> None:
+        if name in self.unwritten:
+            self.unwritten.remove(name)
+            self._uncommitted[name] = [b""]
+
+    def _renumber(self, name: str, file: Path, after: int) -> int:
+        """Its writes do not go through `os`."""
+
+        def write() -> int:
+            self._note(name, 0, 2 * read_meta_page(file).page_bytes, writes=True)
+            return renumber(file, after)
+
+        return self.step("renumber", write)
 
     def _follow(self, name: str, target: str) -> None:
         """What is not durable of a file goes with it."""
@@ -251,12 +263,14 @@ class Volume:
             self._unsynced.setdefault(name, _Unsynced()).lengths.append(os.stat(file).st_size)
             _os["truncate"](file, length)
 
+        self.facts["resized segments"] += name.startswith(SEGMENTS)
         self.step("resize", resize)
 
     _ftruncate = _truncate
 
     def _punch(self, name: str, descriptor: int, position: int, size: int) -> None:
         def punch() -> None:
+            self._rely_on(name)
             sectors = self._unsynced.setdefault(name, _Unsynced()).sectors
             for at in range(position, position + size, BLOCK):
                 sectors.setdefault(at, []).append(os.pread(descriptor, BLOCK, at))
@@ -322,6 +336,8 @@ class Volume:
             _os["unlink"](path, **options)
         self.step("unlink", lambda: self._follow(name, self._names.unlink(name)))
 
+    _rmdir = _unlink
+
     def _statvfs(self, *_: object) -> os.statvfs_result:
         blocks = SIZE_BYTES // 4096
         free = 0 if self.is_full else blocks // 2
@@ -345,6 +361,13 @@ class Volume:
         else:
             self._uncommitted.setdefault(name, []).append(content_of(self.path / name))
         txn.commit()
+
+    def copy(self, environment: Any, descriptor: int, **options: Any) -> None:
+        """Let LMDB write a copy. It does not sync it."""
+        name = os.readlink(f"/proc/self/fd/{descriptor}").removeprefix(self._prefix)
+        environment.copyfd(descriptor, **options)
+        content = content_of(self.path / name)
+        self._uncommitted[name] = [content[: self.rng.randrange(0, len(content), BLOCK)]]
 
     def begin_commit(self, name: str, txn: Any) -> None:
         """Write the pages of a transaction of LMDB, and neither sync them nor write its meta page."""
@@ -385,6 +408,9 @@ class _Environment:
 
     def open_db(self, name: bytes, txn: "_Transaction | None" = None, **options: Any) -> Any:
         return self._real.open_db(name, txn=txn and txn._real, **options)
+
+    def copyfd(self, descriptor: int, **options: Any) -> None:
+        self._volume.step("copy", lambda: self._volume.copy(self._real, descriptor, **options), fails=_lmdb_error)
 
     def sync(self, *_: object) -> None:
         self._volume.step("sync LMDB", lambda: self._volume.synced(self._name), fails=_lmdb_error)

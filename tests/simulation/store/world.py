@@ -37,12 +37,13 @@ from penstock.storage import (
     StoreOptions,
     checkpoints,
     compaction,
+    copying,
     directory,
     write_group,
 )
 from penstock.storage.block_rows import AT_LATEST_MS, SOON_MS
 from penstock.storage.directory import DATA_FILE, SEGMENTS
-from penstock.storage.env import DURABILITIES
+from penstock.storage.env import DURABILITIES, Environment
 from penstock.storage.integrity import check_integrity, row_counts
 from penstock.storage.journal import ALIGN
 from penstock.storage.legacy import LEGACY_FILE
@@ -63,7 +64,8 @@ MAX_SWEEPS = 1_000
 """A store that has more to do than this never comes to rest."""
 MAX_PRODUCERS = 100
 MIGRATION_STEPS = ((None, 16), (None, 16), ("rename", 2), ("rename", 2), ("create", 1), ("sync folder", 4))
-"""Sorts of steps, and how many of each a migration has."""
+COPY_STEPS = ((None, 20), ("copy", 1), ("rename", 1), ("sync folder", 3), ("sync folder", 3))
+"""Sorts of steps, and about how many of each a migration has, and a copy."""
 _TAG = re.compile(rb"<at (\d+)>")
 
 
@@ -120,6 +122,9 @@ class World:
         assert self._store is not None
         return self._store
 
+    def now_ms(self) -> int:
+        return self._now_ms
+
     def run(self, plan: Sequence[Action]) -> None:
         self._trace(self._durability, "threads" if self._has_threads else "no threads")
         try:
@@ -158,11 +163,16 @@ class World:
             if not volume.failed and not volume.ended:
                 raise
             volume.ended = volume.ended or self.rng.choice(ENDS)
-        if volume.ended:
+        if not volume.ended and volume.failed in ("write journal", "sync journal"):
+            raise Violation(f"goes on: the disk has failed at `{volume.failed}`")
+        while volume.ended:
             self._end(volume.ended)
             self._start()
-        elif volume.failed in ("write journal", "sync journal"):
-            raise Violation(f"goes on: the disk has failed at `{volume.failed}`")
+            chance = self.rng.random()  # what a start leaves undone shows only until the next sync or checkpoint
+            if chance < 0.25:
+                self.power()
+            elif chance < 0.55:
+                volume.arm(self.rng.choice(ENDS), "write journal", 1)
 
     def _end(self, how: str) -> None:
         self._trace("ends:", how)
@@ -230,12 +240,21 @@ class World:
         self._drawing.begin([self._expected.store, self.store])
         self._trace("recovered", *(tuple(log.state) for log in self.store.logs()))
 
+    def _stop(self) -> None:
+        """End the process in order."""
+        self.free()
+        self.volume.disarm()
+        self.sync()
+        self._close()
+
+    def _options(self) -> StoreOptions:
+        pages, cached = self._journal_pages * self.rng.choice((1, 1, 1, 2)), self.rng.choice((0, 2, 1_000))
+        sizes: dict[str, Any] = {"reserve_bytes": 0, "ballast_bytes": 0, "journal_bytes": pages * ALIGN}
+        return StoreOptions(self._durability, producer_cache=cached, **sizes)
+
     def _open(self) -> None:
-        pages = self._journal_pages * self.rng.choice((1, 1, 1, 2))
-        options = StoreOptions(self._durability, reserve_bytes=0, ballast_bytes=0, journal_bytes=pages * ALIGN,
-                               producer_cache=self.rng.choice((0, 2, 1_000)))  # fmt: skip
         self.volume.mount()
-        store = self._store = open_store(self.volume.path, options, lambda: self._now_ms)
+        store = self._store = open_store(self.volume.path, self._options(), self.now_ms)
         files: Any = store.environment.segments
         files.read, files.append = self.jobs.pausing(files.read), self.jobs.pausing(files.append)
         environment: Any = store.environment
@@ -292,6 +311,19 @@ class World:
         self.jobs.unfinished[-1].advance()
         self._judge_readers()
 
+    def overtake(self) -> None:
+        """Begin a read, and let all work in the background pass it."""
+        self.read()
+        self._now_ms += AT_LATEST_MS
+        for _ in range(self.rng.choice((2, 10))):
+            self._committer.update_room()
+            self.sweep()
+            for job in self.jobs.unfinished:
+                if all(job.future is not reader.result for reader in self._readers):
+                    job.finish()
+            if self.volume.ended:
+                return
+
     def sync(self) -> None:
         self._committer.sync()
         self._expected.synced()
@@ -347,22 +379,34 @@ class World:
         self._judge_damage(kind)
         put_back(site.path, intact)
         self.volume.settle()
-        self._start()
 
     def migrate(self) -> None:
         """Put a store of format 5 with the same content in the store's place, and start."""
         volume = self.volume
-        self.free()
-        volume.disarm()
-        self.sync()
-        self._close()
+        self._stop()
         volume.settle()
-        store = open_store(volume.path, StoreOptions(reserve_bytes=0, ballast_bytes=0), lambda: self._now_ms)
-        turn_old(store, free_bytes=self.rng.choice((100, 30_000)))
+        turn_old(Store.open(volume.path, self._options()), free_bytes=self.rng.choice((100, 30_000)))
         volume.unwritten = set() if self._durability == "commit" else {DATA_FILE}
-        volume.is_full, self._is_migrating = self.rng.random() < 0.1, True
+        volume.is_full, self._is_migrating = self.rng.random() < 0.2, True
         volume.facts["migrations"] += 1
-        self._start()
+
+    def compact_store(self) -> None:
+        """Stop, do what `penstockd compact-store` does, and start."""
+        volume, rng = self.volume, self.rng
+        self._stop()
+        volume.mount()
+        if rng.random() < 0.8:
+            step, count = rng.choice(COPY_STEPS)
+            volume.arm(rng.choice((*ENDS, "power", "fail")), step, rng.randrange(count))
+        try:
+            copying.compact(volume.path, self._options())
+        except DamagedStoreError:
+            raise
+        except (Ended, StorageError, OSError):
+            if not volume.failed and not volume.ended:
+                raise
+        volume.facts["copies that ended" if volume.ended else "copies"] += 1
+        volume.ended = volume.ended or rng.choice(ENDS)
 
     def rest(self) -> None:
         """Let all work end, and a day pass. Then nothing is left of what was deleted."""
@@ -393,7 +437,7 @@ class World:
         store, volume, expected = self.store, self.volume, self._expected
         self._trace("   ", *map(_described, writes))
         was_full = store.room.state is RoomState.FULL
-        must_refuse = was_full and volume.is_full
+        must_refuse = was_full and volume.is_full and not store.environment.legacy_spare_bytes  # that is room
         try:
             outcomes = self._committer.commit(writes)
         except (Ended, CommitFailedError):
@@ -517,7 +561,11 @@ def _surroundings(seed: int) -> Iterator[World]:
         patch(logging.getLogger("penstock.storage"), "handlers", [logging.NullHandler()]),
     ):
         world = World(seed, Path(folder) / "store")
-        with patch(checkpoints, "wait", world.jobs.wait), patch(Pages, "value", world.jobs.pausing(Pages.value)):
+        with (
+            patch(checkpoints, "wait", world.jobs.wait),
+            patch(Pages, "value", world.jobs.pausing(Pages.value)),
+            patch(Environment, "now_ms", world.now_ms),
+        ):
             yield world
 
 
