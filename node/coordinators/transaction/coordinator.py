@@ -24,7 +24,14 @@ from penstock.node.coordinators.internal_log.faults import give_up
 from penstock.node.coordinators.internal_log.local_coordinators import State
 from penstock.node.coordinators.transaction import messages
 from penstock.node.coordinators.transaction.answers import Ended, fenced, unknown_id, was_aborted
-from penstock.node.coordinators.transaction.core import Action, DrawProducerId, Reply, TransactionCore, Write
+from penstock.node.coordinators.transaction.core import (
+    EXPIRED_AT_ONCE,
+    Action,
+    DrawProducerId,
+    Reply,
+    TransactionCore,
+    Write,
+)
 from penstock.node.coordinators.transaction.dependencies import TransactionDependencies
 from penstock.node.coordinators.transaction.loading import load
 from penstock.node.coordinators.transaction.records import TransactionRecord
@@ -380,8 +387,10 @@ class TransactionCoordinator:
         self._act(self._core.tick(now_ms))
         wall = self._dependencies.wall
         if now_ms >= self._expire_ms and wall.is_trusted():  # rule 30
-            self._expire_ms = now_ms + EXPIRY_CHECK_MS
-            self._act(self._core.expire(wall.now_ms() - self._dependencies.expiry_ms, now_ms))
+            writes = self._core.expire(wall.now_ms() - self._dependencies.expiry_ms, now_ms)
+            if len(writes) < EXPIRED_AT_ONCE:  # otherwise the next tick goes on
+                self._expire_ms = now_ms + EXPIRY_CHECK_MS
+            self._act(writes)
 
     # ---- actions of the core
 

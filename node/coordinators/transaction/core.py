@@ -9,6 +9,7 @@ Each event returns actions for the shell, which carries them out in order. Invar
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
 
 from penstock.node.coordinators.transaction.records import TransactionRecord
@@ -46,8 +47,8 @@ WRITE_END_MS = 1_000
 """Without a further record of the id, the end of a transaction is written after this time."""
 WAITING_REQUESTS = 10_000
 """Requests without an answer; further ones are refused."""
-EXPIRED_AT_ONCE = 1_000
-"""Ids that one check forgets. The others follow at the next one."""
+EXPIRED_AT_ONCE = 50
+"""Ids that one check forgets. All coordinators of a node check in the same step of its event loop."""
 
 NOBODY = ""
 """Stands for the owner of producer ids that no transactional id has: it has expired, or has used them up."""
@@ -340,14 +341,14 @@ class TransactionCore:
         return []
 
     def expire(self, before_ms: int, now_ms: int) -> list[Action]:
-        """Forget ids that have not been used since this wall time."""
-        old = [
+        """Forget ids that have not been used since this wall time, but only EXPIRED_AT_ONCE."""
+        old = (
             name
             for name, state in self._table
             if state.updated_ms <= before_ms and state.state is State.EMPTY and name not in self._active
-        ]
-        request = Expire(before_ms)
-        return [action for name in old[:EXPIRED_AT_ONCE] for action in self._take(name, request, None, now_ms)]
+        )
+        request, some = Expire(before_ms), list(islice(old, EXPIRED_AT_ONCE))
+        return [action for name in some for action in self._take(name, request, None, now_ms)]
 
     def close(self, error: PenstockError) -> list[Action]:
         """The leadership has ended. Decisions are told, other requests get the error.

@@ -10,6 +10,7 @@ import pytest
 
 from penstock.node.coordinators.internal_log.local_coordinators import State
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
+from penstock.node.coordinators.transaction.core import EXPIRED_AT_ONCE
 from penstock.node.coordinators.transaction.dependencies import TransactionDependencies
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.cleaner import WallClock
@@ -257,6 +258,16 @@ async def test_ids_that_are_not_used_are_forgotten_by_a_trusted_clock() -> None:
     node.is_trusted = True
     node.coordinator.tick(monotonic_ms())
     await until(lambda: not node.coordinator.summaries())
+
+
+async def test_many_ids_are_forgotten_in_portions_tick_after_tick() -> None:
+    node = await Node().active()
+    for number in range(2 * EXPIRED_AT_ONCE + 1):
+        await node.coordinator.init(pb.InitTransactionsRequest(transactional_id=f"t{number}", instance_id="a"))
+    node.wall_ms += 1_000
+    for left in (EXPIRED_AT_ONCE + 1, 1, 0):
+        node.coordinator.tick(monotonic_ms())
+        await until(lambda left=left: len(node.coordinator.summaries()) == left)
 
 
 @pytest.mark.parametrize(
