@@ -107,7 +107,7 @@ async def go_back(cluster: DevCluster, admin: Admin, node_id: int, former: Seque
     await stop(cluster, admin, node_id)
     store = cluster.data_dir(node_id) / "store"
     before = await asyncio.to_thread(digests, store)
-    with pytest.raises(DevClusterError, match=r"has format 6, .* only up to \d; start it with the version that wrote"):
+    with pytest.raises(DevClusterError, match=r"has format 6, .* up to \d; start it with the version that wrote"):
         await start(cluster, node_id, former)
     assert await asyncio.to_thread(digests, store) == before
     await asyncio.to_thread(cluster.replace_disk, node_id)
