@@ -128,7 +128,8 @@ class Environment:
         self.journal_file = JournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
         closing.callback(self.journal_file.close)
         self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
-        self.journal_bytes = max(self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES)
+        grown = (self.path / JOURNAL_FILE).stat().st_size  # under other settings; it never shrinks
+        self.journal_bytes = max(self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES, grown)
         self.ballast = Ballast(self.path / DATA_FILE, self._share(self.options.ballast_bytes), self.journal_bytes)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
 

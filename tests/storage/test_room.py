@@ -157,6 +157,13 @@ def test_store_map_bytes_is_only_a_limit(tmp_path: Path) -> None:
         goes_on_and_resumes(store, log)
 
 
+def test_the_ballast_covers_a_journal_that_grew_under_other_settings(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path / "store", ballast_bytes=MIB, journal_bytes=4 * MIB)) as store:
+        append(store, new_log(store), *(batch(at, value=BIG) for at in range(30)))
+    with contextlib.closing(Store.open(tmp_path / "store", options(ballast_bytes=MIB, journal_bytes=MIB))) as store:
+        assert store.environment.ballast.size_bytes > MIB + store.journal.capacity > 3 * MIB
+
+
 def test_the_state_store_outgrows_its_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(env, "MAP_BYTES", MIB)
     with contextlib.closing(new_store(tmp_path / "store", map_bytes=0)) as store:
