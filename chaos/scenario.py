@@ -144,8 +144,8 @@ def dropping(options: WorkloadOptions) -> WorkloadOptions:
 DROPPING_LIMITS = {"compaction_interval_ms": 500, "internal_compaction_bytes": 1}
 BULKY = WorkloadOptions(senders=(Senders(count=3), Senders(count=1, rate=60.0, sizes=(3_000, 8_000))))
 """Partitions soon have enough for a segment."""
-SMALL_JOURNAL = {"store_bytes": 48 * 1024 * 1024}
-"""The journal is a sixteenth of this. So it wraps every few seconds, and checkpoints are frequent."""
+SMALL_JOURNAL = {"store_journal_bytes": 3 * 1024 * 1024}
+"""It wraps every few seconds, and checkpoints are frequent."""
 POWER_LOSSES = ("power-loss-node", "power-loss-all")
 GROUPS = (
     Members(count=6, at_first=4, commits=("manual", "auto", "process"), static=2),
@@ -302,7 +302,7 @@ _ALL: tuple[Scenario, ...] = (
         600.0,
         dropping(WorkloadOptions(senders=(Senders(count=2), Senders(count=1, rate=20.0, sizes=(3_000, 8_000))))),
         disk=DiskKind.EXT4,
-        limits=DROPPING_LIMITS | {"store_bytes": 256 * 1024 * 1024},
+        limits=DROPPING_LIMITS | {"store_journal_bytes": 16 * 1024 * 1024},
     ),
     _long("clocks", "clocks jump", ["clock"]),
     _long("membership", "nodes are added, drained, removed; leaderships move", ["membership"], spare=1),

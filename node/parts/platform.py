@@ -170,6 +170,7 @@ def store_options(config: NodeConfig) -> StoreOptions:
         reserve_bytes=limits.store_reserve_bytes,
         ballast_bytes=limits.store_ballast_bytes,
         nearly_full_share=limits.store_watermark_percent / 100,
+        journal_bytes=limits.store_journal_bytes,
     )
 
 

@@ -17,6 +17,9 @@ from penstock.node.settings.access import AccessSettings, read_settings
 from penstock.node.settings.tls import ClientTls, PeerTls, client_tls, peer_tls
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 
+JOURNAL_BYTES = (1024 * 1024, 64 * 1024 * 1024)
+"""Range of store_journal_bytes. A start reads the whole journal."""
+
 
 class ConfigError(Exception):
     """The file cannot be used. The message names the file, the key and the problem."""
@@ -91,6 +94,8 @@ class Limits:
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk. At most an eighth of the file system, or of
     store_bytes. The ballast for the journal's batches comes on top."""
+    store_journal_bytes: int = JOURNAL_BYTES[1]
+    """Size to which the store's journal grows. At most a sixteenth of the file system, or of store_bytes."""
     store_watermark_percent: int = 85
     """The store counts as nearly full when it uses this share of its capacity."""
     store_map_bytes: int = 0
@@ -263,9 +268,14 @@ class _Reader:
                 raise self.problem(f"limits.{key}", f"must be at most {MAX_PARTITIONS_PER_TOPIC}")
         if limits.group_session_timeout_max_ms < limits.group_session_timeout_min_ms:
             raise self.problem("limits.group_session_timeout_max_ms", "must not be below group_session_timeout_min_ms")
+        self.check_store_limits(limits)
+        return limits
+
+    def check_store_limits(self, limits: Limits) -> None:
         if not 10 < limits.store_watermark_percent < 95:
             raise self.problem("limits.store_watermark_percent", "must be above 10 and below 95")
-        return limits
+        if not JOURNAL_BYTES[0] <= limits.store_journal_bytes <= JOURNAL_BYTES[1]:
+            raise self.problem("limits.store_journal_bytes", f"must be from {JOURNAL_BYTES[0]} to {JOURNAL_BYTES[1]}")
 
 
 def _words(kind: type) -> str:

@@ -84,6 +84,7 @@ def test_a_good_file(tmp_path: Path) -> None:
         ("session_timeout_ms = 2000", "election_timeout_min_ms = 150", "must be above 150"),
         ("session_timeout_ms = 2000", "session_timout_ms = 5", "did you mean limits.session_timeout_ms?"),
         ("session_timeout_ms = 2000", "tail_cache_bytes = -1", "limits.tail_cache_bytes: must be above 0"),
+        ("session_timeout_ms = 2000", "store_journal_bytes = 4096", "must be from 1048576 to 67108864"),
         ("session_timeout_ms = 2000", "offsets_topic_partitions = 10001", "must be at most 10000"),
         ("session_timeout_ms = 2000", "group_session_timeout_max_ms = 999", "below group_session_timeout_min_ms"),
     ],
