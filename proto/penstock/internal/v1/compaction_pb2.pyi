@@ -27,6 +27,7 @@ class CompactionRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     STORE_PATH_FIELD_NUMBER: _builtins.int
+    MAP_BYTES_FIELD_NUMBER: _builtins.int
     LOCAL_ID_FIELD_NUMBER: _builtins.int
     NOW_MS_FIELD_NUMBER: _builtins.int
     DELETE_RETENTION_MS_FIELD_NUMBER: _builtins.int
@@ -34,6 +35,8 @@ class CompactionRequest(_message.Message):
     PASSED_OFFSET_FIELD_NUMBER: _builtins.int
     MAX_KEY_BYTES_FIELD_NUMBER: _builtins.int
     store_path: _builtins.str
+    map_bytes: _builtins.int
+    """not used: the size of the map follows from the file"""
     local_id: _builtins.int
     """of the log"""
     now_ms: _builtins.int
@@ -48,6 +51,7 @@ class CompactionRequest(_message.Message):
         self,
         *,
         store_path: _builtins.str = ...,
+        map_bytes: _builtins.int = ...,
         local_id: _builtins.int = ...,
         now_ms: _builtins.int = ...,
         delete_retention_ms: _builtins.int = ...,
@@ -57,7 +61,7 @@ class CompactionRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "store_path", b"store_path"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "store_path", b"store_path"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
