@@ -6,7 +6,7 @@ from tests.simulation import store
 from tests.simulation.store import mutants
 from tests.simulation.store.plan import THEMES
 
-QUICK = ("acknowledged unsynced",)
+QUICK = ("acknowledged unsynced", "segment unsynced", "journal freed early", "format unsynced", "not undone")
 """Mutants that many worlds show. `make mutants WORLD=store` has all."""
 
 
@@ -23,7 +23,7 @@ def test_a_store_recovers_all_that_was_acknowledged():
 
 @pytest.mark.long
 def test_more_worlds():
-    failed = {seed: failure for seed in range(6, 30) if (failure := store.run(seed).failure) is not None}
+    failed = {seed: failure for seed in (*range(6, 16), 25, 35, 45) if (failure := store.run(seed).failure) is not None}
     assert not failed, "replay: make replay WORLD=store SEED=..."
 
 

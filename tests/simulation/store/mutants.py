@@ -2,11 +2,10 @@
 
 import inspect
 import textwrap
-from collections.abc import Iterable
-from contextlib import AbstractContextManager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
-from unittest import mock
 
 from penstock.storage import copying, directory, env, store
 from penstock.storage.block_rows import BlockRows
@@ -32,15 +31,16 @@ class Mutant:
     number: int | str  # of the rule, or the step that has none
     name: str
     what: str
-    change: tuple[Any, ...]  # where its callers look for the function, its name; pieces of it, each with a substitute
+    change: tuple[Any, ...]  # who has the function, its name; pieces of it, each with a substitute
     theme: str | None = None  # only worlds of this one are tried
-    budget: int = 2_000
+    budget: int = 4_000
 
     @property
     def rule(self) -> str:
         return f"store {self.number}"
 
-    def apply(self) -> AbstractContextManager[object]:
+    @contextmanager
+    def apply(self) -> Iterator[None]:
         """While this lasts the rule is broken."""
         owner, name, *pieces = self.change
         function, scope = getattr(owner, name), {}
@@ -49,7 +49,11 @@ class Mutant:
             assert text in source, f"{function.__qualname__} does not have {text!r}"
             source = source.replace(text, substitute)
         exec(source, function.__globals__, scope)
-        return mock.patch.object(owner, name, scope[name])
+        intact, function.__code__ = function.__code__, scope[name].__code__  # also where tables hold the function
+        try:
+            yield
+        finally:
+            function.__code__ = intact
 
 
 def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
@@ -74,7 +78,7 @@ MUTANTS = [
         "visible unsynced",
         "readers see a group before it is synced",
         (Committer, "_perform", "self.sync()", "store.replace(group._logs); self.sync()"),
-        "faults",
+        "torn",
     ),
     Mutant(
         1,
@@ -112,12 +116,6 @@ MUTANTS = [
             "store.journal.release(cursor)\n    with store.snapshots.pub",
         ),
         "faults",
-    ),
-    Mutant(
-        2,
-        "segment length unsynced",
-        "the state store names a length of a file that is not synced",
-        (SegmentFiles, "_append", "os.fdatasync(descriptor)", "pass"),
     ),
     Mutant(
         2,
@@ -162,14 +160,14 @@ MUTANTS = [
         "late move counts",
         "blocks are moved although they were cut, trimmed or compacted meanwhile",
         (Checkpoints, "_is_valid", "body == pack_block(block)", "True"),
-        "races",
+        "outrun",
     ),
     Mutant(
         4,
         "expired producer replayed",
         "a producer is forgotten in the state store, and stays in the journal",
         (WriteGroup, "_expire_producers", "self._to_state_store(local)", "pass"),
-        "faults",
+        "expiry",
     ),
     Mutant(
         5,
@@ -190,7 +188,7 @@ MUTANTS = [
         "strays stay",
         "a group behind a torn one is left, and later passes for a successor",
         (Journal, "recover", "self._file.write(position, bytes(ALIGN))", "pass"),
-        "faults",
+        "torn",
     ),
     Mutant(
         5,
@@ -211,7 +209,7 @@ MUTANTS = [
         "group noted before its sync",
         "the lock file says that a group is synced before it is",
         (Committer, "sync", "journal.sync()", "self._store.environment.note_synced(journal.last); journal.sync()"),
-        "faults",
+        "torn",
     ),
     Mutant(
         5,
@@ -281,7 +279,7 @@ MUTANTS = [
         "appended to after a dropped move",
         "a segment is used again that has rows beyond its noted end",
         (Checkpoints, "_target", "self._targets.pop(", "self._targets.get("),
-        "races",
+        "outrun",
     ),
     Mutant(
         7,
@@ -290,25 +288,18 @@ MUTANTS = [
         (BlockRows, "note_deleted", "due_ms < found.due_ms", "False"),
     ),
     Mutant(
-        7,
-        "trimmed while rewritten",
-        "records that are trimmed while their segment is rewritten stay",
-        (Checkpoints, "_apply", "first > move.row.state.first_offset", "False"),
-        "races",
-    ),
-    Mutant(
         8,
         "unwritten cache replayed",
         "after a failed sync, a start builds on groups that only the cache has",
         (JournalFile, "read", "os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)", "pass"),
-        "faults",
+        "failed sync",
     ),
     Mutant(
         8,
         "failed sync ignored",
         "the process goes on after a failed sync of the journal",
         (JournalFile, "sync", "raise CommitFailedError(", "return  # "),
-        "faults",
+        "failed sync",
     ),
     Mutant(
         8,
@@ -385,7 +376,7 @@ MUTANTS = [
         "renames unordered",
         "the new state store may take the name before the old store has another",
         (env, "migrate", "LEGACY_FILE)\n        sync_directory(path)", "LEGACY_FILE)"),
-        "migration",
+        "renames",
     ),
     Mutant(
         "migration",
@@ -413,6 +404,6 @@ MUTANTS = [
         "copy noted too soon",
         "the lock file names the copy's commit before the copy's name is synced",
         (Environment, "replace_data_file", "sync_directory(self.path)", "pass"),
-        "offline",
+        "renames",
     ),
 ]

@@ -38,6 +38,14 @@ THEMES: dict[str, dict[str, float]] = {
     "races": {"read": 30, "wait": 15, "sweep": 60, "overtake": 5},
 }
 """Other weights. Seeds take turns at them."""
+SCENES = {
+    "renames": "write lose_copy lose_migration",
+    "failed sync": "write fail_sync write sync write sync power",
+    "outrun": "append append outrun append outrun",
+    "expiry": "append append expire crash",
+    "torn": "write write write write power write crash lose_sync write sync",
+}
+"""Orders that chance seldom draws. A tenth of the worlds repeat one of them."""
 WRITES = drawing.WEIGHTS | {"create": 4, "drop": 0.4, "expire": 2, "append": 50, "truncate": 3, "reset": 0.6}
 
 
@@ -50,11 +58,15 @@ class Action:
 
 
 def theme_of(seed: int) -> str:
+    if seed % 10 == 5:
+        return list(SCENES)[seed // 10 % len(SCENES)]
     return list(THEMES)[seed % len(THEMES)]
 
 
 def plan_of(seed: int) -> tuple[Action, ...]:
     rng = random.Random(f"{seed} store plan")
+    if scene := SCENES.get(theme_of(seed)):
+        return tuple(Action(kind, rng.getrandbits(32)) for kind in scene.split() * 10)
     weights = {kind: weight * rng.choice((0.2, 1, 1, 2)) for kind, weight in KINDS.items()} | {"write": KINDS["write"]}
     weights |= THEMES[theme_of(seed)]
     kinds = rng.choices(tuple(weights), tuple(weights.values()), k=rng.choice((40, 80, 120)))

@@ -277,6 +277,26 @@ class World:
         if self.rng.random() < 0.5:
             self.sweep()
 
+    def _write_only(self, **weights: float) -> None:
+        with mock.patch.object(self._drawing, "weights", weights | {"create": 0.01}):
+            self._commit(self._drawing.group())
+
+    def append(self) -> None:
+        self._write_only(append=4, checkpoint=1)
+
+    def expire(self) -> None:
+        self._commit([self._drawing.expire()])
+
+    def outrun(self) -> None:
+        """Let writes come between the beginning of a checkpoint and its commit."""
+        self._now_ms += AT_LATEST_MS
+        self.sweep()
+        for job in self.jobs.unfinished:
+            job.finish()
+        if not self.volume.ended:
+            self._write_only(truncate=1, move_start=2, flush=2)
+            self.sweep()
+
     def sweep(self) -> None:
         self._committer.sweep()
 
@@ -337,6 +357,12 @@ class World:
         step = self.rng.choice((*STEPS, None, None, None))
         self.volume.arm(event, step, self.rng.randrange(8 if step is None else 2))
 
+    def lose_sync(self) -> None:
+        self.volume.arm("power", "sync journal", 0)
+
+    def fail_sync(self) -> None:
+        self.volume.arm("fail", "sync journal", 0)
+
     def crash(self) -> None:
         self.volume.ended = "crash"
 
@@ -390,12 +416,14 @@ class World:
         volume.is_full, self._is_migrating = self.rng.random() < 0.2, True
         volume.facts["migrations"] += 1
 
-    def compact_store(self) -> None:
+    def compact_store(self, armed: tuple[str, str, int] | None = None) -> None:
         """Stop, do what `penstockd compact-store` does, and start."""
         volume, rng = self.volume, self.rng
         self._stop()
         volume.mount()
-        if rng.random() < 0.8:
+        if armed:
+            volume.arm(*armed)
+        elif rng.random() < 0.8:
             step, count = rng.choice(COPY_STEPS)
             volume.arm(rng.choice((*ENDS, "power", "fail")), step, rng.randrange(count))
         try:
@@ -407,6 +435,16 @@ class World:
                 raise
         volume.facts["copies that ended" if volume.ended else "copies"] += 1
         volume.ended = volume.ended or rng.choice(ENDS)
+
+    def lose_copy(self) -> None:
+        self.compact_store(("power", "sync folder", 1))  # the first after the one at the start
+
+    def lose_migration(self) -> None:
+        self.migrate()
+        self.volume.is_full = False
+        self.volume.arm("power", "rename", 1)
+        with contextlib.suppress(Ended):
+            self._open()
 
     def rest(self) -> None:
         """Let all work end, and a day pass. Then nothing is left of what was deleted."""
