@@ -390,7 +390,7 @@ MUTANTS = [
         "undoing unsynced",
         "a migration begins again before the old store has its name back durably",
         (directory, "_undo_migration", "sync_directory(path)", "pass"),
-        "migration",
+        "renames",
     ),
     Mutant(
         "copy",

@@ -440,11 +440,16 @@ class World:
         self.compact_store(("power", "sync folder", 1))  # the first after the one at the start
 
     def lose_migration(self) -> None:
+        """Lose power at its last rename, or be killed there and lose power soon after the next start."""
+        volume = self.volume
         self.migrate()
-        self.volume.is_full = False
-        self.volume.arm("power", "rename", 1)
-        with contextlib.suppress(Ended):
-            self._open()
+        volume.is_full = False
+        for armed in self.rng.choice(([("power", "rename", 1)], [("crash", "rename", 1), ("power", "create", 0)])):
+            self._close()
+            volume.arm(*armed)
+            with contextlib.suppress(Ended):
+                self._open()
+        self._close()
 
     def rest(self) -> None:
         """Let all work end, and a day pass. Then nothing is left of what was deleted."""
