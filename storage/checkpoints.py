@@ -22,22 +22,20 @@ from concurrent.futures import Executor, Future, wait
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from penstock.storage import layout
 from penstock.storage.block_rows import NEVER
 from penstock.storage.blocks import INLINE, LEGACY, pack_block
 from penstock.storage.errors import StoreFullError
 from penstock.storage.legacy_moves import LegacyMoves
-from penstock.storage.memtable import Memtable
-from penstock.storage.moves import MOVE_BYTES, ROW_WEIGHT, Move, Moved, Target, perform
+from penstock.storage.memtable import ROW_WEIGHT, Memtable
+from penstock.storage.moves import MOVE_BYTES, Move, Moved, Target, perform
 from penstock.storage.room import OVERHEAD, RoomState
 from penstock.storage.segment_files import SLACK_BYTES
 from penstock.storage.segment_table import SEGMENT_FROM_BYTES
 from penstock.storage.state_transaction import StateTransaction
-
-if TYPE_CHECKING:
-    from penstock.storage.store import Store
+from penstock.storage.store_state import StoreState
 
 _log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -45,8 +43,6 @@ T = TypeVar("T")
 SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
 SEGMENT_SHARE = 8
 """A segment is closed at one part in this many of its log, within SEGMENT_BYTES. Retention leaves at most so much."""
-LARGE_BYTES = 4 * 1024 * 1024
-"""A memtable is large from here on, with ROW_WEIGHT for each batch."""
 MAX_BATCHES = 50_000
 """From this many batches in all memtables on, the oldest are moved. A start performs them all again."""
 CHECKPOINT_LOGS = 128
@@ -64,12 +60,8 @@ class _Running(NamedTuple):
 class Checkpoints:
     """Only the thread that commits may use it. Without `background`, that thread does all the work."""
 
-    def __init__(self, store: "Store", next_segment: int) -> None:
+    def __init__(self, store: StoreState, next_segment: int) -> None:
         self.release_ms = 0
-        self.trimmed: dict[int, None] = {}
-        """Data ids whose first batch has moved since their row was stored."""
-        self.large: dict[int, None] = {}
-        """Data ids with a large memtable."""
         self.is_paused = False
         """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
         self.rewrites_all = False
@@ -91,11 +83,6 @@ class Checkpoints:
     def background(self, executor: Executor | None, wake: Callable[[], None]) -> None:
         """Let an executor write and remove files. `wake` is called on any thread when `step` has something to do."""
         self._executor, self._wake = executor, wake
-
-    def note(self, memtable: Memtable) -> None:
-        """A memtable has grown."""
-        if memtable.size + ROW_WEIGHT * len(memtable.rows) >= LARGE_BYTES:
-            self.large[memtable.stored.data] = None
 
     def step(self) -> bool:
         """Finish a checkpoint or begin one. Return whether there may be more to do now.
@@ -192,7 +179,7 @@ class Checkpoints:
             yield from ((data, INLINE) for data, memtable in store.memtables.items() if memtable.since <= newest)
         if is_urgent:
             return
-        yield from _drain(self.large)
+        yield from _drain(store.large)
         yield from self._to_release()
         if not self.is_paused:
             yield from (
@@ -206,10 +193,11 @@ class Checkpoints:
         return min(map(attrgetter("since"), self._store.memtables.values()), default=0)
 
     def _to_release(self) -> Iterator[tuple[int, int]]:
-        if self.trimmed and not self._releasing:
-            now_ms = self._store.environment.now_ms()
-            if abs(now_ms - self._released_ms) >= self.release_ms or self._store.room.state is not RoomState.OK:
-                self._releasing, self.trimmed, self._released_ms = list(self.trimmed), {}, now_ms
+        store = self._store
+        if store.trimmed and not self._releasing:
+            now_ms = store.environment.now_ms()
+            if abs(now_ms - self._released_ms) >= self.release_ms or store.room.state is not RoomState.OK:
+                self._releasing, store.trimmed, self._released_ms = list(store.trimmed), {}, now_ms
         while self._releasing:
             yield self._releasing.pop(), INLINE
 
@@ -349,11 +337,11 @@ class Checkpoints:
             if target is not None and not target.file_bytes and (data, target.segment) not in store.segments.rows:
                 store.segments.unnamed.append((data, target.segment))
             memtable = store.memtables.get(data)
-            self.large.pop(data, None)
+            store.large.pop(data, None)
             if memtable is not None:
-                self.note(memtable)
+                store.note_growth(memtable)
                 if memtable.stored.state.first_offset < store.rows()[memtable.local].state.first_offset:
-                    self.trimmed[data] = None
+                    store.trimmed[data] = None
 
 
 def _weight(move: Move) -> int:

@@ -7,6 +7,9 @@ ignore what lies beyond the log end that they know. A checkpoint puts another me
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.producers import ProducerState
 
+ROW_WEIGHT = 1024
+"""Each batch counts for this many bytes more, because the time goes with their number too."""
+
 Epoch = tuple[int, int, int]
 """A leader epoch, its start offset, and the epoch before it."""
 Abort = tuple[int, int]

@@ -14,7 +14,7 @@ from penstock.storage.block_rows import inline_blocks, read_segment_row, scan_bl
 from penstock.storage.blocks import INLINE, LEGACY, Block, Encoded, encode
 from penstock.storage.errors import CommitFailedError, DamagedStoreError, SegmentGoneError, StorageError
 from penstock.storage.layout import BatchRow, LogRow
-from penstock.storage.memtable import Memtable
+from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.rows import STRUCTURE_ERRORS, Rows
 from penstock.storage.segment_table import SEGMENT_FROM_BYTES
 from penstock.storage.snapshots import Snapshots
@@ -24,8 +24,6 @@ _log = logging.getLogger(__name__)
 
 MOVE_BYTES = 4 * 1024 * 1024
 """The stored blocks of one move end with the one that reaches this size."""
-ROW_WEIGHT = 1024
-"""Each batch counts for this many bytes more, because the time goes with their number too."""
 
 
 class Appendable(Protocol):

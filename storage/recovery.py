@@ -5,7 +5,6 @@ It changes nothing that counts, so it can be interrupted and repeated at any poi
 
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from penstock.storage import journal_records, layout
 from penstock.storage.errors import SegmentGoneError
@@ -14,13 +13,11 @@ from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.log import Log
 from penstock.storage.snapshots import missing_segment
 from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.store_state import StoreState
 from penstock.storage.write_group import WriteGroup
 
-if TYPE_CHECKING:
-    from penstock.storage.store import Store
 
-
-def check_files(store: "Store") -> list[int]:
+def check_files(store: StoreState) -> list[int]:
     """Check that all files are there that the state store names, without opening them. Return the other segments.
 
     Raises DamagedStoreError.
@@ -40,7 +37,7 @@ def check_files(store: "Store") -> list[int]:
     return sorted(lengths)
 
 
-def replay(store: "Store", cursor: Cursor, included: Mapping[int, int]) -> None:
+def replay(store: StoreState, cursor: Cursor, included: Mapping[int, int]) -> None:
     """Fill the memtables from the journal. `included`: by local id, the last group that the log's stored row includes.
 
     Raises DamagedStoreError.

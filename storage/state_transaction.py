@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import chain, pairwise
 from operator import attrgetter
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import lmdb
 
@@ -22,10 +22,8 @@ from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import write_producer
 from penstock.storage.rows import STRUCTURE_ERRORS, Rows
 from penstock.storage.snapshots import damage_of
+from penstock.storage.store_state import StoreState
 from penstock.storage.transactions import put_aborted
-
-if TYPE_CHECKING:
-    from penstock.storage.store import Store
 
 
 class StateTransaction:
@@ -35,7 +33,7 @@ class StateTransaction:
     DamagedStoreError.
     """
 
-    def __init__(self, store: "Store") -> None:
+    def __init__(self, store: StoreState) -> None:
         self.memtables: dict[int, Memtable | None] = {}
         """By data id: what takes the place of a log's memtable."""
         self.garbage: dict[int, int | None] = {}

@@ -1,50 +1,29 @@
-"""The store of one node: its identity, its logs, and what its writer keeps in memory."""
+"""The store of one node: formatting it, and opening it with a recovery."""
 
-from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.block_rows import Segment, SegmentKey, read_segment_rows
 from penstock.storage.blocks import FIRST_SEGMENT
 from penstock.storage.checkpoints import Checkpoints
 from penstock.storage.directory import format_directory
 from penstock.storage.env import Environment, StoreOptions
 from penstock.storage.errors import DamagedStoreError
-from penstock.storage.journal import Cursor, Journal
-from penstock.storage.layout import START_ID_BYTES, LogRow
-from penstock.storage.log import Log
-from penstock.storage.memtable import Memtable
-from penstock.storage.producers import ProducerState
 from penstock.storage.recovery import check_files, replay
-from penstock.storage.room import Room, Usage
-from penstock.storage.rows import Rows
-from penstock.storage.segment_table import SegmentTable
-from penstock.storage.snapshots import LiveSnapshots
-from penstock.storage.types import PartitionKey, StagedSeeds, StoreIdentity
+from penstock.storage.store_state import StoreState
+from penstock.storage.types import StoreIdentity
 
 
-class Store:
+class Store(StoreState):
     """An open store. Any thread may read its logs. Everything else belongs to the thread that commits."""
 
     def __init__(self, environment: Environment, identity: StoreIdentity) -> None:
-        self.environment = environment
-        self.identity = identity
-        self.snapshots = LiveSnapshots(environment)
-        self.memtables = self.snapshots.memtables
-        self.pending_bytes = self.pending_batches = 0  # in all memtables
-        self.oldest_pending_ms = layout.GARBAGE_ALL  # no producer in a memtable has an earlier time
-        self.segments = SegmentTable()
-        self.locals: dict[int, int] = {}  # data id -> local id
-        self.garbage: dict[int, int] = {}  # data id -> offset below which its blocks are to be deleted
-        self.staged: StagedSeeds = {}
-        self.producer_cache: OrderedDict[tuple[int, int], ProducerState | None] = OrderedDict()
-        self.expiring_ms: int | None = None  # sweeps go on to forget the producers that are idle since before this
-        self._logs: dict[PartitionKey, Log] = {}
-        self._rows = self.snapshots.rows
-        self.room = Room(environment, self.usage)
+        super().__init__(environment, identity)
+        self._recover()
+
+    def _recover(self) -> None:
         try:
             cursor, included = self._load()
         except lmdb.Error as error:
@@ -87,121 +66,3 @@ class Store:
     def on_damage(self, callback: Callable[[DamagedStoreError], None]) -> None:
         """Call `callback` if a read of a log finds damage, on the thread that reads. The process must end then."""
         self.environment.on_damage = callback
-
-    @property
-    def durability(self) -> str:
-        """Durability level of every commit: commit, interval or os."""
-        return self.environment.options.durability
-
-    def start_ids(self) -> tuple[bytes, ...]:
-        """Return the start ids since the last accepted registration, the current one last (rule 27)."""
-        return self.recorded_starts
-
-    def log(self, key: PartitionKey) -> Log | None:
-        """Return the log of a partition, if there is one."""
-        return self._logs.get(key)
-
-    def logs(self) -> list[Log]:
-        """Return all logs, including those that belong to no known topic."""
-        return list(self._logs.values())
-
-    # ---- for the committer
-
-    def _load(self) -> tuple[Cursor, dict[int, int]]:
-        """Read what is kept in memory. The time depends on the number of logs and of segments.
-
-        Return the journal's cursor, and by local id the last group that each log's row includes.
-        """
-        included: dict[int, int] = {}
-        with self.environment.begin() as txn:
-            rows = Rows(txn, self.environment.db)
-            next_id, starts = rows.get("store", b"next_id"), rows.get("store", b"start_ids") or b""
-            self.next_id: int = layout.LOCAL.unpack(next_id)[0] if next_id is not None else 1
-            self.recorded_starts: tuple[bytes, ...] = tuple(
-                starts[at : at + START_ID_BYTES] for at in range(0, len(starts), START_ID_BYTES)
-            )
-            for key, body in rows.all("partitions"):
-                local = layout.LOCAL.unpack(key)[0]
-                row, included[local] = layout.unpack_log(body)
-                self.add_log(Log(self.snapshots, row.key, local, row.state))
-                self.replace_stored({local: row})
-            for key, body in rows.all("garbage"):
-                self.garbage[layout.LOCAL.unpack(key)[0]] = layout.U64.unpack(body)[0]
-            self.segments.update(read_segment_rows(rows))
-            salt, cursor = rows.get("store", b"salt"), rows.get("store", b"journal")
-        if salt is None or cursor is None:
-            raise layout.damaged("its identity is incomplete")
-        self.journal = Journal(self.environment.journal_file, salt, self.environment.journal_bytes)
-        return Cursor.unpack(cursor), included
-
-    def usage(self) -> Usage:
-        """Measure what the store holds. Any thread may do it."""
-        environment = self.environment
-        with environment.reading(), environment.begin() as txn:
-            state_bytes = environment.used_bytes(txn)
-        files = self.segments.file_bytes + environment.legacy_bytes
-        return Usage(state_bytes, files, self.pending_bytes, self.journal.file_bytes)
-
-    def row(self, local: int) -> LogRow | None:
-        """Return the row of a log."""
-        return self._rows.get(local)
-
-    def rows(self) -> Mapping[int, LogRow]:
-        """Return the rows of all logs, by local id."""
-        return self._rows
-
-    def add_log(self, log: Log) -> None:
-        """Add a log that was created."""
-        self._logs[log.key] = log
-
-    def replace(self, rows: Mapping[int, LogRow]) -> None:
-        """Replace the rows of logs, by local id, after they were committed. Their data ids stay."""
-        self._rows.update(rows)
-        for row in rows.values():
-            self._logs[row.key].state = row.state
-
-    def replace_stored(self, rows: Mapping[int, LogRow]) -> None:
-        """Like `replace`, for logs that may be new or reset."""
-        for local, row in rows.items():
-            if local in self._rows:
-                del self.locals[self._rows[local].data]
-            self.locals[row.data] = local
-        self.replace(rows)
-
-    def apply(
-        self,
-        memtables: Mapping[int, Memtable | None],
-        garbage: Mapping[int, int | None],
-        segments: Mapping[SegmentKey, Segment],
-    ) -> None:
-        """Take over what a commit of the state store has changed. See StateTransaction."""
-        for data, memtable in memtables.items():
-            if (former := self.memtables.pop(data, None)) is not None:
-                self.pending_bytes -= former.size
-                self.pending_batches -= len(former.rows)
-            if memtable is not None:
-                self.memtables[data] = memtable
-                self.pending_bytes += memtable.size
-                self.pending_batches += len(memtable.rows)
-        for data, below in garbage.items():
-            if below is None:
-                del self.garbage[data]
-            else:
-                self.garbage[data] = below
-        self.segments.update(segments)
-
-    def remove(self, log: Log) -> None:
-        """Remove a log that was deleted."""
-        if (row := self._rows.pop(log.local, None)) is not None:
-            del self.locals[row.data]
-        if self._logs.get(log.key) is log:
-            del self._logs[log.key]
-
-    def remember_producers(self, changed: Mapping[tuple[int, int], ProducerState | None]) -> None:
-        """Keep the latest producers in memory, up to the cache's limit."""
-        cache = self.producer_cache
-        for key, state in changed.items():
-            cache[key] = state
-            cache.move_to_end(key)
-        while len(cache) > self.environment.options.producer_cache:
-            cache.popitem(last=False)

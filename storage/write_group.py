@@ -9,7 +9,7 @@ group, so that a recovery skips what it includes. So a replay neither brings bac
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from penstock.protocol.tuples import new
 from penstock.storage import changes, layout, staged_seeds
@@ -28,6 +28,7 @@ from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import Identity, ProducerRows, take_expired, write_producer
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
 from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.store_state import StoreState
 from penstock.storage.types import LogState, PartitionKey
 from penstock.storage.usual_appends import perform_usual
 from penstock.storage.writes import (
@@ -50,9 +51,6 @@ from penstock.storage.writes import (
     Write,
 )
 
-if TYPE_CHECKING:
-    from penstock.storage.store import Store
-
 EXPIRE_ROWS = 512
 """Number of stored producers that one ExpireProducers checks."""
 MAX_STARTS = 4_096
@@ -64,7 +62,7 @@ class WriteGroup:
 
     def __init__(
         self,
-        store: "Store",
+        store: StoreState,
         state: StateTransaction,
         failed: frozenset[int] = frozenset(),
         refused: StoreFullError | None = None,
@@ -188,9 +186,9 @@ class WriteGroup:
                 memtable.size += size
                 store.pending_bytes += size
                 store.pending_batches += len(batches[local])
-                store.checkpoints.note(memtable)
+                store.note_growth(memtable)
         for local in self._trimmed & rows.keys():
-            store.checkpoints.trimmed[rows[local].data] = None
+            store.trimmed[rows[local].data] = None
         for (data, producer_id), producer in self._producers.changed.items():
             if data in journaled:
                 journaled[data].producers[producer_id] = producer

@@ -10,7 +10,17 @@ import pytest
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.payload import to_kafka
-from penstock.storage import LogBatch, PartitionKey, Store, block_rows, blocks, checkpoints, moves, segment_table
+from penstock.storage import (
+    LogBatch,
+    PartitionKey,
+    Store,
+    block_rows,
+    blocks,
+    checkpoints,
+    moves,
+    segment_table,
+    store_state,
+)
 from penstock.storage import commit as commit_module
 from penstock.storage.commit import Committer
 from penstock.storage.env import StoreOptions
@@ -134,7 +144,7 @@ def use_small_limits(patch: pytest.MonkeyPatch) -> None:
     for module in (segment_table, moves, checkpoints):
         patch.setattr(module, "SEGMENT_FROM_BYTES", 600)
     patch.setattr(moves, "MOVE_BYTES", 6_000)
-    patch.setattr(checkpoints, "LARGE_BYTES", 5_000)
+    patch.setattr(store_state, "LARGE_BYTES", 5_000)
     patch.setattr(checkpoints, "SEGMENT_BYTES", (40_000, 200_000))
     patch.setattr(block_rows, "SOON_MS", 0)
     patch.setattr(commit_module, "SWEEP_ROWS", 3)

@@ -109,7 +109,7 @@ def test_nothing_is_left_of_a_deleted_topic(store: Store) -> None:
     clock.pass_s(10)
     write(store, logs[2], 10)
     done(store, MoveStart(logs[2], 0, 5), Append(logs[3], 0, tuple(batch(at, value=BIG) for at in range(45))))
-    assert all((store.checkpoints._targets, store.checkpoints.trimmed, store.checkpoints.large, store.segments.due))
+    assert all((store.checkpoints._targets, store.trimmed, store.large, store.segments.due))
     done(store, *(DropLog(log.key) for log in logs))
     sweep_all(store)
     assert list(store.environment.segments.path.iterdir()) == []
@@ -117,7 +117,9 @@ def test_nothing_is_left_of_a_deleted_topic(store: Store) -> None:
     clock.pass_s(10)
     held = [each for part in (store.checkpoints, store.segments) for each in vars(part).values()]
     assert [each for each in held if isinstance(each, dict | list) and each] == []
-    assert not any((store.memtables, store.locals, store.garbage, store.rows(), store.journal.used))
+    assert not any(
+        (store.trimmed, store.large, store.memtables, store.locals, store.garbage, store.rows(), store.journal.used)
+    )
     assert (store.usage().files, store.pending_bytes, store.segments.deleted_bytes) == (0, 0, 0)
     done(store, ExpireProducers(2**60))  # these rows are in the order of time, and go with it
     assert {name for name, count in row_counts(store).items() if count} == {"store"}

@@ -236,7 +236,7 @@ MUTANTS = [
         6,
         "unnamed files stay",
         "a start leaves the files that are not named",
-        (Store, "__init__", "for segment in unnamed]", "for segment in ()]"),
+        (Store, "_recover", "for segment in unnamed]", "for segment in ()]"),
         "faults",
     ),
     Mutant(

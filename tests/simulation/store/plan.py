@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.storage import blocks, checkpoints, commit, env, journal, legacy_space, moves, segment_table
+from penstock.storage import blocks, checkpoints, commit, env, journal, legacy_space, moves, segment_table, store_state
 from tests.simulation.store import drawing
 
 KINDS = {
@@ -88,7 +88,7 @@ def in_small(rng: random.Random) -> Iterator[None]:
         (blocks, "BLOCK_BATCHES", rng.choice((2, 5, 50))),
         *((module, "SEGMENT_FROM_BYTES", from_bytes) for module in (segment_table, moves, checkpoints)),
         (moves, "MOVE_BYTES", from_bytes * rng.choice((15, 60, 1_000))),
-        (checkpoints, "LARGE_BYTES", rng.choice((2_000, 5_000, 1 << 20))),
+        (store_state, "LARGE_BYTES", rng.choice((2_000, 5_000, 1 << 20))),
         (checkpoints, "MAX_BATCHES", rng.choice((8, 1_000))),
         (checkpoints, "CHECKPOINT_LOGS", rng.choice((1, 2, 128))),
         (checkpoints, "SEGMENT_BYTES", rng.choice(((1, 1), (40_000, 200_000), (1 << 20, 1 << 20)))),
