@@ -111,6 +111,7 @@ class World:
         self._drawing.sizes = rng.choice(((30,), (1, 30, 300), (1, 30, 30, 300, 3_000), (30, 300, 3_000, 20_000)))
         self._expected = Expected(StoreIdentity("simulated", 1, rng.randbytes(16)))
         self._is_migrating = False
+        self._is_formatted = False  # formatting or a start has returned
         self._now_ms = 0
         self._readers: list[_Reader] = []
         self._appended: dict[bytes, tuple[int, int]] = {}  # by the tag of a value: local id and last offset
@@ -196,16 +197,16 @@ class World:
     def _format(self) -> None:
         """Format until there is a store."""
         volume, rng = self.volume, self.rng
-        volume.path.mkdir()
+        volume.path.mkdir(exist_ok=True)
         while not (volume.path / DATA_FILE).exists():
             volume.mount()
             if rng.random() < 0.4:
                 volume.arm(rng.choice(ENDS), *rng.choice(((None, rng.randrange(9)), ("rename", 0))))
             with contextlib.suppress(Ended):
                 format_store(volume.path, *self._expected.store.identity)
-            is_formatted = not volume.ended
+            self._is_formatted = not volume.ended
             self._end(volume.ended or rng.choice(ENDS))
-            if is_formatted:
+            if self._is_formatted:
                 return
 
     def _arm_start(self) -> None:
@@ -232,7 +233,9 @@ class World:
                 volume.is_full &= not lacks_room
                 volume.facts["migrations that ended" if self._is_migrating else "recoveries that ended"] += 1
                 self._end(volume.ended or self.rng.choice(ENDS))
-        self._is_migrating = False
+                if not self._is_formatted:
+                    self._format()
+        self._is_migrating, self._is_formatted = False, True
         volume.disarm()
         volume.facts["recoveries"] += 1
         self._expected.recovered(self.store)
