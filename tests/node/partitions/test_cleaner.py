@@ -40,10 +40,10 @@ class Replica:
     def log_start_offset(self) -> int:
         return self.log.state.log_start_offset
 
-    def _look(self, end: int, look: Any) -> Any:
+    def _look(self, end: int, look: Any, *, merged: bool) -> Any:
         self.looks += 1
         self.before_look()
-        return self.log.look_at_oldest(end, look)
+        return self.log.look_at_oldest(end, look, merged=merged)
 
     def move_start(self, start: int) -> None:
         done(self._store, MoveStart(self.log, 0, start))
