@@ -84,6 +84,8 @@ class Drawing:
         self.weights: dict[str, float] = dict(WEIGHTS)
         self.sizes = SIZES if rng.random() < 0.5 else SIZES[:4]
         self.clock = 0
+        self.lost_ms: int | None = None
+        """Appends up to this time may be lost. The store forgets their producers only as if they were not."""
         self.begin([])
 
     def begin(self, stores: list[Store]) -> None:
@@ -134,6 +136,8 @@ class Drawing:
 
     def expire(self) -> Built:
         before = self.clock - self.rng.randint(-5, 30)
+        if self.lost_ms is not None:
+            before = max(before, self.lost_ms + 1)
         return lambda _: ExpireProducers(before)
 
     def append(self) -> Built:

@@ -181,6 +181,8 @@ class World:
             self._expected.seen(self._store)
         if how == "power" or self.volume.failed == "sync journal":
             self._expected.may_lose()
+            if self._durability != "commit":
+                self._drawing.lost_ms = self._drawing.clock
         self._close()
         if how == "power":
             self.volume.lose_power()
@@ -235,6 +237,8 @@ class World:
                 self._end(volume.ended or self.rng.choice(ENDS))
                 if not self._is_formatted:
                     self._format()
+        if self._is_migrating and volume.failed in ("create", "commit new state", "sync LMDB", "sync folder"):
+            volume.failed = None  # a migration makes its new files anew, once
         self._is_migrating, self._is_formatted = False, True
         volume.disarm()
         volume.facts["recoveries"] += 1
