@@ -119,7 +119,7 @@ class Survey:
         """
         keys, offsets = _keys_of(batch)
         if not self._latest and len(keys) > self._latest.capacity:
-            self._latest = OffsetMap(len(keys), self._salt)
+            self._latest = OffsetMap(len(set(keys)), self._salt)
         is_added = self._latest.put_all(keys, offsets)
         self.is_full |= not is_added
         return is_added

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.partitions.cleanup.compaction_process import plan
+from penstock.node.partitions.cleanup.compaction_process import CompactionProcess
 from penstock.storage import (
     Append,
     CheckpointHighWatermark,
@@ -38,7 +38,7 @@ from penstock.storage import (
 from penstock.storage.compaction_run import Task
 from penstock.storage.errors import OffsetAboveEndError, OffsetBelowStartError
 from penstock.storage.integrity import check_integrity
-from tests.storage.support import SMALL_MAP, batch, key, new_log, new_store, use_small_limits
+from tests.storage.support import batch, key, new_log, new_store, use_small_limits
 
 ROUNDS = int(os.environ.get("THREAD_ROUNDS", "120"))
 LOGS = 4
@@ -99,8 +99,12 @@ class Running:
     async def compact(self, log: Log) -> None:
         """In a process of its own, which reads segments that are being appended to."""
         self.done(Flush(log))
-        async for planned in plan(self.store.environment.path, SMALL_MAP, log, TASK):
-            self.done(planned.write)
+        process = CompactionProcess(self.store.environment.path)
+        try:
+            async for planned in process.plan(log, TASK):
+                self.done(planned.write)
+        finally:
+            await process.close()
 
 
 def drawn_writes(log: Log, number: int, chance: random.Random) -> list[Write]:
