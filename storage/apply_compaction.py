@@ -5,6 +5,8 @@ checked again: the log's content, each batch that is replaced, and that the new 
 same leader epochs.
 """
 
+from itertools import pairwise
+
 from penstock.storage import layout
 from penstock.storage.errors import StaleCompactionError
 from penstock.storage.layout import BatchHead, LogRow
@@ -12,30 +14,50 @@ from penstock.storage.state_transaction import StateTransaction
 from penstock.storage.transactions import forget_aborted, is_marker_of_abort
 from penstock.storage.writes import Compact
 
+Heads = list[tuple[int, BatchHead]]
+
 
 def rewrite(stored: StateTransaction, row: LogRow, write: Compact) -> LogRow:
     """Perform the write on a log whose memtable is stored. Raises StaleCompactionError before anything is changed."""
-    state = row.state
-    check_content(row, write)
-    found = [each for each in stored.batches(row).heads(write.start, write.end) if each[0] >= write.start]
-    check_replaced(write, tuple((base, head.payload_crc) for base, head in found))
-    new = [(base, _head_of(row, base, packed)) for base, packed in write.rows]
-    check_tiling(write, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
+    state, steps = row.state, write.steps
+    check_order(write)
+    found: Heads = []
+    new: Heads = []
+    for step in steps:
+        replaced, replacing = _checked(stored, row, step)
+        found += replaced
+        new += replacing
     staying = dict(new)
     for base, head in found:
         if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
             forget_aborted(stored.rows, row.data, head.header.producer_id, base)
-    packed = [(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
-    stored.replace(row, write.start, write.end, packed)
+    rows = [(layout.offset_key(row.data, base), packed) for step in steps for base, packed in step.rows]
+    stored.replace(row, [(step.start, step.end) for step in steps if step.rows], rows)
     return row._replace(
         state=state._replace(
             size_bytes=state.size_bytes + _sizes(new) - _sizes(found),
             record_count=state.record_count + _counts(new) - _counts(found),
-            cleaned_offset=max(state.cleaned_offset, write.cleaned_offset),
-            tombstones_below=max(state.tombstones_below, write.tombstones_below),
+            cleaned_offset=max(state.cleaned_offset, *(step.cleaned_offset for step in steps)),
+            tombstones_below=max(state.tombstones_below, *(step.tombstones_below for step in steps)),
         ),
-        rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
+        rewritten_end=max(row.rewritten_end, *(step.end if step.rows else 0 for step in steps)),
     )
+
+
+def _checked(stored: StateTransaction, row: LogRow, step: Compact) -> tuple[Heads, Heads]:
+    """Return the batches that a step replaces, and the new ones."""
+    check_content(row, step)
+    found = [each for each in stored.batches(row).heads(step.start, step.end) if each[0] >= step.start]
+    check_replaced(step, tuple((base, head.payload_crc) for base, head in found))
+    new = [(base, _head_of(row, base, packed)) for base, packed in step.rows]
+    check_tiling(step, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
+    return found, new
+
+
+def check_order(write: Compact) -> None:
+    """Check that no two steps replace the same batch."""
+    if any(one.end > other.start for one, other in pairwise(step for step in write.steps if step.rows)):
+        raise StaleCompactionError(f"partition {write.log.key}: the steps of a compaction are not in order")
 
 
 def check_replaced(write: Compact, found: tuple[tuple[int, int], ...]) -> None:
@@ -87,9 +109,9 @@ def _place(base: int, head: BatchHead) -> Place:
     return base, head.last_offset, head.leader_epoch
 
 
-def _sizes(batches: list[tuple[int, BatchHead]]) -> int:
+def _sizes(batches: Heads) -> int:
     return sum(head.row_bytes for _, head in batches)
 
 
-def _counts(batches: list[tuple[int, BatchHead]]) -> int:
+def _counts(batches: Heads) -> int:
     return sum(head.header.record_count for _, head in batches)

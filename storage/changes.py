@@ -123,7 +123,7 @@ def truncate(stored: StateTransaction, producers: ProducerRows, row: LogRow, end
                 transactions = unfollow(transactions, base_offset, gone, heads_from)
             if is_marker_of_abort(gone.header):
                 forget_aborted(stored.rows, data, gone.header.producer_id, base_offset)
-    stored.replace(row, end, state.log_end_offset, [])
+    stored.replace(row, [(end, state.log_end_offset)], [])
     if end < state.high_watermark:  # happens only after an unclean election, or at a weak durability level
         producers.trim(data, end)
     state = state._replace(

@@ -15,7 +15,7 @@ import lmdb
 from penstock.storage import layout
 from penstock.storage.batches import Batches
 from penstock.storage.block_rows import BlockRows
-from penstock.storage.blocks import LEGACY, Encoded, encode
+from penstock.storage.blocks import LEGACY, Block, Encoded, encode
 from penstock.storage.errors import CommitFailedError, SegmentGoneError, StoreFullError
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.memtable import Memtable
@@ -123,26 +123,28 @@ class StateTransaction:
         else:
             self.rows.put("garbage", layout.LOCAL.pack(data), layout.U64.pack(below))
 
-    def replace(self, row: LogRow, start: int, end: int, new: list[BatchRow]) -> None:
-        """Replace the stored batches of [start, end), which must be bounds of batches.
+    def replace(self, row: LogRow, ranges: list[tuple[int, int]], new: list[BatchRow]) -> None:
+        """Replace the stored batches of some ranges [start, end). They are in order, and their bounds those of batches.
 
-        The new ones go inline, and so does the rest of a block that is replaced in part.
+        The new ones go inline, and so does the rest of a block that is replaced in part. That is done once for a block.
         """
-        batches, data = self.batches(row), row.data
-        before: list[BatchRow] = []
-        after: list[BatchRow] = []
-        blocks = list(batches.blocks(start, end))
-        for block in blocks:
-            if block.segment != LEGACY:
-                before += batches.rows_of(block, row.state.first_offset, start)
-                after += batches.rows_of(block, end, block.end)
-        for block in blocks:
-            if block.segment == LEGACY:
-                self.blocks.cut_legacy(data, block, start, end)
-            else:
-                self.blocks.remove(data, block)
-                self.blocks.note_deleted(data, block.segment, self.now_ms, None)
-        self.blocks.insert(data, encode([*before, *new, *after]))
+        data = row.data
+        touched: dict[Block, list[int]] = {}  # with the bounds of the ranges in each
+        for start, end in ranges:
+            for block in list(self.batches(row).blocks(start, end)):
+                if block.segment == LEGACY:
+                    self.blocks.cut_legacy(data, block, start, end)
+                else:
+                    touched.setdefault(block, []).extend((start, end))
+        batches, kept = self.batches(row), list[BatchRow]()
+        for block, bounds in touched.items():
+            starts, ends = [row.state.first_offset, *bounds[1::2]], [*bounds[::2], block.end]
+            for start, end in zip(starts, ends, strict=True):
+                kept += batches.rows_of(block, start, end)
+        for block in touched:
+            self.blocks.remove(data, block)
+            self.blocks.note_deleted(data, block.segment, self.now_ms, None)
+        self.blocks.insert(data, encode(sorted([*kept, *new])))
 
     def commit(self, publish: Callable[[], None] = lambda: None) -> None:
         """Commit durably, then update the store's memory. `publish` does the caller's part of that."""

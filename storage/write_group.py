@@ -112,7 +112,7 @@ class WriteGroup:
         """Perform one write. If it is refused, nothing changes."""
         try:
             log = self._PERFORM[type(write)](self, write)
-        except StaleCompactionError as error:  # no other write relies on it
+        except StaleCompactionError as error:  # no write that is submitted relies on it
             return Outcome(write, log_of(write), error)
         except (StaleEpochError, AppendFailedError, LogDroppedError, StoreFullError) as error:
             refused = log_of(write)

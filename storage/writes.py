@@ -99,6 +99,17 @@ class Compact:
     """All tombstones that this write removes are below this offset."""
     cleaned_offset: int = 0
     """The log is compacted up to here after this write. 0: compaction has not finished."""
+    following: "tuple[Compact, ...]" = ()
+    """The next steps of the same compaction, without any of their own. All are performed, or none.
+
+    No step may be performed if an earlier one has failed: it could remove a tombstone whose key still has a value. So
+    a compaction submits a write only when the one before it has succeeded.
+    """
+
+    @property
+    def steps(self) -> "tuple[Compact, ...]":
+        """Itself and the following ones."""
+        return (self, *self.following)
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,10 +47,10 @@ def filled(store: Store, *batches: LogBatch, committed: int | None = None) -> Lo
 
 
 def compact(
-    store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, key_bytes: int = 2**20, last_step: int = 99
+    store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, min_lag_ms: int = 0, last_step: int = 99
 ) -> int | None:
     """Compact the log, or only the first steps; say when the next tombstone or marker is due."""
-    run = Run(log, Task(now_ms, RETENTION_MS, 0, passed, key_bytes))
+    run = Run(log, Task(now_ms, RETENTION_MS, min_lag_ms, passed, 2**20))
     for number, step in enumerate(run.steps()):
         if number > last_step:
             return None
@@ -63,7 +63,7 @@ def compact(
 
 
 def compact_without_first_step(store: Store, log: Log, now_ms: int) -> None:
-    """As when the log start moves meanwhile: that step is refused, and others of its group are written."""
+    """As earlier versions did when the log start moved meanwhile: that step was refused, and others were written."""
     run = Run(log, Task(now_ms, RETENTION_MS, 0, EVERYTHING, 2**20))
     _, *others = [step for step in run.steps() if not isinstance(step, End)]
     done(store, *(Compact(log, run.content, *step) for step in others))
@@ -136,12 +136,12 @@ def test_a_pass_may_end_between_a_batch_and_its_marker(store: Store, *, committe
     log = filled(
         store, written(0, 7), batch(1, [1] * 3), written(4, 7, 0, 1, 2), ended(6, 7, committed=committed), batch(7)
     )
-    compact(store, log, key_bytes=1)
-    assert log.state.cleaned_offset <= 6
+    compact(store, log, 2_005, min_lag_ms=1_000)  # the marker is too young
+    assert log.state.cleaned_offset == 6
     assert kinds(log)[6] == "AC"[committed]
     assert log.open_transactions() == []
     assert log.aborted([(7, 4)]) == (set() if committed else {4})
-    for now_ms in (10, 10 + RETENTION_MS, 10 + 2 * RETENTION_MS):
+    for now_ms in (2_010, 2_010 + RETENTION_MS, 2_010 + 2 * RETENTION_MS):
         compact(store, log, now_ms)
     assert offsets(log) == ([3, 5, 7] if committed else [2, 3, 7])
     assert not {"A", "C"} & set(kinds(log).values())

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from penstock.node.partitions import Partition
@@ -25,8 +25,9 @@ from penstock.storage.compaction_run import Task
 
 LOG = logging.getLogger(__name__)
 GROUP_BYTES = 512 * 1024
-GROUP_WRITES = 16
-"""Limits of one group of writes."""
+GROUP_WRITES = 256
+GROUP_OFFSETS = 1024
+"""Limits of the steps in one write. The store rewrites the batches between them too, so their distance counts."""
 MAX_REST_S = 1.0
 
 
@@ -217,12 +218,13 @@ class Compactor:
         began_s, before = asyncio.get_running_loop().time(), log.state
         group: list[Compact] = []
         size, end = 0, None
-        await self._commit([Flush(log)])  # the planning process does not see the journal
+        await self._commit(Flush(log))  # the planning process does not see the journal
         async with contextlib.aclosing(self._planner.plan(log, task)) as planned:
             async for item in planned:
                 group.append(item.write)
                 size += sum(len(row) for _, row in item.write.rows)
-                if item.last or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
+                is_wide = item.write.end - group[0].start >= GROUP_OFFSETS
+                if item.last or is_wide or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
                     if not await self._write(partition, group):
                         return _Ended(task.now_ms)  # tombstones are due, and go when every replica has passed them
                     group, size = [], 0
@@ -244,7 +246,7 @@ class Compactor:
         return _Ended(end.due_ms, end.is_partial)
 
     async def _write(self, partition: Partition, group: Sequence[Compact]) -> bool:
-        """Submit the writes and wait until they are committed, then pause for as long as that took.
+        """Submit the steps as one write and wait until it is committed, then pause for as long as that took.
 
         Return False, and write nothing, if a replica that has appeared since the compaction began needs a tombstone
         that is to go (rule 19). Raises StorageError.
@@ -255,29 +257,22 @@ class Compactor:
             LOG.info("partition %s: compaction stopped early, because a replica needs tombstones", partition.name)
             return False
         try:
-            await self._commit(group)
+            await self._commit(replace(group[0], following=tuple(group[1:])))
         finally:
             partition.end_removal()
         self._replaced += sum(len(write.replaced) for write in group)
         await asyncio.sleep(min(MAX_REST_S, loop.time() - began_s))
         return True
 
-    async def _commit(self, group: Sequence[Compact | Flush]) -> None:
-        loop = asyncio.get_running_loop()
-        waiting = []
-        for write in group:
-            future: asyncio.Future[Outcome] = loop.create_future()
-            self._waiting[id(write)] = future
-            waiting.append(future)
-            self._submit(write)
+    async def _commit(self, write: Compact | Flush) -> None:
+        future = self._waiting[id(write)] = asyncio.get_running_loop().create_future()
         try:
-            outcomes = await asyncio.gather(*waiting)
+            self._submit(write)
+            outcome: Outcome = await future
         finally:
-            for write in group:
-                self._waiting.pop(id(write), None)
-        for outcome in outcomes:
-            if outcome.error is not None:
-                raise outcome.error
+            self._waiting.pop(id(write), None)
+        if outcome.error is not None:
+            raise outcome.error
 
 
 def _look_at(log: Log) -> tuple[int, int | None]:

@@ -17,7 +17,8 @@ from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Com
 from penstock.node.partitions.cleanup.schedule import PAUSE_MS
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, Store, Write
+from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write
+from penstock.storage.batch_records import contents_of
 from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.log import Log
 from penstock.storage.offset_map import ENTRY_BYTES
@@ -122,6 +123,37 @@ def grown(store: Store) -> Log:
 
 
 CONFIG = replace(TopicConfig(), cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.0)
+
+
+def record(at: int, key: bytes, value: bytes | None) -> LogBatch:
+    message = build([NewRecord(key, value, NOW_MS)])
+    payload = message.SerializeToString()
+    return LogBatch(at, at, 0, NOW_MS, header_of(message), payload, common_pb2.TIMESTAMP_TYPE_CREATE)
+
+
+async def test_a_deleted_key_stays_deleted_if_the_start_moves_during_a_compaction(store: Store) -> None:
+    log = new_log(store)
+    written = [(b"x", b"1"), (b"k", b"1"), (b"x", b"2"), (b"k", None), (b"z", b"1")]
+    append(store, log, *(record(at, *each) for at, each in enumerate(written)))
+    done(store, CheckpointHighWatermark(log, len(written)))
+    bench = Bench(store, log, replace(CONFIG, delete_retention_ms=0), grows=False)
+    bench.replica.passed_offset = 100
+
+    def moving_the_start(write: Write) -> None:
+        if isinstance(write, Compact):
+            done(store, MoveStart(log, 0, 1))
+        bench._submit(write)
+
+    bench.compactor._submit = moving_the_start
+    await bench.compactor.compact_due()
+    assert log.state.cleaned_offset <= log.state.log_start_offset
+    for at in range(5, 8):
+        append(store, log, record(at, b"z", b"more"))
+        done(store, CheckpointHighWatermark(log, at + 1))
+        bench.long_after()
+        await bench.compactor.compact_due()
+    batches = [each for each in log.read(1, 8, 1 << 20) if each.header.record_count]
+    assert [one.key for each in batches for one in contents_of(each).survivors()] == [b"x", b"z"]
 
 
 async def test_a_log_is_not_taken_up_while_its_records_are_young(store: Store) -> None:

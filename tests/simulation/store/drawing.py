@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from penstock.protocol.batch import MAX_SEQUENCE, NOT_STAMPED, ProducerStamp, header_of
@@ -232,7 +233,11 @@ class Drawing:
         if rng.random() < 0.1:
             del sides[0][1][0], sides[1][1][0]  # one is left out
             return self.checkpoint()
-        writes = [self.step(log, content, steps.pop(0)) for log, (content, steps) in zip(handles, sides, strict=True)]
+        count, writes = rng.choice((1, 1, 2, 8)), []
+        for log, (content, steps) in zip(handles, sides, strict=True):
+            first, *following = (self.step(log, content, step) for step in steps[:count])
+            writes.append(replace(first, following=tuple(following)))
+            del steps[:count]
         return lambda side: writes[side]
 
     def step(self, log: Log, content: tuple[int, int], step: Step | End) -> Compact:

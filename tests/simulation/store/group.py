@@ -44,7 +44,7 @@ from penstock.storage import (
     layout,
 )
 from penstock.storage import write_group as real
-from penstock.storage.apply_compaction import check_content, check_replaced, check_tiling
+from penstock.storage.apply_compaction import check_content, check_order, check_replaced, check_tiling
 from penstock.storage.changes import check_append, check_seed
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, LogRow
 from penstock.storage.producers import ProducerState, advance
@@ -319,17 +319,26 @@ class MemoryGroup:
 
     def _compact(self, write: Compact) -> Log:
         row = self._row(write.log)
-        state = row.state
-        check_content(_seen(row), write)
-        found = [b for b in row.batches[row.first : row.stop] if write.start <= b.base_offset < write.end]
-        check_replaced(write, tuple((b.base_offset, google_crc32c.value(b.payload)) for b in found))
+        check_order(write)
+        for step in write.steps:
+            check_content(_seen(row), step)
+            found = _replaced_by(step, row)
+            check_replaced(step, tuple((b.base_offset, google_crc32c.value(b.payload)) for b in found))
+            new = [layout.unpack_batch(layout.offset_key(row.data, base), memoryview(raw)) for base, raw in step.rows]
+            check_tiling(step, [_place(batch) for batch in found], [_place(batch) for batch in new])
+        for step in write.steps:
+            self._rewrite(step)
+        return write.log
+
+    def _rewrite(self, write: Compact) -> None:
+        row = self._row(write.log)
+        state, found = row.state, _replaced_by(write, row)
         gone = {batch.base_offset for batch in found}
         new, marks = [], {base: since for base, since in row.marks.items() if base not in gone}
         for base, packed in write.rows:
             key = layout.offset_key(row.data, base)
             new.append(layout.unpack_batch(key, memoryview(packed)))
             marks[base] = layout.unpack_head(key, memoryview(packed)).tombstones_since_ms
-        check_tiling(write, [_place(batch) for batch in found], [_place(batch) for batch in new])
         markers = {batch.base_offset for batch in new if batch.header.control}
         place = row.place(write.start)
         kept = [row.undo[at] for at in range(place + len(found), row.stop)]
@@ -353,7 +362,6 @@ class MemoryGroup:
             },
             rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
         )
-        return write.log
 
     def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
         row = self._row(write.log)
@@ -476,6 +484,10 @@ def unfollow(row: Row, stop: int) -> Open:
 
 def _count(batches: Sequence[LogBatch]) -> int:
     return sum(batch.header.record_count for batch in batches)
+
+
+def _replaced_by(step: Compact, row: Row) -> list[LogBatch]:
+    return [batch for batch in row.batches[row.first : row.stop] if step.start <= batch.base_offset < step.end]
 
 
 def _place(batch: LogBatch) -> tuple[int, int, int]:
