@@ -72,6 +72,7 @@ class Checkpoints:
         """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
         self._running: list[_Running] = []
         self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
+        self._removing: Future[None] | None = None
         self._releasing: list[int] = []
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
@@ -82,7 +83,7 @@ class Checkpoints:
 
     def background(self, executor: Executor | None, wake: Callable[[], None]) -> None:
         """Let an executor write and remove files. `wake` is called on any thread when `step` has something to do."""
-        self._executor, self._wake = executor, wake
+        self._executor, self._wake, self._removing = executor, wake, None
 
     def step(self) -> bool:
         """Finish a checkpoint or begin one. Return whether there may be more to do now.
@@ -124,16 +125,22 @@ class Checkpoints:
         return any(each.move.local == local for each in self._running)
 
     def remove_files(self) -> None:
-        """Remove the files that the state store has stopped naming."""
+        """Remove the files that the state store has stopped naming. In one job at a time, so that no move waits."""
         table, environment = self._store.segments, self._store.environment
+        if self._removing is not None and not self._removing.done():
+            return
+        removals: list[Callable[[], None]] = []
         while table.unnamed:
             data, segment = table.unnamed.pop()
             for key in ((data, False), (data, True)):
                 if key in self._targets and self._targets[key].segment == segment:
                     del self._targets[key]
-            self._submit(partial(_remove, partial(environment.segments.remove, segment)))
+            removals.append(partial(environment.segments.remove, segment))
         if environment.legacy_bytes and not table.legacy and not self._legacy.is_releasing:
-            self._submit(partial(_remove, environment.drop_legacy()))
+            removals.append(environment.drop_legacy())
+        if removals:
+            self._removing = self._submit(partial(_remove, removals))
+            self._removing.add_done_callback(lambda _: self._wake())
 
     def _submit(self, work: Callable[[], T]) -> "Future[T]":
         if self._executor is not None:
@@ -358,8 +365,9 @@ def _drain(listed: dict[int, None]) -> Iterator[tuple[int, int]]:
         yield data, INLINE
 
 
-def _remove(remove: Callable[[], None]) -> None:
-    try:
-        remove()
-    except OSError as error:
-        _log.warning("cannot remove a file that the store does not need; the next start tries again: %s", error)
+def _remove(removals: list[Callable[[], None]]) -> None:
+    for remove in removals:
+        try:
+            remove()
+        except OSError as error:
+            _log.warning("cannot remove a file that the store does not need; the next start tries again: %s", error)

@@ -7,11 +7,32 @@ import pytest
 
 from penstock.protocol.batch import ProducerStamp, header_of
 from penstock.protocol.markers import marker
-from penstock.storage import Append, CommitFailedError, Committer, Flush, LogBatch, MoveStart, Store
+from penstock.storage import Append, CommitFailedError, Committer, DropLog, Flush, LogBatch, MoveStart, Store
 from penstock.storage.block_rows import AT_LATEST_MS
 from tests.simulation.store.jobs import Jobs
 from tests.simulation.store.volume import Ended, Volume
 from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits
+
+
+def test_files_are_removed_in_one_job_at_a_time(tmp_path, monkeypatch):
+    """Else checkpoints wait behind thousands of them, and appends for the checkpoints."""
+    use_small_limits(monkeypatch)
+    with contextlib.closing(new_store(tmp_path)) as store:
+        logs, committer, jobs = [new_log(store, number) for number in range(4)], Committer(store), Jobs()
+        for log in logs:
+            append(store, log, *(batch(at, value=bytes(500)) for at in range(20)))
+        settle(store)
+        assert len(store.environment.segments.lengths()) == 4
+        committer.use_threads(jobs)
+        for dropped in (logs[:2], logs[2:]):
+            done(store, *(DropLog(log.key) for log in dropped))
+            while committer.sweep():
+                pass
+        for _ in range(2):
+            (removing,) = jobs.unfinished
+            removing.finish()
+            committer.sweep()
+        assert store.environment.segments.lengths() == {}
 
 
 def test_records_that_are_trimmed_while_their_segment_is_rewritten_leave_the_disk(tmp_path, monkeypatch):
