@@ -104,13 +104,15 @@ def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) ->
 
 
 def _tidy(store: Store) -> None:
-    """Delete what waits for that, and rewrite the segments with deleted records, as far as there is room."""
+    """Delete what waits for that. Take deleted records out of the journal, and of segments as far as there is room."""
     _log.info("rewriting the segments that have %d deleted bytes", store.segments.deleted_bytes)
     committer = Committer(store)
     store.checkpoints.rewrites_all = True
     store.room.update()
+    store.checkpoints.empty_journal()
     while committer.sweep():
         store.room.update()
+    store.journal.erase()
 
 
 def _measure(path: Path, options: StoreOptions, node_id: int | None) -> Figures:

@@ -196,6 +196,12 @@ class Journal:
         """Length of the file."""
         return self._length
 
+    def erase(self) -> None:
+        """Overwrite the file with zeros, unless a group is needed. Raises CommitFailedError."""
+        if not self._groups:
+            self._file.write(0, bytes(self._length))
+            self.sync()
+
     @property
     def is_synced(self) -> bool:
         """Whether all groups are durable."""

@@ -119,6 +119,18 @@ def test_what_waits_to_be_deleted_is_deleted(tmp_path: Path) -> None:
         assert [b.base_offset for b in log.read(11, 15, 2**30)] == list(range(11, 15))
 
 
+def test_no_file_keeps_a_deleted_record(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path / "store")) as store:
+        gone, kept = (new_log(store, number) for number in range(2))
+        append(store, kept, batch(0, value=b"kept"))
+        append(store, gone, batch(0, value=b"a secret"))
+        done(store, DropLog(gone.key))
+    compact(tmp_path / "store", bare())
+    assert [file.name for file in tmp_path.rglob("*") if file.is_file() and b"a secret" in file.read_bytes()] == []
+    with contextlib.closing(Store.open(tmp_path / "store", bare())) as store:
+        assert store.logs()[0].read(0, 1, 2**30) == [batch(0, value=b"kept")]
+
+
 def test_an_empty_store(tmp_path: Path) -> None:
     path = formatted(tmp_path / "store")
     expected = answers(path)
