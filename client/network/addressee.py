@@ -39,7 +39,7 @@ GONE_AFTER_S = 15.0
 """The cluster counts as gone when another one has had most bootstrap addresses for so long, and it has not answered.
 Half of an admin call's default timeout, so that the call can still be served."""
 LONGEST_GAP_S = 10.0
-"""Between two refusals that count as one stay. More than a call needs to try some addresses where nobody answers."""
+"""A longer time between two refusals does not count. A call needs less to try some addresses where nobody answers."""
 FOR_ONE_NODE = frozenset(
     f"/penstock.v1.{method}"
     for method in (
@@ -89,7 +89,7 @@ class KnownCluster:
         self._bootstrap = tuple(bootstrap)
         self._fresh_starts = 0
         self._strangers: dict[str, tuple[float, float]] = {}
-        """When another cluster has answered at an address first and last, since this one has answered anywhere."""
+        """For how long another cluster was seen at an address, and when last, since this one has answered anywhere."""
 
     @property
     def is_missed(self) -> bool:
@@ -122,13 +122,13 @@ class KnownCluster:
 
     def is_not_at(self, address: str, now_s: float) -> None:
         """Note that another cluster has answered there."""
-        first_s, last_s = self._strangers.get(address, (now_s, now_s))
-        self._strangers[address] = (first_s if now_s - last_s <= LONGEST_GAP_S else now_s, now_s)
+        seen_s, last_s = self._strangers.get(address, (0.0, now_s))
+        self._strangers[address] = (seen_s + (now_s - last_s if now_s - last_s <= LONGEST_GAP_S else 0), now_s)
 
     def is_gone(self, tried: Iterable[str]) -> bool:
         """Return whether to give the cluster up, after a call has just tried these addresses: see GONE_AFTER_S."""
         spans = [self._strangers.get(address) for address in self._bootstrap]
-        taken = sum(span is not None and span[1] - span[0] >= GONE_AFTER_S for span in spans)
+        taken = sum(span is not None and span[0] >= GONE_AFTER_S for span in spans)
         return 2 * taken > len(spans) and set(tried).issuperset(self.addresses)
 
     def was_sought_at(self, tried: Iterable[str]) -> None:

@@ -83,11 +83,13 @@ def test_a_cluster_is_gone_only_if_it_is_nowhere_and_another_stays_at_most_boots
     assert not cluster.is_gone(everywhere)
 
 
-def test_a_stranger_that_comes_twice_has_not_stayed() -> None:
+def test_of_a_stranger_that_comes_again_only_the_stays_count() -> None:
     cluster = KnownCluster(["a"])
     stranger_stays(cluster, "a", 2)
-    stranger_stays(cluster, "a", GONE_AFTER_S - 1, since_s=18)
+    stranger_stays(cluster, "a", GONE_AFTER_S - 3, since_s=18)
     assert not cluster.is_gone(["a"])
+    stranger_stays(cluster, "a", 1, since_s=100)
+    assert cluster.is_gone(["a"])
 
 
 @pytest.mark.parametrize(
