@@ -1,7 +1,7 @@
 """Lets retention wait while a seed is on its way (rule 14).
 
 A seed is for one log start. If retention moved the start more often than a seed takes, no replica would ever begin.
-Invariant: retention does not wait longer than MAX_PAUSE_MS at a time, whatever followers do.
+Invariant: retention does not wait longer than MAX_PAUSE_MS at a time, whatever followers do. Then it works for as long.
 """
 
 from collections.abc import Callable, Iterator
@@ -37,7 +37,7 @@ class RetentionPause:
         if self._waits_since_ms is None:
             self._waits_since_ms = now_ms
         is_wanted = self._seeds > 0 or (self._until_ms is not None and now_ms < self._until_ms)
-        if is_wanted and now_ms < self._waits_since_ms + MAX_PAUSE_MS:
-            return True
+        if is_wanted and now_ms < self._waits_since_ms + 2 * MAX_PAUSE_MS:
+            return now_ms < self._waits_since_ms + MAX_PAUSE_MS
         self._until_ms = self._waits_since_ms = None
         return False

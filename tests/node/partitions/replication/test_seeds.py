@@ -190,3 +190,5 @@ def test_retention_waits_twice_as_long_as_a_seed_takes_and_never_without_limit()
     with pause.seeding():
         limit = 300 + retention_pause.MAX_PAUSE_MS
         assert (holds_at(300), holds_at(limit - 1), holds_at(limit)) == (True, True, False)
+        again = limit + retention_pause.MAX_PAUSE_MS
+        assert [holds_at(at) for at in (limit + 1, again - 1, again, again + 1)] == [False, False, False, True]
