@@ -35,6 +35,12 @@ def test_all_names_that_match_a_pattern_begin_alike(data: st.DataObject, pattern
     assert name.startswith(matching.beginning)
 
 
+@pytest.mark.parametrize("pattern", ["ab(?i)?", r"ab\Q\E*"])
+def test_a_repetition_may_reach_back_to_a_letter(pattern: str) -> None:
+    assert Matching(pattern).has("a")
+    assert Matching(pattern).beginning == "a"
+
+
 def acl(name: str, *, prefixed: bool = False, denies: bool = False) -> Acl:
     return Acl(TOPIC, name, prefixed, "User:a", "*", READ, denies)
 
