@@ -17,7 +17,7 @@ from penstock.protocol.reasons import Reason
 
 _log = logging.getLogger(__name__)
 
-COMMAND = ("-m", "penstock.node.schemas.checker_process")
+COMMAND = ("-P", "-m", "penstock.node.schemas.checker_process")
 """Run by this Python."""
 MAX_WAITING = 200
 """Tasks that may wait for the process."""

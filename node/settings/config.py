@@ -94,8 +94,6 @@ class Limits:
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk. At most an eighth of the file system, or of
     store_bytes. The ballast for the journal's batches comes on top."""
-    store_journal_bytes: int = JOURNAL_BYTES[1]
-    """Size to which the store's journal grows. At most a sixteenth of the file system, or of store_bytes."""
     store_watermark_percent: int = 85
     """The store counts as nearly full when it uses this share of its capacity."""
     store_map_bytes: int = 0
@@ -126,6 +124,8 @@ class Limits:
     """Connections of Kafka's clients. Further ones are closed at once."""
     subscribers: int = 100
     """Streams of Subscribe. Further ones are refused."""
+    store_journal_bytes: int = JOURNAL_BYTES[1]
+    """Size to which the store's journal grows. At most a sixteenth of the file system, or of store_bytes."""
 
 
 @dataclass(frozen=True, slots=True)
