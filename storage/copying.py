@@ -104,15 +104,24 @@ def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) ->
 
 
 def _tidy(store: Store) -> None:
-    """Delete what waits for that. Take deleted records out of the journal, and of segments as far as there is room."""
+    """Delete what waits for that. Take deleted records out of segments and the journal, as far as there is room."""
     _log.info("rewriting the segments that have %d deleted bytes", store.segments.deleted_bytes)
     committer = Committer(store)
     store.checkpoints.rewrites_all = True
-    store.room.update()
+    _sweep(store, committer)
+    found = figures(store.environment, store.segments)
+    if found.free_bytes < found.needed_bytes + 2 * store.pending_bytes:  # for them, and perhaps for their copy
+        _log.warning("there is no room to empty the journal, so it may still have deleted records")
+        return
     store.checkpoints.empty_journal()
+    _sweep(store, committer)
+    store.journal.erase()
+
+
+def _sweep(store: Store, committer: Committer) -> None:
+    store.room.update()
     while committer.sweep():
         store.room.update()
-    store.journal.erase()
 
 
 def _measure(path: Path, options: StoreOptions, node_id: int | None) -> Figures:
