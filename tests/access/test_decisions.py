@@ -35,7 +35,7 @@ def test_all_names_that_match_a_pattern_begin_alike(data: st.DataObject, pattern
     assert name.startswith(matching.beginning)
 
 
-@pytest.mark.parametrize("pattern", ["ab(?i)?", r"ab\Q\E*"])
+@pytest.mark.parametrize("pattern", ["ab(?i)?", "ab+(?i)*", "ab+?(?i){0}", r"ab\Q\E*"])
 def test_a_repetition_may_reach_back_to_a_letter(pattern: str) -> None:
     assert Matching(pattern).has("a")
     assert Matching(pattern).beginning == "a"

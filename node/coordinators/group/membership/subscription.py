@@ -22,7 +22,7 @@ PATTERN_BYTES = 1 << 20
 COMPILED_PATTERNS = 1_024
 MATCHED_PATTERNS = 256
 """For so many patterns, a catalog remembers what they select."""
-_LITERALS = re.compile(r"(?:[\w-]|\\[^\w\s])(?![*?{]|\(\?[\w-]*\)|\\Q)|", re.ASCII)
+_LITERALS = re.compile(r"(?:[\w-]|\\[^\w\s])(?![*?{]|(?:\+\??)?(?:\(\?[\w-]*\)|\\Q))|", re.ASCII)
 """A character that stands for itself and is there at least once, or else an empty text. A `*` behind flags or an
 empty quotation repeats what is before them."""
 
