@@ -31,16 +31,16 @@ def rewrite(stored: StateTransaction, row: LogRow, write: Compact) -> LogRow:
     for base, head in found:
         if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
             forget_aborted(stored.rows, row.data, head.header.producer_id, base)
-    rows = [(layout.offset_key(row.data, base), packed) for step in steps for base, packed in step.rows]
+    rows = [(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
     stored.replace(row, [(step.start, step.end) for step in steps if step.rows], rows)
     return row._replace(
         state=state._replace(
             size_bytes=state.size_bytes + _sizes(new) - _sizes(found),
             record_count=state.record_count + _counts(new) - _counts(found),
-            cleaned_offset=max(state.cleaned_offset, *(step.cleaned_offset for step in steps)),
-            tombstones_below=max(state.tombstones_below, *(step.tombstones_below for step in steps)),
+            cleaned_offset=max(state.cleaned_offset, write.cleaned_offset),
+            tombstones_below=max(state.tombstones_below, write.tombstones_below),
         ),
-        rewritten_end=max(row.rewritten_end, *(step.end if step.rows else 0 for step in steps)),
+        rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
     )
 
 

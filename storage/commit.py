@@ -104,9 +104,7 @@ class Committer:
         if appended and refused is None:
             store.room.check(appended)
         if not store.environment.has_ballast and (rewrites := [write for write in writes if type(write) is Compact]):
-            store.room.check_rewrite(
-                sum(len(row) for write in rewrites for step in write.steps for _, row in step.rows)
-            )
+            store.room.check_rewrite(sum(len(row) for write in rewrites for _, row in write.rows))
         try:
             return self._perform(writes, refused, use_journal=appended < store.journal.capacity)
         except _JournalFullError as full:

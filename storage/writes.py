@@ -1,6 +1,6 @@
 """The writes that a store performs in order and commits in groups, and their outcomes."""
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -99,17 +99,33 @@ class Compact:
     """All tombstones that this write removes are below this offset."""
     cleaned_offset: int = 0
     """The log is compacted up to here after this write. 0: compaction has not finished."""
-    following: "tuple[Compact, ...]" = ()
-    """The next steps of the same compaction, without any of their own. All are performed, or none.
+    parts: "tuple[Compact, ...]" = ()
+    """See `of`. Between them are batches that stay, so `rows` have gaps then."""
 
-    No step may be performed if an earlier one has failed: it could remove a tombstone whose key still has a value. So
-    a compaction submits a write only when the one before it has succeeded.
-    """
+    @classmethod
+    def of(cls, steps: Sequence["Compact"]) -> "Compact":
+        """Return one write for successive steps of a compaction. All are performed, or none; its fields cover them all.
+
+        No step may be performed if an earlier one has failed: it could remove a tombstone whose key still has a value.
+        So a compaction submits a write only when the one before it has succeeded.
+        """
+        first = steps[0]
+        return cls(
+            first.log,
+            first.content,
+            first.start,
+            max((step.end for step in steps if step.rows), default=first.end),
+            tuple(each for step in steps for each in step.replaced),
+            tuple(each for step in steps for each in step.rows),
+            max(step.tombstones_below for step in steps),
+            max(step.cleaned_offset for step in steps),
+            tuple(steps),
+        )
 
     @property
     def steps(self) -> "tuple[Compact, ...]":
-        """Itself and the following ones."""
-        return (self, *self.following)
+        """Its parts, or else itself."""
+        return self.parts or (self,)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from penstock.node.partitions import Partition
@@ -25,7 +25,7 @@ from penstock.storage.compaction_run import Task
 
 LOG = logging.getLogger(__name__)
 GROUP_BYTES = 512 * 1024
-GROUP_WRITES = 256
+GROUP_WRITES = 16
 GROUP_OFFSETS = 1024
 """Limits of the steps in one write. The store rewrites the batches between them too, so their distance counts."""
 MAX_REST_S = 1.0
@@ -257,7 +257,7 @@ class Compactor:
             LOG.info("partition %s: compaction stopped early, because a replica needs tombstones", partition.name)
             return False
         try:
-            await self._commit(replace(group[0], following=tuple(group[1:])))
+            await self._commit(Compact.of(group))
         finally:
             partition.end_removal()
         self._replaced += sum(len(write.replaced) for write in group)

@@ -156,6 +156,15 @@ async def test_a_deleted_key_stays_deleted_if_the_start_moves_during_a_compactio
     assert [one.key for each in batches for one in contents_of(each).survivors()] == [b"x", b"z"]
 
 
+def test_a_write_of_several_steps_tells_its_replica_of_all(store: Store) -> None:
+    """The replica takes from it where tombstones are gone (rule 19), and what to drop from its tail."""
+    log = new_log(store)
+    first, second = (Compact(log, (1, 0), at, at + 2, ((at, 9),), ((at, b"row"),), at) for at in (0, 5))
+    write = Compact.of([first, second, Compact(log, (1, 0), 9, 9, (), (), cleaned_offset=9)])
+    assert (write.start, write.end, write.tombstones_below, write.cleaned_offset) == (0, 7, 5, 9)
+    assert write.rows == first.rows + second.rows
+
+
 async def test_a_log_is_not_taken_up_while_its_records_are_young(store: Store) -> None:
     """It would be read on and on, for nothing."""
     bench = Bench(store, grown(store), replace(CONFIG, min_compaction_lag_ms=1_000))

@@ -38,8 +38,7 @@ class NothingOwedIsGone(Invariant):
         changed = [outcome.log.key for outcome in outcomes if outcome.log is not None and _changes(outcome)]
         for outcome in outcomes:
             if outcome.error is None and isinstance(outcome.write, Compact) and outcome.write.rows:
-                has_tombstones = any(step.tombstones_below for step in outcome.write.steps)
-                self.checks.count("compactions with tombstones" if has_tombstones else "compactions")
+                self.checks.count("compactions with tombstones" if outcome.write.tombstones_below else "compactions")
             elif outcome.error is not None and isinstance(outcome.write, Compact):
                 self.checks.count("stale compactions")
             elif isinstance(outcome.write, ResetLog):

@@ -2,7 +2,6 @@
 
 import random
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 from penstock.protocol.batch import MAX_SEQUENCE, NOT_STAMPED, ProducerStamp, header_of
@@ -235,8 +234,7 @@ class Drawing:
             return self.checkpoint()
         count, writes = rng.choice((1, 1, 2, 8)), []
         for log, (content, steps) in zip(handles, sides, strict=True):
-            first, *following = (self.step(log, content, step) for step in steps[:count])
-            writes.append(replace(first, following=tuple(following)))
+            writes.append(Compact.of([self.step(log, content, step) for step in steps[:count]]))
             del steps[:count]
         return lambda side: writes[side]
 
