@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
@@ -122,8 +123,9 @@ def test_a_half_started_cluster_is_told_with_the_log_and_stopped(penstock: Run, 
     assert penstock("dev", "down").returncode == 0
     cluster = DevCluster.find(tmp_path / "dev")
     assert cluster is not None
-    for path in (cluster.node_dir(1) / "data" / "store").iterdir():
-        path.unlink()
+    store = cluster.node_dir(1) / "data" / "store"
+    shutil.rmtree(store)
+    store.mkdir()
     up = penstock("dev", "up", "--format", "json")
     assert up.returncode == 1
     message = json.loads(up.stdout)["error"]["message"]
