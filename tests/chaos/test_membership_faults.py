@@ -88,6 +88,10 @@ async def test_replicas_move_to_other_sets_of_as_many_nodes(site: Site) -> None:
 
 
 async def test_a_mere_reordering_moves_leaderships(site: Site) -> None:
+    async def all_preferred() -> bool:
+        return all(place.leader == place.replicas[0] for place in (await places(site)).values())
+
+    await until(all_preferred)  # after an earlier move, a leadership may be yet to follow
     before = await places(site)
     injected = await BY_NAME["leader-transfer"].inject(site, {"share": 1.0, "seed": 2})
     assert injected.effect.detail == f"give {PARTITIONS} partitions another preferred leader"
