@@ -169,9 +169,9 @@ class Checkpoints:
         inline = [each for each in running if each.move.target is None]  # too short for a job each
         jobs = [[each] for each in running if each.move.target is not None] + [inline] * bool(inline)
         self._running = running
-        self._jobs = futures = [self._submit(partial(self._perform, job)) for job in jobs]
-        for future in futures:
-            future.add_done_callback(lambda _: all(other.done() for other in futures) and self._wake())
+        self._jobs = [self._submit(partial(self._perform, job)) for job in jobs]
+        for future in self._jobs:  # a callback that held the list would be a cycle, and keep all batches in memory
+            future.add_done_callback(lambda _: all(job.done() for job in self._jobs) and self._wake())
 
     def _perform(self, job: list[_Running]) -> list[tuple[_Running, Moved]]:
         """Runs on any thread."""

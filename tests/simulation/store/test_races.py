@@ -1,6 +1,7 @@
 """Orders of events that the worlds of the store meet only rarely, arranged by hand."""
 
 import contextlib
+import gc
 import random
 
 import pytest
@@ -12,6 +13,28 @@ from penstock.storage.block_rows import AT_LATEST_MS
 from tests.simulation.store.jobs import Jobs
 from tests.simulation.store.volume import Ended, Volume
 from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits
+
+
+def test_batches_leave_the_memory_without_the_garbage_collector(tmp_path, monkeypatch):
+    """It goes by the number of objects, so in a node it lets gigabytes of large batches wait."""
+    use_small_limits(monkeypatch)
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log, committer, jobs = new_log(store), Committer(store), Jobs()
+        committer.use_threads(jobs)
+        gc.collect()
+        gc.disable()
+        try:
+            for at in range(0, 100, 20):
+                committer.commit([Append(log, 0, tuple(batch(at + i, value=bytes(500)) for i in range(20)))])
+                committer.commit([MoveStart(log, 0, at)])
+                while committer.sweep() or jobs.unfinished:
+                    for job in list(jobs.unfinished):
+                        job.finish()
+                assert log.read(at, at + 1, 1 << 20)
+            assert store.segments.files()
+            assert gc.collect() == 0
+        finally:
+            gc.enable()
 
 
 def test_files_are_removed_in_one_job_at_a_time(tmp_path, monkeypatch):
