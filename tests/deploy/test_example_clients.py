@@ -45,6 +45,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, 
         found = os.environ | cluster.client_environment | {"PENSTOCK_BOOTSTRAP": cluster.plan.nodes[0].bootstrap}
         found["PATH"] = f"{Path(sys.executable).parent}:{found['PATH']}"  # has the commands penstock and buf
         found.pop("PYTHONPATH", None)
+        found |= {"CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_INCREMENTAL": "0"}  # it compiles sooner
         prepare = commands("Prepare").splitlines()
         typed = [line for line in prepare if not line.startswith(("penstock dev up", "export PENSTOCK_BOOTSTRAP"))]
         assert len(typed) == len(prepare) - 2

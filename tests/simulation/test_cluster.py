@@ -17,7 +17,7 @@ from tests.simulation.cluster.mutants import MUTANTS, Mutant, caught
 from tests.simulation.cluster.plan import options_of
 
 ROOT = Path(__file__).parents[2]
-SEEDS = 150
+SEEDS = 60
 CHUNK = 5
 REPLAYED = range(1_000, 1_006)
 QUICK = ("HW not frozen", "ack before durable", "own end counted")

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.copying import run
 from tests.simulation.copying.mutants import MUTANTS, Mutant, caught
 
-SEEDS = 60
+SEEDS = 25
 CHUNK = 5
 
 

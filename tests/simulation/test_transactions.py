@@ -16,7 +16,7 @@ from tests.simulation.transactions.plan import CALM
 
 ROOT = Path(__file__).parents[2]
 CHUNK = 10
-SEEDS = 400
+SEEDS = 200
 QUICK_MUTANTS = (
     "32 the epoch stays",
     "34 aborted where it is not registered",

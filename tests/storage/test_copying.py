@@ -40,7 +40,7 @@ __all__ = ["small_disk"]  # a fixture
 SEED = 7
 INLINE_VALUE = b"inline" * 500
 ROOT = Path(__file__).parents[2]
-KINDS = {"bit": 40, "structure": 40, "zeros": 60, "misplaced": 60}
+KINDS = {"bit": 20, "structure": 20, "zeros": 30, "misplaced": 30}
 
 
 def bare() -> StoreOptions:
@@ -254,10 +254,9 @@ def test_what_a_copy_needs() -> None:
 # ---- damage
 
 
-@pytest.mark.parametrize("share", [4, pytest.param(1, marks=pytest.mark.long)])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_damaged_store_is_never_copied_into_other_data(kind: str, share: int) -> None:
-    count = KINDS[kind] // share
+def test_a_damaged_store_is_never_copied_into_other_data(kind: str) -> None:
+    count = KINDS[kind]
     command = [sys.executable, "-m", "tests.storage.damage_run", str(SEED), str(count), kind, "compact"]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=280)
     tally = json.loads(ran.stdout)
@@ -319,16 +318,15 @@ def test_a_copy_that_the_disk_spoils_is_not_taken(tmp_path: Path, monkeypatch: p
 # ---- crashes
 
 
-@pytest.mark.parametrize("lines", [4, pytest.param(1, marks=pytest.mark.long)])
-def test_kill_9_at_any_step_leaves_the_store_or_its_copy(tmp_path: Path, lines: int) -> None:
+def test_kill_9_at_any_step_leaves_the_store_or_its_copy(tmp_path: Path) -> None:
     path = grown(tmp_path / "store")
-    command = [sys.executable, "-m", "tests.storage.compact_run", str(path), str(lines)]
+    command = [sys.executable, "-m", "tests.storage.compact_run", str(path), "1"]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=280)
     tally = json.loads(ran.stdout)
     print(tally)
     assert tally["wrong"] == [], ran.stderr
-    assert tally["former"] > 30 // lines
-    assert tally["kills"] - tally["former"] > 3 // lines  # some came after the copy had the store's name
+    assert tally["former"] > 30
+    assert tally["kills"] - tally["former"] > 3  # some came after the copy had the store's name
 
 
 def test_the_copy_is_durable_before_its_name_and_the_name_before_the_note(

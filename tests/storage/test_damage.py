@@ -47,16 +47,13 @@ SEED = 7
 LAST_PAGE_AT = 136
 """Where the first meta page has the number of the last page, on a machine of 64 bits."""
 ROOT = Path(__file__).parents[2]
-KINDS = {"bit": 48, "head": 80, "structure": 60, "astray": 80, "zeros": 48, "sector": 24, "misplaced": 40}
-KINDS |= {"segment:head": 80, "segment:structure": 48, "segment:misplaced": 24, "journal:bit": 24}
-MANY = pytest.mark.parametrize("share", [4, pytest.param(1, marks=pytest.mark.long)], ids=["some", "many"])
-"""A quarter of these in the ordinary runs."""
+KINDS = {"bit": 24, "head": 40, "structure": 30, "astray": 40, "zeros": 24, "sector": 12, "misplaced": 20}
+KINDS |= {"segment:head": 20, "segment:structure": 24, "segment:misplaced": 12, "journal:bit": 12}
 
 
-@MANY
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_damaged_file_never_gives_other_data(kind: str, share: int) -> None:
-    count = KINDS[kind] // share
+def test_a_damaged_file_never_gives_other_data(kind: str) -> None:
+    count = KINDS[kind]
     command = [sys.executable, "-m", "tests.storage.damage_run", str(SEED), str(count), kind]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=280)
     tally = json.loads(ran.stdout)

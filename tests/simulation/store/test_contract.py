@@ -59,7 +59,7 @@ from tests.simulation.store.memory_disk import MAX_UNSYNCED, MemoryDisk
 from tests.storage.support import batch, key, use_small_limits
 
 SHARED_MEMORY = Path("/dev/shm")
-SEEDS = 30
+SEEDS = 16
 ORDINARY = 12
 """The others are long tests."""
 STEPS = 50

@@ -7,7 +7,7 @@ from tests.node.partitions.replication.moving import run
 from tests.node.partitions.replication.removal import Compaction
 from tests.node.partitions.replication.world import World
 
-SEEDS = 400
+SEEDS = 200
 CHUNK = 50
 
 

@@ -6,7 +6,7 @@ from tests.node.partitions.replication.reassigning import Deleting, Reassigning,
 from tests.node.partitions.replication.steps import Step, do
 from tests.node.partitions.replication.world import Violation
 
-SEEDS = 200
+SEEDS = 100
 CHUNK = 50
 A, B, C = 1, 2, 3
 

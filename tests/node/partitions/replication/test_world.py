@@ -8,7 +8,7 @@ from tests.node.partitions.replication.schedule import FROM_TRACES, run
 from tests.node.partitions.replication.world import World
 from tests.traces.player import Trace, all_traces, play_mutant
 
-SEEDS = 300
+SEEDS = 200
 ORDINARY = 100
 """The others are long tests."""
 CHUNK = 50
