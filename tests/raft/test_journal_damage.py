@@ -21,7 +21,6 @@ from penstock.raft import errors, journal_file
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import StoredSnapshot
 from tests.raft.damage_run import content
-from tests.storage.test_damage import MANY
 
 SEED = 7
 """Fixed, so that the suite is the same each time; other seeds: python -m tests.raft.damage_run SEED COUNT KIND."""
@@ -42,10 +41,9 @@ KINDS = {
 }
 
 
-@MANY
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_damaged_file_never_gives_another_journal(kind: str, share: int) -> None:
-    count = KINDS[kind] // share
+def test_a_damaged_file_never_gives_another_journal(kind: str) -> None:
+    count = KINDS[kind]
     command = [sys.executable, "-m", "tests.raft.damage_run", str(SEED), str(count), kind]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=280)
     tally = json.loads(ran.stdout)
