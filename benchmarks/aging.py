@@ -5,7 +5,8 @@
     python -m benchmarks.aging turnover [--gigabytes 15]     mixed batches replace what retention keeps, three times
 
 Each record is a batch of its own, from an idempotent producer. Bytes read and written are those of the node's process
-at the disk (/proc/PID/io). The data is kept below --folder, a disk, and removed at the end.
+at the disk (/proc/PID/io). `small` needs its default size: with less, the
+journal is still growing. The data is kept below --folder, a disk, and removed at the end.
 """
 
 import argparse
