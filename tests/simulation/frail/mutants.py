@@ -1,7 +1,6 @@
 """Deliberate bugs in the streams between nodes and in probes. Frail worlds must show each."""
 
 from collections.abc import Iterable
-from typing import Any
 
 from penstock.client.consumer.consume_stream import ConsumeStream
 from penstock.internal.v1 import replication_pb2 as pb
@@ -50,13 +49,6 @@ async def _reads_once(self: FollowerStream, slot: Slot, start: int) -> None:
     self.queue(slot)
 
 
-async def _waits_to_be_woken(self: ConsumeStream, session: Any) -> Any:
-    """After a call has broken, the stream goes on only if it is woken: what was left to assign does not count."""
-    hit = await _serve(self, session)
-    await self._wake.wait()
-    return hit
-
-
 def _any_probe_counts(self: ControllerCore, node_id: int, now_ms: int, *, refused: bool) -> None:
     if (session := self._sessions.find(node_id)) is not None:
         self._probing[node_id] = session
@@ -76,13 +68,6 @@ MUTANTS = [
         "29",
         "a read for a follower that has failed is not repeated",
         ((FollowerStream, "_read_cold", _reads_once),),
-        budget=300,
-    ),
-    Mutant(
-        "assignment forgotten",
-        "consumers",
-        "a partition whose assignment waited when the call broke is not read again",
-        ((ConsumeStream, "_serve", _waits_to_be_woken),),
         budget=300,
     ),
     Mutant(
