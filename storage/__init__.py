@@ -1,4 +1,4 @@
-"""The logs of one node: batches, epochs, producers and timestamps of all its partitions, in one LMDB environment.
+"""The logs of one node: batches, epochs, producers and timestamps of all its partitions.
 
 `Store` opens it, `Log` reads one partition, and `Writer` commits writes in groups. See ARCHITECTURE.md.
 """
@@ -34,6 +34,7 @@ from penstock.storage.types import (
     OpenTransaction,
     PartitionKey,
     ReplicaSeed,
+    SeedPortion,
     StoreIdentity,
     TransactionEnd,
 )
@@ -44,13 +45,16 @@ from penstock.storage.writes import (
     CheckpointHighWatermark,
     Compact,
     CreateLog,
+    DiscardSeed,
     DropLog,
     ExpireProducers,
+    Flush,
     ForgetStarts,
     MoveStart,
     Outcome,
     RecordStart,
     ResetLog,
+    StageSeed,
     Truncate,
     Write,
 )
@@ -66,11 +70,13 @@ __all__ = [
     "Committer",
     "CreateLog",
     "DamagedStoreError",
+    "DiscardSeed",
     "DropLog",
     "EpochEnd",
     "EpochStart",
     "ExpireProducers",
     "Figures",
+    "Flush",
     "ForeignStoreError",
     "ForgetStarts",
     "Log",
@@ -89,6 +95,8 @@ __all__ = [
     "RecordStart",
     "ReplicaSeed",
     "ResetLog",
+    "SeedPortion",
+    "StageSeed",
     "StaleCompactionError",
     "StaleEpochError",
     "StorageError",

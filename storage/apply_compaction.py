@@ -5,31 +5,34 @@ checked again: the log's content, each batch that is replaced, and that the new 
 same leader epochs.
 """
 
+from itertools import pairwise
+
 from penstock.storage import layout
 from penstock.storage.errors import StaleCompactionError
 from penstock.storage.layout import BatchHead, LogRow
-from penstock.storage.rows import Rows
+from penstock.storage.state_transaction import StateTransaction
 from penstock.storage.transactions import forget_aborted, is_marker_of_abort
 from penstock.storage.writes import Compact
 
+Heads = list[tuple[int, BatchHead]]
 
-def rewrite(rows: Rows, row: LogRow, write: Compact) -> LogRow:
-    """Perform the write. Raises StaleCompactionError before anything is changed."""
-    state = row.state
-    check_content(row, write)
-    found = _found(rows, row, write)
-    check_replaced(write, tuple((base, head.payload_crc) for base, head in found))
-    new = [(base, _head_of(row, base, packed)) for base, packed in write.rows]
-    check_tiling(write, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
-    database = rows.databases["batches"]
+
+def rewrite(stored: StateTransaction, row: LogRow, write: Compact) -> LogRow:
+    """Perform the write on a log whose memtable is stored. Raises StaleCompactionError before anything is changed."""
+    state, steps = row.state, write.steps
+    check_order(write)
+    found: Heads = []
+    new: Heads = []
+    for step in steps:
+        replaced, replacing = _checked(stored, row, step)
+        found += replaced
+        new += replacing
     staying = dict(new)
     for base, head in found:
-        if base not in staying:
-            rows.delete("batches", layout.offset_key(row.data, base))
         if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
-            forget_aborted(rows, layout.marker_key(row.data, head.header.producer_id, base))
-    for base, packed in write.rows:
-        rows.txn.put(layout.offset_key(row.data, base), packed, db=database)
+            forget_aborted(stored.rows, row.data, head.header.producer_id, base)
+    rows = [(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
+    stored.replace(row, [(step.start, step.end) for step in steps if step.rows], rows)
     return row._replace(
         state=state._replace(
             size_bytes=state.size_bytes + _sizes(new) - _sizes(found),
@@ -41,15 +44,20 @@ def rewrite(rows: Rows, row: LogRow, write: Compact) -> LogRow:
     )
 
 
-def _found(rows: Rows, row: LogRow, write: Compact) -> list[tuple[int, BatchHead]]:
-    """Return base offsets and heads of the batches that begin in the range."""
-    found: list[tuple[int, BatchHead]] = []
-    for key, value in rows.scan("batches", layout.offset_key(row.data, write.start)):
-        base = layout.OFFSET_KEY.unpack(key)[1]
-        if base >= write.end:
-            break
-        found.append((base, layout.unpack_head(key, value)))
-    return found
+def _checked(stored: StateTransaction, row: LogRow, step: Compact) -> tuple[Heads, Heads]:
+    """Return the batches that a step replaces, and the new ones."""
+    check_content(row, step)
+    found = [each for each in stored.batches(row).heads(step.start, step.end) if each[0] >= step.start]
+    check_replaced(step, tuple((base, head.payload_crc) for base, head in found))
+    new = [(base, _head_of(row, base, packed)) for base, packed in step.rows]
+    check_tiling(step, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
+    return found, new
+
+
+def check_order(write: Compact) -> None:
+    """Check that no two steps replace the same batch."""
+    if any(one.end > other.start for one, other in pairwise(step for step in write.steps if step.rows)):
+        raise StaleCompactionError(f"partition {write.log.key}: the steps of a compaction are not in order")
 
 
 def check_replaced(write: Compact, found: tuple[tuple[int, int], ...]) -> None:
@@ -101,9 +109,9 @@ def _place(base: int, head: BatchHead) -> Place:
     return base, head.last_offset, head.leader_epoch
 
 
-def _sizes(batches: list[tuple[int, BatchHead]]) -> int:
+def _sizes(batches: Heads) -> int:
     return sum(head.row_bytes for _, head in batches)
 
 
-def _counts(batches: list[tuple[int, BatchHead]]) -> int:
+def _counts(batches: Heads) -> int:
     return sum(head.header.record_count for _, head in batches)

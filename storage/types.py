@@ -1,5 +1,6 @@
 """The values that storage takes and returns. Offsets count records. Timestamps are in ms since the Unix epoch."""
 
+from collections.abc import Hashable, Mapping
 from typing import NamedTuple
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader
@@ -9,6 +10,7 @@ from penstock.v1 import common_pb2
 APPEND_TIME = common_pb2.TIMESTAMP_TYPE_APPEND
 NO_EPOCH = -1
 """Stands for no leader epoch. For example, an empty log has no last epoch."""
+LOWEST_PRODUCER_ID = -(2**63)
 
 
 class PartitionKey(NamedTuple):
@@ -102,6 +104,25 @@ class ReplicaSeed(NamedTuple):
     epochs: tuple[EpochStart, ...]
     producers: tuple[tuple[int, ProducerState], ...]  # by producer id
     tombstones_below: int = 0  # as in the state of the log that this was taken from (rule 19)
+
+
+class SeedPortion(NamedTuple):
+    """A seed with only some of its producers."""
+
+    seed: ReplicaSeed
+    next_id: int | None  # producer id with which the next portion begins; None: this is the last one
+
+
+class Staged(NamedTuple):
+    """What has arrived of a seed."""
+
+    seed_id: Hashable
+    portions: int
+    data: int
+
+
+StagedSeeds = Mapping[int, Staged]
+"""By local id. Replaced, never changed."""
 
 
 class StoreIdentity(NamedTuple):

@@ -1,11 +1,12 @@
 """The writes that a store performs in order and commits in groups, and their outcomes."""
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from penstock.storage.errors import StorageError
 from penstock.storage.log import Log
+from penstock.storage.producers import ProducerState
 from penstock.storage.types import LogBatch, PartitionKey, ReplicaSeed
 
 
@@ -38,11 +39,33 @@ class Truncate:
 
 @dataclass(frozen=True, slots=True)
 class ResetLog:
-    """Drop the log's content and start again at the seed's offset."""
+    """Drop the log's content and start again at the seed's offset, all at once."""
 
     log: Log
     leader_epoch: int
     seed: ReplicaSeed
+    seed_id: Hashable = None
+    portions: int = 0
+    """So many StageSeed with this id have further producers of the seed. Fails unless all of them were stored."""
+
+
+@dataclass(frozen=True, slots=True)
+class StageSeed:
+    """Store a portion of a seed's producers for a later ResetLog. The log does not change, and a restart loses them."""
+
+    log: Log
+    seed_id: Hashable
+    """No other seed has it while the store is open."""
+    portions: int
+    """So many came before this one. The first replaces what was staged for the log."""
+    producers: tuple[tuple[int, ProducerState], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class DiscardSeed:
+    """Delete what was staged for the log and no ResetLog has taken."""
+
+    log: Log
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +99,33 @@ class Compact:
     """All tombstones that this write removes are below this offset."""
     cleaned_offset: int = 0
     """The log is compacted up to here after this write. 0: compaction has not finished."""
+    parts: "tuple[Compact, ...]" = ()
+    """See `of`. Between them are batches that stay, so `rows` have gaps then."""
+
+    @classmethod
+    def of(cls, steps: Sequence["Compact"]) -> "Compact":
+        """Return one write for successive steps of a compaction. All are performed, or none; its fields cover them all.
+
+        No step may be performed if an earlier one has failed: it could remove a tombstone whose key still has a value.
+        So a compaction submits a write only when the one before it has succeeded.
+        """
+        first = steps[0]
+        return cls(
+            first.log,
+            first.content,
+            first.start,
+            max((step.end for step in steps if step.rows), default=first.end),
+            tuple(each for step in steps for each in step.replaced),
+            tuple(each for step in steps for each in step.rows),
+            max(step.tombstones_below for step in steps),
+            max(step.cleaned_offset for step in steps),
+            tuple(steps),
+        )
+
+    @property
+    def steps(self) -> "tuple[Compact, ...]":
+        """Its parts, or else itself."""
+        return self.parts or (self,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +145,13 @@ class ActIn:
 
     log: Log
     leader_epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class Flush:
+    """Move what the log has in the journal to the state store, where a compaction's process can read it."""
+
+    log: Log
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +177,7 @@ class ForgetStarts:
 
 @dataclass(frozen=True, slots=True)
 class ExpireProducers:
-    """Check the next few producers of the store, and forget those that have been idle since `before_ms` (wall time).
+    """Forget the producers that have been idle since `before_ms` (wall time). If they are many, sweeps forget the rest.
 
     A producer with an open transaction stays.
     """
@@ -133,10 +190,13 @@ Write = (
     | Append
     | Truncate
     | ResetLog
+    | StageSeed
+    | DiscardSeed
     | MoveStart
     | Compact
     | CheckpointHighWatermark
     | ActIn
+    | Flush
     | DropLog
     | RecordStart
     | ForgetStarts

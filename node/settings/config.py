@@ -17,6 +17,9 @@ from penstock.node.settings.access import AccessSettings, read_settings
 from penstock.node.settings.tls import ClientTls, PeerTls, client_tls, peer_tls
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 
+JOURNAL_BYTES = (1024 * 1024, 64 * 1024 * 1024)
+"""Range of store_journal_bytes. A start reads the whole journal."""
+
 
 class ConfigError(Exception):
     """The file cannot be used. The message names the file, the key and the problem."""
@@ -90,11 +93,11 @@ class Limits:
     """Space that is left free on the file system. At most an eighth of it."""
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk. At most an eighth of the file system, or of
-    store_bytes."""
+    store_bytes. The ballast for the journal's batches comes on top."""
     store_watermark_percent: int = 85
     """The store counts as nearly full when it uses this share of its capacity."""
-    store_map_bytes: int = 1 << 40
-    """Address space reserved for the store's memory map (sparse)."""
+    store_map_bytes: int = 0
+    """A further limit like store_bytes. 0: none. No address space is reserved for it."""
     compaction_interval_ms: int = 15_000
     """Time between two checks which logs need compaction."""
     compaction_key_bytes: int = 160 * 1024 * 1024
@@ -121,6 +124,8 @@ class Limits:
     """Connections of Kafka's clients. Further ones are closed at once."""
     subscribers: int = 100
     """Streams of Subscribe. Further ones are refused."""
+    store_journal_bytes: int = JOURNAL_BYTES[1]
+    """Size to which the store's journal grows. At most a sixteenth of the file system, or of store_bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,7 +253,7 @@ class _Reader:
         table = self.table.get("limits", {})
         self.known(table, {f.name: int for f in fields(Limits)}, "limits.")
         for key, value in table.items():
-            if value < 0 or (value == 0 and key not in {"store_bytes", "copy_bytes_per_second"}):
+            if value < 0 or (value == 0 and key not in {"store_bytes", "store_map_bytes", "copy_bytes_per_second"}):
                 raise self.problem(f"limits.{key}", f"must be above 0, not {value}")
         limits = Limits(**table)
         if limits.election_timeout_max_ms <= limits.election_timeout_min_ms:
@@ -263,9 +268,14 @@ class _Reader:
                 raise self.problem(f"limits.{key}", f"must be at most {MAX_PARTITIONS_PER_TOPIC}")
         if limits.group_session_timeout_max_ms < limits.group_session_timeout_min_ms:
             raise self.problem("limits.group_session_timeout_max_ms", "must not be below group_session_timeout_min_ms")
+        self.check_store_limits(limits)
+        return limits
+
+    def check_store_limits(self, limits: Limits) -> None:
         if not 10 < limits.store_watermark_percent < 95:
             raise self.problem("limits.store_watermark_percent", "must be above 10 and below 95")
-        return limits
+        if not JOURNAL_BYTES[0] <= limits.store_journal_bytes <= JOURNAL_BYTES[1]:
+            raise self.problem("limits.store_journal_bytes", f"must be from {JOURNAL_BYTES[0]} to {JOURNAL_BYTES[1]}")
 
 
 def _words(kind: type) -> str:

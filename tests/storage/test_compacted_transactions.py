@@ -12,6 +12,7 @@ from penstock.protocol.batch import read as read_records
 from penstock.storage import (
     CheckpointHighWatermark,
     Compact,
+    Flush,
     LogBatch,
     MoveStart,
     OpenTransaction,
@@ -23,7 +24,7 @@ from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.integrity import check_integrity
 from penstock.storage.log import Log
 from penstock.v1 import record_pb2
-from tests.storage.support import SMALL_MAP, append, batch, done, new_log, new_store
+from tests.storage.support import append, batch, done, new_log, new_store
 from tests.storage.test_transactions import ended, rows, written
 
 RETENTION_MS = 100
@@ -46,10 +47,10 @@ def filled(store: Store, *batches: LogBatch, committed: int | None = None) -> Lo
 
 
 def compact(
-    store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, key_bytes: int = 2**20, last_step: int = 99
+    store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, min_lag_ms: int = 0, last_step: int = 99
 ) -> int | None:
     """Compact the log, or only the first steps; say when the next tombstone or marker is due."""
-    run = Run(log, Task(now_ms, RETENTION_MS, 0, passed, key_bytes))
+    run = Run(log, Task(now_ms, RETENTION_MS, min_lag_ms, passed, 2**20))
     for number, step in enumerate(run.steps()):
         if number > last_step:
             return None
@@ -62,7 +63,7 @@ def compact(
 
 
 def compact_without_first_step(store: Store, log: Log, now_ms: int) -> None:
-    """As when the log start moves meanwhile: that step is refused, and others of its group are written."""
+    """As earlier versions did when the log start moved meanwhile: that step was refused, and others were written."""
     run = Run(log, Task(now_ms, RETENTION_MS, 0, EVERYTHING, 2**20))
     _, *others = [step for step in run.steps() if not isinstance(step, End)]
     done(store, *(Compact(log, run.content, *step) for step in others))
@@ -135,12 +136,12 @@ def test_a_pass_may_end_between_a_batch_and_its_marker(store: Store, *, committe
     log = filled(
         store, written(0, 7), batch(1, [1] * 3), written(4, 7, 0, 1, 2), ended(6, 7, committed=committed), batch(7)
     )
-    compact(store, log, key_bytes=1)
-    assert log.state.cleaned_offset <= 6
+    compact(store, log, 2_005, min_lag_ms=1_000)  # the marker is too young
+    assert log.state.cleaned_offset == 6
     assert kinds(log)[6] == "AC"[committed]
     assert log.open_transactions() == []
     assert log.aborted([(7, 4)]) == (set() if committed else {4})
-    for now_ms in (10, 10 + RETENTION_MS, 10 + 2 * RETENTION_MS):
+    for now_ms in (2_010, 2_010 + RETENTION_MS, 2_010 + 2 * RETENTION_MS):
         compact(store, log, now_ms)
     assert offsets(log) == ([3, 5, 7] if committed else [2, 3, 7])
     assert not {"A", "C"} & set(kinds(log).values())
@@ -265,13 +266,14 @@ def test_the_log_start_may_pass_an_open_transaction(store: Store) -> None:
 
 
 def test_reads_know_the_first_transactions_of_a_store(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also when they come between the preparation of a read and its beginning."""
+    """Also when they reach the state store between the preparation of a read and its beginning."""
     log, environment = new_log(store), store.environment
     begin = environment.begin
 
     def begin_late(*, write: bool = False) -> object:
         monkeypatch.undo()
         append(store, log, written(0, 7), ended(1, 7, committed=False))
+        done(store, Flush(log))
         return begin(write=write)
 
     monkeypatch.setattr(environment, "begin", begin_late)
@@ -285,17 +287,18 @@ def test_the_process_that_compacts_knows_them_too(store: Store) -> None:
         import sys
         from pathlib import Path
         from penstock.storage.compactor import ReadOnlyEnvironment
-        environment = ReadOnlyEnvironment(Path(sys.argv[1]), int(sys.argv[2]))
+        environment = ReadOnlyEnvironment(Path(sys.argv[1]))
         print("open", flush=True)
         sys.stdin.read(1)
-        print(set(environment.log(int(sys.argv[3])).aborted([(7, 0)])))
+        print(set(environment.log(int(sys.argv[2])).aborted([(7, 0)])))
     """
     path, local = str(store.environment.path), str(log.local)
-    command = [sys.executable, "-c", textwrap.dedent(program), path, str(SMALL_MAP), local]
+    command = [sys.executable, "-c", textwrap.dedent(program), path, local]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
         assert reader.stdin is not None
         assert reader.stdout is not None
         assert reader.stdout.readline() == b"open\n"
         append(store, log, written(0, 7), ended(1, 7, committed=False))
+        done(store, Flush(log))
         reader.stdin.close()
         assert reader.stdout.read() == b"{0}\n"

@@ -1,6 +1,6 @@
 """Performing writes on a MemoryStore: a group is worked out beside the store, and becomes its image at once.
 
-Mirrors penstock.storage's `group` and `changes`, without rows on disk; what is pure there is used as it is.
+Mirrors penstock.storage's `write_group` and `changes`, without rows on disk; what is pure there is used as it is.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,9 +18,11 @@ from penstock.storage import (
     CheckpointHighWatermark,
     Compact,
     CreateLog,
+    DiscardSeed,
     DropLog,
     EpochStart,
     ExpireProducers,
+    Flush,
     ForgetStarts,
     Log,
     LogBatch,
@@ -32,15 +34,17 @@ from penstock.storage import (
     PartitionKey,
     RecordStart,
     ResetLog,
+    StageSeed,
     StaleCompactionError,
     StaleEpochError,
+    StorageError,
     StoreFullError,
     Truncate,
     Write,
     layout,
 )
 from penstock.storage import write_group as real
-from penstock.storage.apply_compaction import check_content, check_replaced, check_tiling
+from penstock.storage.apply_compaction import check_content, check_order, check_replaced, check_tiling
 from penstock.storage.changes import check_append, check_seed
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, LogRow
 from penstock.storage.producers import ProducerState, advance
@@ -52,8 +56,9 @@ from penstock.storage.refusals import (
     check_start_id,
     dropped,
 )
+from penstock.storage.staged_seeds import check_staged
 from penstock.storage.transactions import is_of_transaction
-from penstock.storage.types import NO_EPOCH
+from penstock.storage.types import NO_EPOCH, Staged
 from tests.simulation.store.memory import Image, MemoryLog, MemoryStore, Row
 
 Open = Mapping[int, OpenTransaction]
@@ -72,9 +77,10 @@ class MemoryGroup:
         self._producers: dict[int, dict[int, ProducerState]] = {}  # by data id; this group's own
         self._created: list[MemoryLog] = []
         self._dropped: list[Log] = []
+        self._portions = store.portions
         self._starts = store.image.starts
         self._next_id = store.image.next_id
-        self._next_expiry = store.next_expiry
+        self._expiring_ms = store.expiring_ms
 
     def perform(self, write: Write) -> Outcome:
         """Perform one write; a refused one changes nothing."""
@@ -83,16 +89,21 @@ class MemoryGroup:
         except StaleCompactionError as error:
             return Outcome(write, real.log_of(write), error)
         except (StaleEpochError, AppendFailedError, LogDroppedError, StoreFullError) as error:
-            refused = real.log_of(write)
-            if refused is not None:
-                self._failed.add(refused.local)
-            return Outcome(write, refused, error)
+            return self.refuse(write, error)
         return Outcome(write, log, None)
+
+    def refuse(self, write: Write, error: StorageError) -> Outcome:
+        """Let a write fail, and those of this group that rely on it."""
+        refused = real.log_of(write)
+        if refused is not None:
+            self._failed.add(refused.local)
+        return Outcome(write, refused, error)
 
     def publish(self) -> Image:
         """Make it the store's; what its disk holds from now on."""
         store = self._store
         rows = {**store.image.rows, **self._rows}
+        store.portions = self._portions
         for log in self._created:
             store.created(log)
         for gone in self._dropped:
@@ -103,7 +114,7 @@ class MemoryGroup:
             changed = store.log(row.key)
             if changed is not None and changed.local == row.local:
                 changed.put(row)
-        store.next_expiry = self._next_expiry
+        store.expiring_ms = self._expiring_ms
         store.image = Image(store.identity, rows, self._next_id, self._starts)
         return store.image
 
@@ -256,13 +267,28 @@ class MemoryGroup:
     def _reset(self, write: ResetLog) -> Log:
         row, seed = self._continuing_row(write.log, write.leader_epoch), write.seed
         check_seed(write)
+        staged = [producer for portion in self._staged_before(write) for producer in portion.producers]
+        self._discard_seed(write)
         start, data = seed.start_offset, self._new_id()
         last_epoch = seed.epochs[-1].leader_epoch if seed.epochs else NO_EPOCH
         state = LogState(start, start, start, last_epoch, write.leader_epoch, 0, start, 0, start, seed.tombstones_below)
-        producers = self._producers[data] = dict(seed.producers)
+        producers = self._producers[data] = dict([*staged, *seed.producers])
         self._rows[row.local] = Row(
-            row.key, row.local, data, state, [], [], 0, 0, tuple(seed.epochs), producers, start, start
+            row.key, row.local, data, state, [], [], 0, 0, tuple(seed.epochs[-1:]), producers, start, start
         )
+        return write.log
+
+    def _staged_before(self, write: StageSeed | ResetLog) -> tuple[StageSeed, ...]:
+        found = self._portions.get(write.log.local, ())
+        check_staged(Staged(found[0].seed_id, len(found), 0) if found else None, write)
+        return found if write.portions else ()
+
+    def _stage_seed(self, write: StageSeed) -> Log:
+        self._portions = {**self._portions, self._row(write.log).local: (*self._staged_before(write), write)}
+        return write.log
+
+    def _discard_seed(self, write: DiscardSeed | ResetLog) -> Log:
+        self._portions = {local: found for local, found in self._portions.items() if local != write.log.local}
         return write.log
 
     def _move_start(self, write: MoveStart) -> Log:
@@ -293,17 +319,26 @@ class MemoryGroup:
 
     def _compact(self, write: Compact) -> Log:
         row = self._row(write.log)
-        state = row.state
-        check_content(_seen(row), write)
-        found = [b for b in row.batches[row.first : row.stop] if write.start <= b.base_offset < write.end]
-        check_replaced(write, tuple((b.base_offset, google_crc32c.value(b.payload)) for b in found))
+        check_order(write)
+        for step in write.steps:
+            check_content(_seen(row), step)
+            found = _replaced_by(step, row)
+            check_replaced(step, tuple((b.base_offset, google_crc32c.value(b.payload)) for b in found))
+            new = [layout.unpack_batch(layout.offset_key(row.data, base), memoryview(raw)) for base, raw in step.rows]
+            check_tiling(step, [_place(batch) for batch in found], [_place(batch) for batch in new])
+        for step in write.steps:
+            self._rewrite(step)
+        return write.log
+
+    def _rewrite(self, write: Compact) -> None:
+        row = self._row(write.log)
+        state, found = row.state, _replaced_by(write, row)
         gone = {batch.base_offset for batch in found}
         new, marks = [], {base: since for base, since in row.marks.items() if base not in gone}
         for base, packed in write.rows:
             key = layout.offset_key(row.data, base)
             new.append(layout.unpack_batch(key, memoryview(packed)))
             marks[base] = layout.unpack_head(key, memoryview(packed)).tombstones_since_ms
-        check_tiling(write, [_place(batch) for batch in found], [_place(batch) for batch in new])
         markers = {batch.base_offset for batch in new if batch.header.control}
         place = row.place(write.start)
         kept = [row.undo[at] for at in range(place + len(found), row.stop)]
@@ -327,7 +362,6 @@ class MemoryGroup:
             },
             rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
         )
-        return write.log
 
     def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
         row = self._row(write.log)
@@ -335,6 +369,10 @@ class MemoryGroup:
         if high_watermark > row.state.high_watermark:
             state = row.state._replace(high_watermark=high_watermark)
             self._put(row, state, forgotten=max(row.forgotten, high_watermark))
+        return write.log
+
+    def _flush(self, write: Flush) -> Log:
+        self._row(write.log)
         return write.log
 
     def _act_in(self, write: ActIn) -> Log:
@@ -368,31 +406,20 @@ class MemoryGroup:
         return log
 
     def _expire_producers(self, write: ExpireProducers) -> None:
-        """Of the producers that were known before this group, the next few."""
-        left = real.EXPIRE_ROWS
-        for base in sorted(self._store.image.rows.values(), key=lambda row: row.data):
-            if base.data < self._next_expiry[0]:
-                continue
-            for producer_id in sorted(base.producers):
-                if (base.data, producer_id) < self._next_expiry:
-                    continue
-                if left == 0:
-                    self._next_expiry = (base.data, producer_id)
-                    return
-                left -= 1
-                self._expire(base, producer_id, write.before_ms)
-        self._next_expiry = (0, 0)
-
-    def _expire(self, base: Row, producer_id: int, before_ms: int) -> None:
-        row = self._rows.get(base.local, base)
-        if row.data != base.data:
-            return  # reset meanwhile
-        known = self._own_producers(row)
-        state = known.get(producer_id)
-        if state is not None and state.timestamp_ms < before_ms and producer_id not in row.open:
+        """Forget those that have been idle for longest. If they are many, sweeps go on."""
+        gone = {log.local for log in self._dropped}
+        due = sorted(
+            (state.timestamp_ms, local, producer_id)
+            for local, row in {**self._store.image.rows, **self._rows}.items()
+            for producer_id, state in row.producers.items()
+            if state.timestamp_ms < write.before_ms and producer_id not in row.open and local not in gone
+        )
+        self._expiring_ms = write.before_ms if len(due) >= real.EXPIRE_ROWS else None
+        for _, local, producer_id in due[: real.EXPIRE_ROWS]:
+            row = self._rows.get(local) or self._store.image.rows[local]
+            known = self._own_producers(row)
             del known[producer_id]
-            if row.producers is not known:
-                self._put(row, row.state, producers=known)
+            self._put(row, row.state, producers=known)
 
     def _record_start(self, write: RecordStart) -> None:
         check_start_id(write.start_id)
@@ -407,9 +434,12 @@ class MemoryGroup:
         Append: _append,
         CheckpointHighWatermark: _checkpoint,
         ActIn: _act_in,
+        Flush: _flush,
         Truncate: _truncate,
         CreateLog: _create,
         ResetLog: _reset,
+        StageSeed: _stage_seed,
+        DiscardSeed: _discard_seed,
         MoveStart: _move_start,
         Compact: _compact,
         DropLog: _drop,
@@ -456,13 +486,17 @@ def _count(batches: Sequence[LogBatch]) -> int:
     return sum(batch.header.record_count for batch in batches)
 
 
+def _replaced_by(step: Compact, row: Row) -> list[LogBatch]:
+    return [batch for batch in row.batches[row.first : row.stop] if step.start <= batch.base_offset < step.end]
+
+
 def _place(batch: LogBatch) -> tuple[int, int, int]:
     return batch.base_offset, batch.last_offset, batch.leader_epoch
 
 
 def _seen(row: Row) -> LogRow:
     """The row as the real store has it, as far as a compaction is compared with it."""
-    return LogRow(row.key, row.data, row.state, 0, 0, 0, row.rewritten_end, row.cuts)
+    return LogRow(row.key, row.data, row.state, 0, row.rewritten_end, row.cuts)
 
 
 def _size(batches: Sequence[LogBatch]) -> int:

@@ -5,7 +5,7 @@ and a copy or an earlier state costs nothing. Long lists are shared: a row owns 
 only the row that owns all of them may append in place. `test_contract.py` holds it to what the real store does.
 
 Left out: damage, the file's room (a world says when it is full), deleting in the background (dropped data is gone at
-once, and its producers take no turn in ExpireProducers).
+once).
 """
 
 from bisect import bisect_left
@@ -24,6 +24,8 @@ from penstock.storage import (
     OpenTransaction,
     PartitionKey,
     ReplicaSeed,
+    SeedPortion,
+    StageSeed,
     StorageError,
     Store,
     StoreIdentity,
@@ -221,7 +223,7 @@ class MemoryLog(Log):
         row = self._present()
         return list(islice(_summaries(row, max(start, row.state.first_offset), end), limit))
 
-    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T]) -> T:
+    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False) -> T:
         """See Log."""
         row = self._present()
         batches = row.batches[row.first : row.stop]
@@ -278,17 +280,20 @@ class MemoryLog(Log):
         dirty = row.batches[row.place(start + 1) - 1 : row.stop]
         return sum(BATCH_ROW_BYTES + len(batch.payload) for batch in dirty)
 
-    def replica_seed(self) -> ReplicaSeed:
+    def seed_portion(self, first_id: int, limit: int | None) -> SeedPortion:
         """See Log."""
         row = self._present()
         start = row.state.first_offset
+        ids = sorted(producer_id for producer_id in row.producers if producer_id >= first_id)
         producers = []
-        for producer_id, state in sorted(row.producers.items()):
+        for producer_id in ids[:limit]:
+            state = row.producers[producer_id]
             before = tuple(batch for batch in state.batches if batch.last_offset < start)
             if before or not state.batches or producer_id in row.open:
                 producers.append((producer_id, state._replace(batches=before)))
         epochs = tuple(epoch for epoch in row.epochs if epoch.start_offset < start)
-        return ReplicaSeed(start, epochs, tuple(producers), row.state.tombstones_below)
+        next_id = ids[limit] if limit is not None and len(ids) > limit else None
+        return SeedPortion(ReplicaSeed(start, epochs, tuple(producers), row.state.tombstones_below), next_id)
 
 
 def _summaries(row: Row, start: int, end: int) -> Iterator[BatchSummary]:
@@ -326,7 +331,8 @@ class MemoryStore(Store):
         self.room = MemoryRoom(is_full)
         self.identity = image.identity
         self.closed = False
-        self.next_expiry = (0, 0)  # data id and producer id that ExpireProducers goes on with
+        self.expiring_ms = None
+        self.portions: Mapping[int, tuple[StageSeed, ...]] = {}  # of seeds, by local id; not on the disk
         self._durability = durability
         self._handles = {row.key: MemoryLog(self, row) for row in image.rows.values()}
 

@@ -1,0 +1,373 @@
+"""Checkpoints: moving batches from the journal, and from wherever they should not stay, to segments.
+
+A checkpoint takes some logs. Other threads write their segments (`moves`) while commits go on. Then one commit of the
+state store names the new blocks, and only then are the journal's groups freed and files removed. What a write has
+changed meanwhile is found out there, and the log's move is dropped. One checkpoint is under way at a time.
+
+    what is moved                        when
+    the oldest memtables                 the journal is half full, or memtables have very many batches
+    a large memtable                     at once
+    the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
+    inline blocks                        a log has SEGMENT_FROM_BYTES of them
+    the rest of a segment with deleted records   see `block_rows`; sooner if the store is full
+    batches in the legacy file           see `legacy_moves`
+
+Only segments that this process has created are appended to, and none after a failed or dropped move. So what a crash
+has left at the end of a file is never built upon.
+"""
+
+import logging
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future, wait
+from functools import partial
+from itertools import takewhile
+from operator import attrgetter
+from typing import NamedTuple, TypeVar
+
+from penstock.storage import layout
+from penstock.storage.block_rows import NEVER
+from penstock.storage.blocks import INLINE, LEGACY, pack_block
+from penstock.storage.errors import StoreFullError
+from penstock.storage.legacy_moves import LegacyMoves
+from penstock.storage.memtable import ROW_WEIGHT, Memtable
+from penstock.storage.moves import MOVE_BYTES, Move, Moved, Target, perform
+from penstock.storage.room import OVERHEAD, RoomState
+from penstock.storage.segment_files import SLACK_BYTES
+from penstock.storage.segment_table import SEGMENT_FROM_BYTES
+from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.store_state import StoreState
+
+_log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
+SEGMENT_SHARE = 8
+"""A segment is closed at one part in this many of its log, within SEGMENT_BYTES. Retention leaves at most so much."""
+MAX_BATCHES = 50_000
+"""From this many batches in all memtables on, the oldest are moved. A start performs them all again."""
+CHECKPOINT_LOGS = 128
+CHECKPOINT_BYTES = 8 * 1024 * 1024
+"""The most that one checkpoint takes, so that its commit does not delay appends for long."""
+_SEGMENT_WEIGHT = 256 * 1024  # what the syncs of a segment count for
+
+
+class _Running(NamedTuple):
+    move: Move
+    memtable: Memtable | None  # of which the move has a copy
+    group: int  # the journal's last one when that was taken
+
+
+class Checkpoints:
+    """Only the thread that commits may use it. Without `background`, that thread does all the work."""
+
+    def __init__(self, store: StoreState, next_segment: int) -> None:
+        self.release_ms = 0
+        self.is_paused = False
+        """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
+        self.rewrites_all = False
+        """Segments with deleted records are rewritten before they are due."""
+        self._store = store
+        self._next_segment = next_segment
+        self._targets: dict[tuple[int, bool], Target] = {}
+        """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
+        self._running: list[_Running] = []
+        self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
+        self._removing: Future[None] | None = None
+        self._releasing: list[int] = []
+        self._released_ms = 0
+        self._due: list[tuple[int, int]] = []
+        self._legacy = LegacyMoves(store.environment, store.segments, store.room)
+        self._looked_ms: int | None = None
+        self._executor: Executor | None = None
+        self._wake: Callable[[], None] = lambda: None
+
+    def background(self, executor: Executor | None, wake: Callable[[], None]) -> None:
+        """Let an executor write and remove files. `wake` is called on any thread when `step` has something to do."""
+        self._executor, self._wake, self._removing = executor, wake, None
+
+    def step(self) -> bool:
+        """Finish a checkpoint or begin one. Return whether there may be more to do now.
+
+        Raises CommitFailedError, DamagedStoreError, StoreFullError.
+        """
+        can_release = self._legacy.release(self._submit, self._wake)
+        self.remove_files()
+        if not self._running:
+            self._begin(is_urgent=False)
+        if not self._running or not all(job.done() for job in self._jobs):
+            return can_release
+        self.finish()
+        self.remove_files()
+        return True
+
+    def make_room(self, length: int) -> bool:
+        """Run checkpoints until the journal can take a group of this length. False: it cannot."""
+        while not self._store.journal.reserve(length):
+            if not self._running and not self._store.memtables:
+                return False
+            if not self._running:
+                self._begin(is_urgent=True)
+            try:
+                self.finish()
+            except StoreFullError:
+                return False
+        return True
+
+    def empty_journal(self) -> None:
+        """Run checkpoints until no log has a memtable. Raises as `step`."""
+        self.finish()
+        while self._store.memtables:
+            self._begin(is_urgent=True)
+            self.finish()
+
+    def is_moving(self, local: int) -> bool:
+        """Whether the checkpoint under way has this log."""
+        return any(each.move.local == local for each in self._running)
+
+    def remove_files(self) -> None:
+        """Remove the files that the state store has stopped naming. In one job at a time, so that no move waits."""
+        table, environment = self._store.segments, self._store.environment
+        if self._removing is not None and not self._removing.done():
+            return
+        removals: list[Callable[[], None]] = []
+        while table.unnamed:
+            data, segment = table.unnamed.pop()
+            for key in ((data, False), (data, True)):
+                if key in self._targets and self._targets[key].segment == segment:
+                    del self._targets[key]
+            removals.append(partial(environment.segments.remove, segment))
+        if environment.legacy_bytes and not table.legacy and not self._legacy.is_releasing:
+            removals.append(environment.drop_legacy())
+        if removals:
+            self._removing = self._submit(partial(_remove, removals))
+            self._removing.add_done_callback(lambda _: self._wake())
+
+    def _submit(self, work: Callable[[], T]) -> "Future[T]":
+        if self._executor is not None:
+            return self._executor.submit(work)
+        future: Future[T] = Future()
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001  as an executor does: whoever takes the result gets it
+            future.set_exception(error)
+        return future
+
+    # ---- beginning
+
+    def _begin(self, *, is_urgent: bool) -> None:
+        store, weight = self._store, 0
+        moves: dict[int, Move] = {}
+        for data, source in self._wanted(is_urgent=is_urgent):
+            move = None if data in moves else self._move(data, source)
+            if move is not None:
+                moves[data] = move
+                weight += _weight(move)
+                if weight >= CHECKPOINT_BYTES or len(moves) >= CHECKPOINT_LOGS:
+                    break
+        group = store.journal.last
+        running = [_Running(move, move.memtable and store.memtables[data], group) for data, move in moves.items()]
+        inline = [each for each in running if each.move.target is None]  # too short for a job each
+        jobs = [[each] for each in running if each.move.target is not None] + [inline] * bool(inline)
+        self._running = running
+        self._jobs = [self._submit(partial(self._perform, job)) for job in jobs]
+        for future in self._jobs:  # a callback that held the list would be a cycle, and keep all batches in memory
+            future.add_done_callback(lambda _: all(job.done() for job in self._jobs) and self._wake())
+
+    def _perform(self, job: list[_Running]) -> list[tuple[_Running, Moved]]:
+        """Runs on any thread."""
+        store = self._store
+        return [(each, perform(each.move, store.snapshots, store.environment.segments)) for each in job]
+
+    def _wanted(self, *, is_urgent: bool) -> Iterator[tuple[int, int]]:
+        """Yield data ids, the most pressing first, each with its source. INLINE includes the memtable."""
+        store, journal = self._store, self._store.journal
+        if is_urgent or 2 * journal.used >= journal.capacity or store.pending_batches >= MAX_BATCHES:
+            newest = max((journal.first + journal.last + 1) // 2, self._oldest_since())
+            yield from ((data, INLINE) for data, memtable in store.memtables.items() if memtable.since <= newest)
+        if is_urgent:
+            return
+        yield from _drain(store.large)
+        yield from self._to_release()
+        if not self.is_paused:
+            yield from (
+                (data, INLINE) for data in takewhile(lambda _: store.room.growth > 0, store.segments.inline_full)
+            )
+            yield from self._to_rewrite()
+            legacy = self._legacy.wanted(journal.last, is_paced=self._executor is not None)
+            yield from ((data, LEGACY) for data in legacy)
+
+    def _oldest_since(self) -> int:
+        return min(map(attrgetter("since"), self._store.memtables.values()), default=0)
+
+    def _to_release(self) -> Iterator[tuple[int, int]]:
+        store = self._store
+        if store.trimmed and not self._releasing:
+            now_ms = store.environment.now_ms()
+            if abs(now_ms - self._released_ms) >= self.release_ms or store.room.state is not RoomState.OK:
+                self._releasing, store.trimmed, self._released_ms = list(store.trimmed), {}, now_ms
+        while self._releasing:
+            yield self._releasing.pop(), INLINE
+
+    def _to_rewrite(self) -> Iterator[tuple[int, int]]:
+        table, room = self._store.segments, self._store.room
+        if not table.due:
+            return
+        now_ms = self._store.environment.now_ms()
+        while self._due and self._due[-1] not in table.due:
+            self._due.pop()
+        if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
+            self._looked_ms = now_ms
+            self._due = self._due or self._due_at(now_ms)
+        count = CHECKPOINT_LOGS if room.growth > 2 * CHECKPOINT_BYTES else 1  # each must find the room that it saw
+        yield from (key for key in reversed(self._due[-count:]) if key in table.due)
+
+    def _due_at(self, now_ms: int) -> list[tuple[int, int]]:
+        """Return the segments to rewrite. The last one has the least to copy, and so needs the least room."""
+        table, is_full = self._store.segments, self._store.room.state is RoomState.FULL
+        until_ms = NEVER if self.rewrites_all else now_ms
+        due = [
+            key for key, due_ms in table.due.items() if due_ms <= until_ms or (is_full and table.rows[key].is_sparse)
+        ]
+        return sorted(due, key=lambda key: -table.rows[key].live)
+
+    def _move(self, data: int, source: int) -> Move | None:
+        store = self._store
+        local = store.locals.get(data)
+        if local is None:  # dropped or reset; sweeps delete what it had
+            return None
+        row, memtable = store.rows()[local], store.memtables.get(data)
+        if source != INLINE:
+            stored = row if memtable is None else memtable.stored
+            if source == LEGACY:
+                return Move(local, stored, None, source, self._target(row, source))
+            return self._rewrite(
+                Move(local, stored, None, source, None, store.segments.rows[data, source].live), source
+            )
+        inline = store.segments.rows.get((data, INLINE))
+        size = (0 if memtable is None else memtable.size) + (0 if inline is None else min(inline.live, MOVE_BYTES))
+        if size >= SEGMENT_FROM_BYTES and not self.is_paused and store.room.take_growth(size):
+            return Move(local, row, memtable and memtable.copy(), inline and INLINE, self._target(row, INLINE))
+        return None if memtable is None else Move(local, row, memtable.copy(), None, None)
+
+    def _rewrite(self, move: Move, source: int) -> Move | None:
+        """Find a place for all that a segment still holds, because only then is its space returned.
+
+        That may take the reserve for a moment, and on a full disk a part of the ballast.
+        """
+        if self._store.environment.free_bytes() > move.source_bytes * OVERHEAD + 2 * SLACK_BYTES:
+            return move._replace(target=self._target(move.row, source))
+        if self._store.room.can_spare(move.source_bytes):
+            return move
+        self._due = []
+        return None
+
+    def _target(self, row: layout.LogRow, source: int) -> Target:
+        """Take the log's open segment. It is given back when its move has been committed."""
+        limit = min(max(row.state.size_bytes // SEGMENT_SHARE, SEGMENT_BYTES[0]), SEGMENT_BYTES[1])
+        if source != INLINE and self._targets.get((row.data, False), (None,))[0] == source:
+            del self._targets[row.data, False]
+        target = self._targets.pop((row.data, source != INLINE), None)
+        is_named = target is not None and (row.data, target.segment) in self._store.segments.rows
+        if target is not None and is_named and target.file_bytes < limit and target.segment != source:
+            return target
+        self._next_segment += 1
+        return Target(self._next_segment - 1)
+
+    # ---- finishing
+
+    def finish(self) -> None:
+        """Wait for the checkpoint under way, if there is one, and commit it. Raises as `step`."""
+        running, jobs = self._running, self._jobs
+        self._running, self._jobs = [], []
+        if not running:
+            return
+        wait(jobs)
+        committed: list[tuple[Move, Moved]] = []
+        try:
+            results = [result for job in jobs for result in job.result()]
+            self.is_paused |= any(moved.is_refused for _, moved in results)
+            with StateTransaction(self._store) as state:
+                valid = [(each, moved) for each, moved in results if self._is_valid(state, each, moved)]
+                for each, moved in valid:
+                    self._apply(state, each, moved)
+                state.commit()
+            committed = [(each.move, moved) for each, moved in valid]
+        except StoreFullError:
+            self.is_paused = True
+            self._tidy(running, committed)
+            raise
+        self._tidy(running, committed)
+
+    def _is_valid(self, state: StateTransaction, running: _Running, moved: Moved) -> bool:
+        store, move, data = self._store, running.move, running.move.row.data
+        if data not in store.locals or (
+            move.memtable is not None and store.memtables.get(data) is not running.memtable
+        ):
+            return False
+        is_appended = moved.target is not None and move.target is not None and move.target.file_bytes
+        if is_appended and moved.target is not None and (data, moved.target.segment) not in store.segments.rows:
+            return False
+        found = (state.rows.get("blocks", layout.offset_key(data, block.base)) for block in moved.replaced)
+        return all(body == pack_block(block) for body, block in zip(found, moved.replaced, strict=True))
+
+    def _apply(self, state: StateTransaction, running: _Running, moved: Moved) -> None:
+        move, data = running.move, running.move.row.data
+        for block in moved.replaced:
+            if block.segment == LEGACY:
+                state.blocks.cut_legacy(data, block, block.base, moved.legacy_end or block.end)
+            else:
+                state.blocks.remove(data, block)
+        if move.memtable is None or running.memtable is None:
+            state.blocks.insert(data, moved.blocks)
+            memtable = self._store.memtables.get(data)
+            first = (self._store.rows()[move.local] if memtable is None else memtable.stored).state.first_offset
+            if first > move.row.state.first_offset:  # a sweep may have passed while they were copied
+                state.put_garbage(data, first)
+        else:
+            state.put_memtable(move.row, move.memtable, moved.blocks)
+            state.put_log(move.local, move.row, move.memtable.stored, running.group)
+            is_same = self._store.rows()[move.local] is move.row
+            rest = None if is_same else running.memtable.after(move.memtable, move.row, running.group + 1)
+            state.memtables[data] = rest
+        if moved.target is not None:
+            state.blocks.note_length(data, moved.target.segment, moved.target.file_bytes)
+
+    def _tidy(self, running: list[_Running], committed: list[tuple[Move, Moved]]) -> None:
+        """Give the open segments back, and give up the files that were created in vain."""
+        store = self._store
+        for move, moved in committed:
+            target = moved.target or move.target
+            if target is not None and target.file_bytes and not moved.is_refused:
+                self._targets[move.row.data, move.source not in (None, INLINE)] = target
+        for move, *_ in running:
+            data, target = move.row.data, move.target
+            if target is not None and not target.file_bytes and (data, target.segment) not in store.segments.rows:
+                store.segments.unnamed.append((data, target.segment))
+            memtable = store.memtables.get(data)
+            store.large.pop(data, None)
+            if memtable is not None:
+                store.note_growth(memtable)
+                if memtable.stored.state.first_offset < store.rows()[memtable.local].state.first_offset:
+                    store.trimmed[data] = None
+
+
+def _weight(move: Move) -> int:
+    if move.source not in (None, INLINE):
+        return min(move.source_bytes + _SEGMENT_WEIGHT, MOVE_BYTES)
+    size = 0 if move.memtable is None else move.memtable.size + ROW_WEIGHT * len(move.memtable.rows)
+    return size + (0 if move.target is None else _SEGMENT_WEIGHT)
+
+
+def _drain(listed: dict[int, None]) -> Iterator[tuple[int, int]]:
+    while listed:
+        data = next(iter(listed))
+        del listed[data]
+        yield data, INLINE
+
+
+def _remove(removals: list[Callable[[], None]]) -> None:
+    for remove in removals:
+        try:
+            remove()
+        except OSError as error:
+            _log.warning("cannot remove a file that the store does not need; the next start tries again: %s", error)
