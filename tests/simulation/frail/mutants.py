@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from penstock.client.consumer.consume_stream import ConsumeStream
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.partitions.replication import source
@@ -14,7 +13,7 @@ from penstock.storage import StorageError
 from tests.simulation.frail import run
 from tests.simulation.transactions.mutants import Mutant
 
-_open, _serve, _on_probed = FollowerStream._open, ConsumeStream._serve, ControllerCore.on_probed
+_open, _on_probed = FollowerStream._open, ControllerCore.on_probed
 
 
 def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
