@@ -183,7 +183,7 @@ def _undo_migration(path: Path) -> None:
         if not (path / UNFINISHED).exists():
             raise damaged(f"{path / DATA_FILE} is missing")
         (path / LEGACY_FILE).rename(path / DATA_FILE)
-        sync_directory(path)
+    sync_directory(path)  # always: whoever gave DATA_FILE its name, also here, may have ended before the sync
 
 
 def _prepare(path: Path, fill: Callable[[Rows], None], map_bytes: int = _FIRST_MAP_BYTES) -> None:

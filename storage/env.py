@@ -121,7 +121,6 @@ class Environment:
         self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
         self._migrate(cluster_id, node_id)
         self._open_state(closing, cluster_id, node_id)
-        sync_directory(self.path)  # whoever gave the state store its name may have ended before this sync
         self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in DATABASES}
         self._fit_map()
         self._open_legacy()

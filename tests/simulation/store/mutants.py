@@ -348,7 +348,7 @@ MUTANTS = [
         "format",
         "unsynced name used",
         "a start builds on a state store whose name a process did not live to sync",
-        (Environment, "_open", "sync_directory(self.path)", "pass"),
+        (directory, "_undo_migration", "sync_directory(path)", "pass"),
     ),
     Mutant(
         "migration",
