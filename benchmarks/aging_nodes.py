@@ -1,4 +1,7 @@
-"""One node of Penstock or of Kafka, as `aging` needs it: its address, process and files. Both sync every append."""
+"""A node of Penstock or of Kafka, as `aging` needs it: its address, process and files. Both sync every append.
+
+It is node 1 and the only voter. A second node runs only where a measurement asks for it.
+"""
 
 import contextlib
 import os
@@ -12,29 +15,44 @@ from benchmarks.peers.kafka.brokers import Brokers
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.storage.checkpoints import SEGMENT_BYTES, SEGMENT_SHARE
 
-KAFKA_SETTINGS = {
-    "min.insync.replicas": "1",
-    "log.segment.bytes": str(4 << 20),
-    "log.retention.check.interval.ms": "1000",
-    "log.initial.task.delay.ms": "1000",
-}
-"""Kafka deletes only whole segments, by default of 1 GiB and every five minutes. Partitions here are far smaller."""
+
+def kafka_settings(partition_bytes: int) -> dict[str, str]:
+    """Return the settings of Kafka's logs that are not its defaults.
+
+    Kafka deletes only whole segments. By default they have 1 GiB, it looks every five minutes, and it unlinks a minute
+    later. Here it gets the size at which Penstock ends the segments of a full partition, and waits a second.
+    """
+    smallest, largest = SEGMENT_BYTES
+    return {
+        "log.flush.interval.messages": "1",
+        "log.segment.bytes": str(min(max(smallest, partition_bytes // SEGMENT_SHARE), largest)),
+        "log.retention.check.interval.ms": "1000",
+        "log.initial.task.delay.ms": "1000",
+        "log.segment.delete.delay.ms": "1000",
+    }
 
 
 class Node(ABC):
-    """Call `start`, and in any case `stop`. It can be started again."""
+    """Call `create`, and in any case `stop`. It can be started again."""
 
     bootstrap: str
     data: Path
+    deletes_within_s: int
+    """If it has returned no space for so long, it will not return any soon."""
 
     @abstractmethod
-    def start(self) -> None:
-        """Start it, and wait until it serves."""
+    def create(self, partition_bytes: int) -> None:
+        """Start it for the first time. Its partitions will have about this size."""
+
+    @abstractmethod
+    def start(self, nodes: int = 1) -> None:
+        """Start it, alone or with the second node, and wait until they serve."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Stop it in order."""
+        """Stop it in order, and the second node."""
 
     @property
     @abstractmethod
@@ -45,11 +63,11 @@ class Node(ABC):
         """Return what its partition data takes on the disk."""
         return disk_bytes(self.data)
 
-    def start_uncached(self) -> None:
+    def start_uncached(self, nodes: int = 1) -> None:
         """Start it again, with none of its partition data in the page cache."""
         self.stop()
         forget_pages(self.data)
-        self.start()
+        self.start(nodes)
 
 
 def disk_bytes(folder: Path) -> int:
@@ -74,23 +92,30 @@ def _files(folder: Path) -> Iterator[Path]:
 
 
 class PenstockNode(Node):
-    """A cluster of one node, with its defaults."""
+    """A node with its defaults."""
+
+    deletes_within_s = 45  # the rest of a mostly deleted segment is copied after 20 s
 
     def __init__(self, folder: Path) -> None:
-        *ports, kafka_port = free_ports(3)
-        plan = make_plan(ports)
-        plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=kafka_port),))
-        self._cluster = DevCluster.create(folder, plan)
-        self.bootstrap = plan.nodes[0].bootstrap
+        ports = free_ports(6)
+        plan = make_plan(ports[:4])
+        nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[4:], strict=True))
+        self._cluster = DevCluster.create(folder, replace(plan, nodes=nodes))
+        self.bootstrap = nodes[0].bootstrap
         self.data = self._cluster.data_dir(1) / "store"
 
-    def start(self) -> None:
+    def create(self, partition_bytes: int) -> None:  # noqa: ARG002  its segments grow with their logs
         """See Node."""
-        self._cluster.start()
-        self._cluster.wait_serving()
+        self.start()
+
+    def start(self, nodes: int = 1) -> None:
+        """See Node."""
+        self._cluster.start(self._cluster.node_ids[:nodes])
+        self._cluster.wait_serving(self._cluster.node_ids[:nodes])
 
     def stop(self) -> None:
         """See Node."""
+        self._cluster.stop([2])
         self._cluster.stop()
 
     @property
@@ -103,17 +128,34 @@ class PenstockNode(Node):
 
 
 class KafkaNode(Node):
-    """One broker, with KAFKA_SETTINGS."""
+    """A broker with `kafka_settings`, and with the heap of Kafka's start script."""
+
+    deletes_within_s = 6
 
     def __init__(self, folder: Path) -> None:
-        nodes = config.make_nodes(folder, free_ports(2))
-        self._brokers = Brokers(nodes)
-        self._brokers.format(lambda node: config.broker_properties(node, nodes, synced=True) | KAFKA_SETTINGS)
-        self.bootstrap = self._brokers.bootstrap
-        self.data = nodes[0].folder / "data"
+        self._nodes = config.make_nodes(folder, free_ports(4))
+        self._brokers = Brokers(self._nodes)
+        self.bootstrap = f"127.0.0.1:{self._nodes[0].port}"
+        self.data = self._nodes[0].folder / "data"
 
-    def start(self) -> None:
+    def create(self, partition_bytes: int) -> None:
         """See Node."""
+        settings = kafka_settings(partition_bytes)
+        print("Kafka with", ", ".join(f"{name}={value}" for name, value in settings.items()), flush=True)
+        self._brokers.format(lambda node: self._properties(node) | settings)
+        self.start()
+
+    def _properties(self, node: config.Node) -> dict[str, str]:
+        properties = config.broker_properties(node, self._nodes[:1], synced=True) | {"min.insync.replicas": "1"}
+        if node != self._nodes[0]:
+            properties["process.roles"] = "broker"
+            properties["listeners"] = properties["advertised.listeners"]
+            properties["controlled.shutdown.enable"] = "false"  # it would wait for the controller, which stops too
+        return properties
+
+    def start(self, nodes: int = 1) -> None:
+        """See Node."""
+        self._brokers = Brokers(self._nodes[:nodes])
         self._brokers.launch()
 
     def stop(self) -> None:
@@ -123,4 +165,4 @@ class KafkaNode(Node):
     @property
     def pid(self) -> int:
         """See Node."""
-        return next(iter(self._brokers.pids().values()))
+        return self._brokers.pids()[self._nodes[0].name]
