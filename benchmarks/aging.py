@@ -7,7 +7,8 @@
 
 Each record is a batch of its own, from an idempotent producer. Bytes read and written are those of the node's process
 at the disk (/proc/PID/io). Both systems sync every append; a run on Kafka prints the settings that are not its
-defaults. The data is kept below --folder, a disk, and removed at the end.
+defaults. Segments have at least 1 MiB, so below about 1 GB retention returns less than it has deleted. The data is kept
+below --folder, a disk, and removed at the end.
 """
 
 import argparse
@@ -135,17 +136,18 @@ def _remove(name: str, node: Node, size: int, remove: Callable[[Client], None]) 
     client, calm = _restarted(node)
     disk, read, began = node.disk_bytes(), disk_io(node.pid).read, time.monotonic()
     remove(client)
-    busy, share, seconds = list[float](), 0.0, 0.0
+    busy, samples, share, seconds = list[float](), 0, 0.0, 0.0
     while share < RETURNED and time.monotonic() - began < seconds + node.deletes_within_s:
         busy += _probe_for(0.5, client)
         if (now := (disk - node.disk_bytes()) / size) >= min(RETURNED, share + 0.01):
-            share, seconds = now, time.monotonic() - began
+            samples, share, seconds = len(busy), now, time.monotonic() - began
     returned = f"{share:.0%} after {seconds:.1f} s" if share else "none"
     if share < RETURNED:
         returned += f", and no more within {node.deletes_within_s} s"
     _say(f"{name}: bytes read for each {(disk_io(node.pid).read - read) / size:.4f}; space returned: {returned}")
     _say(f"    small batches before: {_latencies(calm)}")
-    _say(f"    small batches meanwhile: {_latencies(busy)}")
+    if samples:
+        _say(f"    small batches until then: {_latencies(busy[:samples])}")
     return client
 
 

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-import kafka
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import (  # type: ignore[attr-defined]  # documented there, but not declared
     AdminClient,
@@ -63,7 +62,9 @@ class Client:
 
     def replicate(self, topic: str, partition: int) -> None:
         """Make node 2 a replica of a partition of node 1, and wait until it is in sync."""
-        admin = kafka.KafkaAdminClient(bootstrap_servers=self._bootstrap)  # librdkafka has no such call
+        import kafka  # type: ignore[import-untyped]  # noqa: PLC0415  only for this call, which librdkafka lacks
+
+        admin = kafka.KafkaAdminClient(bootstrap_servers=self._bootstrap)
         try:
             errors = admin.alter_partition_reassignments({kafka.TopicPartition(topic, partition): [1, 2]})
         finally:
