@@ -5,9 +5,12 @@ checked again: the log's content, each batch that is replaced, and that the new 
 same leader epochs.
 """
 
+from collections.abc import Sequence
+from dataclasses import replace
 from itertools import pairwise
 
 from penstock.storage import layout
+from penstock.storage.compaction import begin_at
 from penstock.storage.errors import StaleCompactionError
 from penstock.storage.layout import BatchHead, LogRow
 from penstock.storage.state_transaction import StateTransaction
@@ -41,6 +44,34 @@ def rewrite(stored: StateTransaction, row: LogRow, write: Compact) -> LogRow:
             tombstones_below=max(state.tombstones_below, write.tombstones_below),
         ),
         rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
+    )
+
+
+def from_offset(steps: Sequence[Compact], first_offset: int) -> list[Compact]:
+    """Return what is left to do of these steps in a log whose first batch now begins at `first_offset`. Pure.
+
+    From there on, the log gets the records that it would have if the steps had come before the move of its start. So no
+    value stays whose tombstone a later step removes. May parse one batch.
+    """
+    left = (step for step in steps if step.end > first_offset or not step.rows)
+    return [_rest_of(step, first_offset) if step.rows and step.start < first_offset else step for step in left]
+
+
+def _rest_of(step: Compact, start: int) -> Compact:
+    """`start` lies inside the step. If it lies inside a new batch, that is merged of several, and has no producer."""
+    data, rows = step.content[0], []
+    for base, packed in step.rows:
+        if base >= start:
+            rows.append((base, packed))
+            continue
+        batch, head = layout.unpack_whole(layout.offset_key(data, base), memoryview(packed))
+        if batch.last_offset >= start:
+            rest, key = begin_at(batch, start), layout.offset_key(data, start)
+            rows.append(
+                (start, layout.pack_batch(key, rest, head.position, b"", head.tombstones_since_ms) + rest.payload)
+            )
+    return replace(
+        step, start=start, replaced=tuple(each for each in step.replaced if each[0] >= start), rows=tuple(rows)
     )
 
 

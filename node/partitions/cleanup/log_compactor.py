@@ -20,7 +20,18 @@ from penstock.node.partitions.cleanup.cleaner import WallClock
 from penstock.node.partitions.cleanup.compaction_process import Planner
 from penstock.node.partitions.cleanup.schedule import Candidate, due_logs
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
-from penstock.storage import Compact, DamagedStoreError, Flush, Log, Outcome, PartitionKey, StorageError, Write
+from penstock.storage import (
+    Compact,
+    DamagedStoreError,
+    Flush,
+    Log,
+    Outcome,
+    PartitionKey,
+    StaleCompactionError,
+    StorageError,
+    Write,
+)
+from penstock.storage.apply_compaction import from_offset
 from penstock.storage.compaction_run import Task
 
 LOG = logging.getLogger(__name__)
@@ -225,7 +236,7 @@ class Compactor:
                 size += sum(len(row) for _, row in item.write.rows)
                 is_wide = item.write.end - group[0].start >= GROUP_OFFSETS
                 if item.last or is_wide or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
-                    if not await self._write(partition, group):
+                    if not await self._write_what_is_left(partition, log, group):
                         return _Ended(task.now_ms)  # tombstones are due, and go when every replica has passed them
                     group, size = [], 0
                 end = item if item.last else None
@@ -244,6 +255,21 @@ class Compactor:
             end.keys,
         )
         return _Ended(end.due_ms, end.is_partial)
+
+    async def _write_what_is_left(self, partition: Partition, log: Log, group: Sequence[Compact]) -> bool:
+        """Like `_write`, for what lies from the log's first batch on.
+
+        Retention may move the start every second, and a plan is older than that. Each further try has less to write.
+        """
+        while True:
+            first_offset = log.state.first_offset
+            if group[0].start < first_offset:
+                group = await asyncio.to_thread(from_offset, group, first_offset)
+            try:
+                return not group or await self._write(partition, group)
+            except StaleCompactionError:
+                if not any(step.rows and step.start < log.state.first_offset for step in group):
+                    raise
 
     async def _write(self, partition: Partition, group: Sequence[Compact]) -> bool:
         """Submit the steps as one write and wait until it is committed, then pause for as long as that took.

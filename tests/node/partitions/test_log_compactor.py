@@ -17,7 +17,7 @@ from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Com
 from penstock.node.partitions.cleanup.schedule import PAUSE_MS
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write
+from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write, compaction
 from penstock.storage.batch_records import contents_of
 from penstock.storage.compaction_run import End, Run, Task
 from penstock.storage.log import Log
@@ -146,7 +146,7 @@ async def test_a_deleted_key_stays_deleted_if_the_start_moves_during_a_compactio
 
     bench.compactor._submit = moving_the_start
     await bench.compactor.compact_due()
-    assert log.state.cleaned_offset <= log.state.log_start_offset
+    assert log.state.cleaned_offset == len(written)
     for at in range(5, 8):
         append(store, log, record(at, b"z", b"more"))
         done(store, CheckpointHighWatermark(log, at + 1))
@@ -154,6 +154,34 @@ async def test_a_deleted_key_stays_deleted_if_the_start_moves_during_a_compactio
         await bench.compactor.compact_due()
     batches = [each for each in log.read(1, 8, 1 << 20) if each.header.record_count]
     assert [one.key for each in batches for one in contents_of(each).survivors()] == [b"x", b"z"]
+
+
+@pytest.mark.parametrize("by", [1, 3, 7, 50])
+async def test_a_compaction_is_finished_although_the_start_moves_before_each_write(
+    store: Store, monkeypatch: pytest.MonkeyPatch, by: int
+) -> None:
+    """As under retention, in a topic that is written steadily. The start ends up inside steps, and beyond them."""
+    monkeypatch.setattr(compaction, "MERGED_BATCHES", 5)
+    monkeypatch.setattr(log_compactor, "GROUP_WRITES", 2)
+    log, count = new_log(store), 60
+    written = [(b"%d" % (at if at % 2 else at % 10), None if at % 7 == 0 else b"v") for at in range(count)]
+    append(store, log, *(record(at, *each) for at, each in enumerate(written)))
+    done(store, CheckpointHighWatermark(log, count))
+    bench, moves = Bench(store, log, CONFIG, grows=False), [3 * by, 2 * by, by]
+
+    def moving_the_start(write: Write) -> None:
+        if isinstance(write, Compact) and moves:
+            done(store, MoveStart(log, 0, min(moves.pop(), count - 8)))
+        bench._submit(write)
+
+    bench.compactor._submit = moving_the_start
+    await bench.compactor.compact_due()
+    start, latest = log.state.log_start_offset, {key: at for at, (key, _) in enumerate(written)}
+    left = [one for each in log.read(start, count, 1 << 20) for one in contents_of(each).survivors()]
+    assert (bench.runs, log.state.cleaned_offset, log.state.record_count) == (1, count, len(left))
+    assert [(one.offset, one.key, one.is_tombstone) for one in left] == [
+        (at, key, value is None) for at, (key, value) in enumerate(written) if at >= start and latest[key] == at
+    ]
 
 
 def test_a_write_of_several_steps_tells_its_replica_of_all(store: Store) -> None:
