@@ -30,6 +30,7 @@ from penstock.node.network.tls.credentials import ClientSecurity, PeerSecurity
 from penstock.node.network.tls.files import CertificateError
 from penstock.node.partitions.cleanup.cleaner import Cleaner, WallClock
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Compactor
+from penstock.node.partitions.outcomes import Outcomes
 from penstock.node.partitions.replicas import TICK_MS, Replicas, ReplicationDependencies, ReplicationOptions
 from penstock.node.parts.access import Access
 from penstock.node.parts.groups import Groups, GroupsDependencies
@@ -104,7 +105,7 @@ class Broker:
         self._platform.catch_signals(self.stop)
         self._read_certificates()
         async with contextlib.AsyncExitStack() as stack:
-            self._open_store(stack)
+            await self._open_store(stack)
             await self._start_metadata(stack)
             self._compose(stack)
             await self._start_listeners(stack)
@@ -153,9 +154,9 @@ class Broker:
 
     # ---- what is durable
 
-    def _open_store(self, stack: contextlib.AsyncExitStack) -> None:
+    async def _open_store(self, stack: contextlib.AsyncExitStack) -> None:
         config, platform = self.config, self._platform
-        self._store, committer = platform.open_store(config)
+        self._store, committer = await platform.in_thread(partial(platform.open_store, config))
         stack.callback(self._store.close)
         self._store.on_damage(self._fatal)
         self._clean = platform.clean_mark(config, self._store.durability, self._store.start_ids())
@@ -163,7 +164,7 @@ class Broker:
         committer.commit([RecordStart(self._start_id)])  # rule 27: durable before it is sent
         committer.sync()
         interval_ms = config.limits.fsync_interval_ms if config.durability == "interval" else 0
-        self._writer = platform.writer(committer, self._on_outcomes, self._fatal, interval_ms)
+        self._writer = platform.writer(committer, Outcomes(self._on_outcomes).on_commit, self._fatal, interval_ms)
         self._is_writing = True
         self._writer.start()
         stack.callback(self._close_writer)

@@ -100,8 +100,11 @@ def start(
     import uvloop  # noqa: PLC0415
 
     from penstock.node.broker import StartError  # noqa: PLC0415
+    from penstock.node.listeners.opening import import_listeners  # noqa: PLC0415
     from penstock.node.process.event_loop import NodeLoop  # noqa: PLC0415
 
+    import_listeners(node_config)
+    gc.freeze()  # the code stays for good, and is 100,000 objects that each full collection would look at
     try:
         uvloop.run(_run(node_config), loop_factory=NodeLoop)
     except (StartError, StorageError, RaftError) as error:

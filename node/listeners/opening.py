@@ -4,6 +4,7 @@ Contains no other logic. A listener is closed by the stack that it was opened wi
 """
 
 import contextlib
+from importlib import import_module
 from typing import Protocol
 
 from penstock.node.listeners.grpc_servers import GrpcServers
@@ -14,7 +15,7 @@ from penstock.node.parts.node_parts import NodeParts
 from penstock.node.schemas.registrar import Registrar
 from penstock.node.services.port import GrpcPort
 from penstock.node.services.server import ListenError
-from penstock.node.settings.config import Endpoint
+from penstock.node.settings.config import Endpoint, NodeConfig
 
 CLIENT_STOP_GRACE_S = 1.0
 
@@ -29,6 +30,17 @@ class Listener(Protocol):
     async def stop(self, grace_s: float) -> None:
         """Close the port, after requests are answered or this time is over."""
         ...
+
+
+def import_listeners(config: NodeConfig) -> None:
+    """Import the listeners that only some nodes need. On the event loop, that would be its longest step."""
+    for address, module in (
+        (config.schemas_listen, "penstock.node.schemas.rest.listener"),
+        (config.metrics_listen, "penstock.node.listeners.metrics_port"),
+        (config.console_listen, "penstock.node.listeners.console_port"),
+    ):
+        if address is not None:
+            import_module(module)
 
 
 async def start_listeners(parts: NodeParts, stack: contextlib.AsyncExitStack) -> None:

@@ -59,6 +59,8 @@ partitions costs as much as their appends, so it is spread out and rare. A new l
 from its followers."""
 BUSY_PER_TICK = 1_000
 """At most so many partitions in which something happens are looked at in one tick. More would block the event loop."""
+CREATED_AT_ONCE = 50
+"""So many replicas are created in one step of the event loop."""
 TOLD_AT_ONCE = 500
 """So many partitions learn at once that a follower is gone."""
 PROBES = 3
@@ -138,6 +140,10 @@ class Replicas:
         self._proposals = Proposals(dependencies.alter, dependencies.fatal)
         self._ticks = 0
         self._partitions: dict[PartitionKey, Partition] = {}
+        self._coming: dict[PartitionKey, None] = {}
+        """Partitions that `_acted` places here, and whose replicas are not created yet. They do nothing meanwhile."""
+        self._creating: asyncio.Handle | None = None
+        """Creates the next of them. Cancelled while the metadata lacks this node's registration (rule 26)."""
         self._going: set[PartitionKey] = set()
         """Logs that are being deleted. The store has them until that is durable."""
         self._busy: dict[Partition, None] = {}
@@ -168,7 +174,7 @@ class Replicas:
 
         An operator decides about them (rule 28).
         """
-        known = self._partitions.keys() | self._going
+        known = self._partitions.keys() | self._coming.keys() | self._going
         return [log.key for log in self._store.logs() if log.key not in known]
 
     def handler(self) -> grpc.GenericRpcHandler:
@@ -177,6 +183,7 @@ class Replicas:
 
     async def close(self) -> None:
         """End all roles and streams. The writer must be stopped after this."""
+        self._stop_creating()
         for partition in self._partitions.values():
             partition.shell.stop()
         for task in self._probes.values():
@@ -192,7 +199,10 @@ class Replicas:
 
         `node_epoch`: the current registration, None before the first. `deleted`: topics that were deleted before this
         image, by id, with their names; of those that the former image has, this node knows by itself.
+
+        All replicas that exist have acted on it when this returns. Of many new ones, some are created in later steps.
         """
+        self._stop_creating()
         former, self._image = self._image, image
         self._durabilities.clear()
         gone = {} if former is None else {key: former.topics[key].name for key in former.topics.keys() - image.topics}
@@ -206,11 +216,13 @@ class Replicas:
         if is_new:
             self.node_epoch = node_epoch
             self._acted.clear()
+            self._coming.clear()
             self._fetcher.restart()  # rule 7
         for topic_id, topic in image.topics.items():
             if self._acted.get(topic_id) is not topic:
                 self._acted[topic_id] = topic
                 self._act_on(topic, node_epoch)
+        self._create_some(node_epoch)
         if is_new:
             self._drop_moved(image)
 
@@ -220,18 +232,37 @@ class Replicas:
             key = PartitionKey(topic.topic_id, info.partition)
             partition = self._partitions.get(key)
             if self.node_id not in info.replicas:
+                self._coming.pop(key, None)
                 if partition is not None:
                     self._release(partition)
                     moved.append(partition.name)
-                continue
-            if partition is None:
-                partition = self._create(key)
-                partition.topic_name = topic.name
-                partition.count_in(self.counters)
-            partition.shell.on_view(_view_of(topic, info), node_epoch)
+            elif partition is not None:
+                partition.shell.on_view(_view_of(topic, info), node_epoch)
+            elif topic.internal:  # coordinators look for their partitions only when the metadata changes
+                self._begin(key, node_epoch)
+            else:
+                self._coming[key] = None
         if moved:
             more = f" and {len(moved) - 1} more" if len(moved) > 1 else ""
             LOG.info("partition %s%s moved to other nodes; this node keeps the data for now", moved[0], more)
+
+    def _create_some(self, node_epoch: int) -> None:
+        keys = list(islice(self._coming, CREATED_AT_ONCE))
+        if len(self._coming) > len(keys):
+            self._creating = asyncio.get_running_loop().call_soon(self._create_some, node_epoch)
+        for key in keys:
+            del self._coming[key]
+            self._begin(key, node_epoch)
+
+    def _stop_creating(self) -> None:
+        if self._creating is not None:
+            self._creating.cancel()
+
+    def _begin(self, key: PartitionKey, node_epoch: int) -> None:
+        topic, partition = self._acted[key.topic_id], self._create(key)
+        partition.topic_name = topic.name
+        partition.count_in(self.counters)
+        partition.shell.on_view(_view_of(topic, topic.partitions[key.partition]), node_epoch)
 
     def _create(self, key: PartitionKey) -> Partition:
         partition = self._partitions[key] = Partition(key, self)
@@ -257,6 +288,7 @@ class Replicas:
         """
         if not removed:
             return
+        self._coming = {key: None for key in self._coming if key.topic_id not in removed}
         partitions = [partition for key, partition in self._partitions.items() if key.topic_id in removed]
         strays = [key for key in self.strays() if key.topic_id in removed]
         for partition in partitions:

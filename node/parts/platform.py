@@ -13,7 +13,7 @@ import secrets
 import signal
 import uuid
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import grpc
 
@@ -31,6 +31,7 @@ from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Wri
 from penstock.storage.durations import Durations, SlowCommits
 
 FATAL_EXIT_CODE = 70
+Result = TypeVar("Result")
 
 
 class WriterLike(Protocol):
@@ -73,6 +74,10 @@ class Platform:
     def unique_name(self) -> str:
         """Return a text that is unique."""
         return str(uuid.uuid4())
+
+    async def in_thread(self, work: Callable[[], Result]) -> Result:
+        """Do what would block the event loop."""
+        return await asyncio.to_thread(work)
 
     # ---- disk
 

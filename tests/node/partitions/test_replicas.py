@@ -1,7 +1,10 @@
-"""What the replicas of a node cost while nothing happens in them. Real code over a store in memory."""
+"""What the replicas of a node cost when they start, and while nothing happens in them. Over a store in memory."""
 
+import asyncio
 import random
+from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -13,7 +16,7 @@ from penstock.node.partitions.replicas import (
     ReplicationDependencies,
     ReplicationOptions,
 )
-from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
+from penstock.raft.metadata.image import NO_LEADER, Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import PartitionKey, Write
 from tests.node.partitions.replica import request
@@ -29,17 +32,39 @@ class Node:
     def __init__(self) -> None:
         disk = MemoryDisk()
         disk.format("c", 1, lambda: bytes(16))
-        store, self._committer = disk.open()
+        self.store, self._committer = disk.open()
         self._queue: list[Write] = []
         self.now_ms = 0
         unused: Any = None
         dependencies = ReplicationDependencies(lambda: self.now_ms, random.Random(1), *[unused] * 5)
-        self.replicas = Replicas(("c", 1), store, self._queue.append, ReplicationOptions(), dependencies)
+        self._new = lambda: Replicas(("c", 1), self.store, self._queue.append, ReplicationOptions(), dependencies)
+        self.replicas = self._new()
         node = NodeInfo(1, 1, b"s", b"t", Address("h", 1), Address("h", 2))
         partitions = tuple(PartitionInfo(index, (1,), (1,), (), 1, 0, 0, 1) for index in range(PARTITIONS))
         topic = TopicInfo(TOPIC, "t", TopicConfig(min_insync_replicas=1), partitions)
-        self.replicas.apply(MetadataImage(1, "c", 1, {1: node}, {TOPIC: topic}, {"t": TOPIC}), 1)
+        self.image = MetadataImage(1, "c", 1, {1: node}, {TOPIC: topic}, {"t": TOPIC})
+        with mock.patch.object(replicas, "CREATED_AT_ONCE", PARTITIONS):
+            self.replicas.apply(self.image, 1)
         self.flush()
+
+    def start_again(self) -> None:
+        self.replicas = self._new()
+        self.replicas.apply(self.image, 1)
+
+    def change(self, **fields: Any) -> None:
+        """Apply metadata in which all partitions have these fields."""
+        topic = self.image.topics[TOPIC]
+        partitions = tuple(replace(info, **fields) for info in topic.partitions)
+        self.replicas.apply(replace(self.image, topics={TOPIC: replace(topic, partitions=partitions)}), 1)
+
+    async def rest(self) -> None:
+        """Let the loop turn more often than the replicas need it."""
+        for _ in range(PARTITIONS):
+            await asyncio.sleep(0)
+            self.flush()
+
+    def led(self) -> int:
+        return sum(partition.is_leader for partition in self.replicas.partitions())
 
     def flush(self) -> None:
         while self._queue:
@@ -96,3 +121,64 @@ async def test_one_tick_only_looks_at_so_many_busy_partitions(
         node.tick()
         assert len(looks) - before <= 10 + PARTITIONS // CHECKPOINT_TICKS
     assert set(looks) == set(range(PARTITIONS)), "and each had its turn"
+
+
+PORTION = 10
+
+
+@pytest.fixture(name="node")
+async def _node(monkeypatch: pytest.MonkeyPatch) -> Node:
+    """A node that has its logs, and creates few replicas at once when it starts again."""
+    node = Node()
+    monkeypatch.setattr(replicas, "CREATED_AT_ONCE", PORTION)
+    return node
+
+
+async def test_replicas_are_created_in_portions_and_none_is_a_stray_meanwhile(node: Node) -> None:
+    node.start_again()
+    for count in range(PORTION, PARTITIONS, PORTION):
+        assert len(list(node.replicas.partitions())) == count
+        assert node.replicas.strays() == []
+        await asyncio.sleep(0)
+    await node.rest()
+    assert node.led() == PARTITIONS
+
+
+async def test_leaderships_end_at_once_and_late_replicas_get_the_newest_metadata(node: Node) -> None:
+    node.start_again()
+    node.flush()
+    assert node.led() == PORTION
+    node.change(leader=NO_LEADER, leader_epoch=1, partition_epoch=1)
+    assert node.led() == 0
+    await node.rest()
+    assert (len(list(node.replicas.partitions())), node.led()) == (PARTITIONS, 0)
+
+
+async def test_no_replica_is_created_for_a_partition_that_has_moved_meanwhile(node: Node) -> None:
+    node.start_again()
+    node.change(replicas=(2,), isr=(2,), leader=2, leader_epoch=1, partition_epoch=1)
+    await node.rest()
+    assert (list(node.replicas.partitions()), len(node.replicas.strays())) == ([], PARTITIONS)
+
+
+async def test_a_deleted_topic_loses_also_the_logs_whose_replicas_were_not_created_yet(node: Node) -> None:
+    node.start_again()
+    node.replicas.apply(replace(node.image, topics={}, topic_ids={}), 1)
+    await node.rest()
+    assert (list(node.replicas.partitions()), node.store.logs()) == ([], [])
+
+
+async def test_rule_26_no_replica_is_created_while_the_metadata_lacks_the_registration(node: Node) -> None:
+    node.start_again()
+    node.replicas.apply(node.image, 2)
+    await node.rest()
+    assert len(list(node.replicas.partitions())) == PORTION
+    node.replicas.apply(replace(node.image, nodes={1: replace(node.image.nodes[1], node_epoch=2)}), 2)
+    await node.rest()
+    assert len(list(node.replicas.partitions())) == PARTITIONS
+
+
+async def test_the_replicas_of_internal_topics_are_there_when_coordinators_look_for_them(node: Node) -> None:
+    node.image = replace(node.image, topics={TOPIC: replace(node.image.topics[TOPIC], internal=True)})
+    node.start_again()
+    assert len(list(node.replicas.partitions())) == PARTITIONS

@@ -213,6 +213,10 @@ class SimPlatform(Platform):
     def unique_name(self) -> str:
         return f"{self.secret_rng.getrandbits(128):032x}"
 
+    async def in_thread(self, work: Callable[[], Any]) -> Any:
+        """At once: a machine that is up has its store."""
+        return work()
+
     def open_store(self, config: NodeConfig) -> tuple[Store, Committer]:
         store, committer = self._machine.disk.open()
         return store, committer
