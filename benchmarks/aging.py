@@ -289,11 +289,15 @@ MEASUREMENTS = {
     "turnover": (turnover, 15.0),
 }
 """With their default sizes in GB."""
+KAFKA_GIGABYTES = {"small": 0.005}
+"""Kafka syncs once for each batch, which takes long. It has no journal to fill, so less gives the same ratios."""
 
 
 def main(arguments: argparse.Namespace) -> None:
     """Run one measurement on a new node."""
     measure, gigabytes = MEASUREMENTS[arguments.what]
+    if arguments.system == "kafka":
+        gigabytes = KAFKA_GIGABYTES.get(arguments.what, gigabytes)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the node is stopped
     folder = Path(tempfile.mkdtemp(prefix="penstock-aging-", dir=arguments.folder))
     try:
