@@ -95,6 +95,12 @@ MUTANTS = [
     ),
     Mutant(
         2,
+        "length unsynced",
+        "the state store names a length of a segment, with last pages that LMDB did not write, that is not synced",
+        (SegmentFiles, "_append", "os.fdatasync(descriptor)", "pass"),
+    ),
+    Mutant(
+        2,
         "folder unsynced",
         "the state store names a file whose name is not synced",
         (SegmentFiles, "append", "sync_directory(self.path)", "pass"),
@@ -333,6 +339,12 @@ MUTANTS = [
     ),
     Mutant(
         "format",
+        "parent unsynced",
+        "formatting returns before the name of the store's folder is synced",
+        (store, "format_directory", "sync_directory(path.parent)", "pass"),
+    ),
+    Mutant(
+        "format",
         "new state unsynced",
         "a new state store gets its name before it is synced",
         (directory, "_write_state", "environment.sync(True)", "pass", "**options)", "sync=False, **options)"),
@@ -377,6 +389,13 @@ MUTANTS = [
         "the new state store may take the name before the old store has another",
         (env, "migrate", "LEGACY_FILE)\n        sync_directory(path)", "LEGACY_FILE)"),
         "renames",
+    ),
+    Mutant(
+        "migration",
+        "new name unsynced",
+        "the new state store is used before its name is synced",
+        (env, "migrate", "rename(path / DATA_FILE)\n        sync_directory(path)", "rename(path / DATA_FILE)"),
+        "migration",
     ),
     Mutant(
         "migration",

@@ -8,6 +8,7 @@ and `lmdb` that change its files go through it. So all of the store's code runs,
     a file's length        after its file's sync       any length that it has had since
     a hole                 after its file's sync       each of its blocks as it was, or as zeros
     a change of a name     after the folder's sync     any subset of these changes (`names`)
+    the folder's own name  after its parent's sync     all or nothing of the folder
     a commit of LMDB       when it returns             all of it; or any sectors of its pages, without its meta page
 
 LMDB writes from C, so its own calls are not seen: that it syncs its pages before it writes the meta page, and that this
@@ -21,6 +22,7 @@ import contextlib
 import errno
 import os
 import random
+import shutil
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -30,7 +32,7 @@ from unittest import mock
 
 import lmdb
 
-from penstock.storage import directory, holes
+from penstock.storage import directory, holes, meta_pages
 from penstock.storage.directory import DATA_FILE, SEGMENTS, UNFINISHED
 from penstock.storage.meta_pages import read_meta_page, renumber
 from tests.simulation.store.names import Names
@@ -85,6 +87,10 @@ class Volume:
         self.failed_when_full = False
         """Then the store cannot tell a failure from a lack of space."""
         self.can_punch = True
+        self.is_named = True
+        """The folder's own name is durable. If not, a power loss takes all of it."""
+        self.skips_last_page = False
+        """Commits to segments end with a free page, which LMDB does not write. By itself it seldom does that."""
         self.unwritten: set[str] = set()
         """What a former version has not synced. A power loss spares these files until they are renamed or get holes."""
         self.facts: Counter[str] = Counter()
@@ -131,6 +137,8 @@ class Volume:
             if self.rng.random() < 0.7:
                 (self.path / name).write_bytes(self.rng.choice(former))
         self._names.lose_power(self.rng, self.facts)
+        if not self.is_named:
+            shutil.rmtree(self.path)
         self.settle()
 
     def settle(self) -> None:
@@ -361,6 +369,8 @@ class Volume:
         else:
             self._uncommitted.setdefault(name, []).append(content_of(self.path / name))
         txn.commit()
+        if self.skips_last_page and name.startswith(SEGMENTS):
+            _add_unwritten_page(self.path / name)
 
     def copy(self, environment: Any, descriptor: int, **options: Any) -> None:
         """Let LMDB write a copy. It does not sync it."""
@@ -460,11 +470,23 @@ def _hook(real: Callable[..., Any], method: str) -> Callable[..., Any]:
     def hooked(file: Any, *arguments: Any, **options: Any) -> Any:
         path = os.readlink(f"/proc/self/fd/{file}") if isinstance(file, int) else os.fsdecode(file)
         for volume in Volume.mounted:
+            volume.is_named |= method == "_fsync" and path == str(volume.path.parent)
             if f"{path}/".startswith(volume._prefix):
                 return getattr(volume, method)(path[len(volume._prefix) :], file, *arguments, **options)
         return real(file, *arguments, **options)
 
     return hooked
+
+
+def _add_unwritten_page(file: Path) -> None:
+    """Let the last commit count one more page than the file has."""
+    meta = read_meta_page(file)
+    with file.open("r+b") as data:
+        position = data.seek(meta.commit % 2 * meta.page_bytes)
+        fields = list(meta_pages._META_PAGE.unpack(data.read(meta_pages._META_PAGE.size)))
+        fields[meta_pages._LAST_PAGE] += 1
+        data.seek(position)
+        data.write(meta_pages._META_PAGE.pack(*fields))
 
 
 def _io_error() -> Exception:

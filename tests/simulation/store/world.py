@@ -102,6 +102,7 @@ class World:
         self.volume = Volume(path, rng)
         self.volume.on_step = self._on_step
         self.volume.can_punch = rng.random() < 0.85
+        self.volume.skips_last_page = seed % 7 == 6
         self.jobs = Jobs()
         self._durability = rng.choice((*DURABILITIES, "commit"))
         self._has_threads = rng.random() < 0.85
@@ -202,11 +203,13 @@ class World:
         volume.path.mkdir(exist_ok=True)
         while not (volume.path / DATA_FILE).exists():
             volume.mount()
+            volume.is_named = False
             if rng.random() < 0.4:
                 volume.arm(rng.choice(ENDS), *rng.choice(((None, rng.randrange(9)), ("rename", 0))))
             with contextlib.suppress(Ended):
                 format_store(volume.path, *self._expected.store.identity)
             self._is_formatted = not volume.ended
+            volume.is_named |= not self._is_formatted  # only formatting that has returned promises it
             self._end(volume.ended or rng.choice(ENDS))
             if self._is_formatted:
                 return
