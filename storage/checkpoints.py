@@ -5,8 +5,8 @@ state store names the new blocks, and only then are the journal's groups freed a
 changed meanwhile is found out there, and the log's move is dropped. One checkpoint is under way at a time.
 
     what is moved                        when
-    the oldest memtables                 the journal is half full, or memtables have very many batches
-    a large memtable                     at once
+    the oldest memtables                 the journal is half full, or memtables have very many batches; see `pacing`
+    a large memtable                     as `pacing` allows
     the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
     inline blocks                        a log has SEGMENT_FROM_BYTES of them
     the rest of a segment with deleted records   see `block_rows`; sooner if the store is full
@@ -31,6 +31,7 @@ from penstock.storage.errors import StoreFullError
 from penstock.storage.legacy_moves import LegacyMoves
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.moves import MOVE_BYTES, Move, Moved, Target, perform
+from penstock.storage.pacing import Pacing
 from penstock.storage.room import OVERHEAD, RoomState
 from penstock.storage.segment_files import SLACK_BYTES
 from penstock.storage.segment_table import SEGMENT_FROM_BYTES
@@ -43,8 +44,10 @@ T = TypeVar("T")
 SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
 SEGMENT_SHARE = 8
 """A segment is closed at one part in this many of its log, within SEGMENT_BYTES. Retention leaves at most so much."""
-MAX_BATCHES = 50_000
+MAX_BATCHES = 40_000
 """From this many batches in all memtables on, the oldest are moved. A start performs them all again."""
+UNPACED_FROM = 1.5
+"""With this many times MAX_BATCHES, or half of the journal, checkpoints run as fast as they can."""
 CHECKPOINT_LOGS = 128
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""
@@ -70,6 +73,7 @@ class Checkpoints:
         self._next_segment = next_segment
         self._targets: dict[tuple[int, bool], Target] = {}
         """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
+        self._pacing = Pacing(CHECKPOINT_BYTES)
         self._running: list[_Running] = []
         self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
         self._removing: Future[None] | None = None
@@ -155,15 +159,16 @@ class Checkpoints:
     # ---- beginning
 
     def _begin(self, *, is_urgent: bool) -> None:
-        store, weight = self._store, 0
-        moves: dict[int, Move] = {}
-        for data, source in self._wanted(is_urgent=is_urgent):
-            move = None if data in moves else self._move(data, source)
-            if move is not None:
-                moves[data] = move
-                weight += _weight(move)
-                if weight >= CHECKPOINT_BYTES or len(moves) >= CHECKPOINT_LOGS:
-                    break
+        store, moves = self._store, dict[int, Move]()
+        fullness = max(2 * store.journal.used / store.journal.capacity, store.pending_batches / MAX_BATCHES)
+        is_paced = self._executor is not None and not is_urgent and fullness < UNPACED_FROM
+        limit = min(self._pacing.limit(store.appended), CHECKPOINT_BYTES) if is_paced else CHECKPOINT_BYTES
+        weight = self._add(moves, self._oldest(), limit) if is_urgent or fullness >= 1 else 0
+        if not is_urgent:
+            weight += self._add(moves, _drain(store.large), limit - weight)
+            self._add(moves, self._others(), CHECKPOINT_BYTES - weight)
+        if is_paced:
+            self._pacing.take(weight)
         group = store.journal.last
         running = [_Running(move, move.memtable and store.memtables[data], group) for data, move in moves.items()]
         inline = [each for each in running if each.move.target is None]  # too short for a job each
@@ -178,15 +183,31 @@ class Checkpoints:
         store = self._store
         return [(each, perform(each.move, store.snapshots, store.environment.segments)) for each in job]
 
-    def _wanted(self, *, is_urgent: bool) -> Iterator[tuple[int, int]]:
-        """Yield data ids, the most pressing first, each with its source. INLINE includes the memtable."""
+    def _add(self, moves: dict[int, Move], wanted: Iterator[tuple[int, int]], limit: int) -> int:
+        """Add moves until they weigh `limit`, and return their weight.
+
+        `wanted`: data ids, each with its source. INLINE includes the memtable.
+        """
+        weight = 0
+        while weight < limit and len(moves) < CHECKPOINT_LOGS and (found := next(wanted, None)) is not None:
+            data, source = found
+            move = None if data in moves else self._move(data, source)
+            if move is not None:
+                log = self._store.log(move.row.key)
+                moves[data] = move._replace(is_cached=log is not None and log.is_cached)
+                weight += _weight(move)
+        return weight
+
+    def _oldest(self) -> Iterator[tuple[int, int]]:
+        """Yield the memtables that hold the older half of the journal."""
+        memtables, journal = self._store.memtables, self._store.journal
+        oldest = min(map(attrgetter("since"), memtables.values()), default=0)
+        newest = max((journal.first + journal.last + 1) // 2, oldest)
+        yield from ((data, INLINE) for data, memtable in memtables.items() if memtable.since <= newest)
+
+    def _others(self) -> Iterator[tuple[int, int]]:
+        """Yield what is moved for the sake of the disk's space, the most pressing first."""
         store, journal = self._store, self._store.journal
-        if is_urgent or 2 * journal.used >= journal.capacity or store.pending_batches >= MAX_BATCHES:
-            newest = max((journal.first + journal.last + 1) // 2, self._oldest_since())
-            yield from ((data, INLINE) for data, memtable in store.memtables.items() if memtable.since <= newest)
-        if is_urgent:
-            return
-        yield from _drain(store.large)
         yield from self._to_release()
         if not self.is_paused:
             yield from (
@@ -195,9 +216,6 @@ class Checkpoints:
             yield from self._to_rewrite()
             legacy = self._legacy.wanted(journal.last, is_paced=self._executor is not None)
             yield from ((data, LEGACY) for data in legacy)
-
-    def _oldest_since(self) -> int:
-        return min(map(attrgetter("since"), self._store.memtables.values()), default=0)
 
     def _to_release(self) -> Iterator[tuple[int, int]]:
         store = self._store

@@ -62,13 +62,15 @@ def _repeated(read: Callable[P, T]) -> Callable[P, T]:
 class Log:
     """The log of a partition. `state` is the durable state, and is replaced as a whole after each commit."""
 
-    __slots__ = ("_snapshots", "key", "local", "state")
+    __slots__ = ("_snapshots", "is_cached", "key", "local", "state")
 
     def __init__(self, snapshots: Snapshots, key: PartitionKey, local: int, state: LogState) -> None:
         self._snapshots = snapshots
         self.key = key
         self.local = local
         self.state = state
+        self.is_cached = True
+        """Whether new blocks stay in the page cache. Any thread may set it. Nobody reads a follower's log."""
 
     @_repeated
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:

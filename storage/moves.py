@@ -29,7 +29,7 @@ MOVE_BYTES = 4 * 1024 * 1024
 class Appendable(Protocol):
     """What a move needs of the segments (segment_files.SegmentFiles)."""
 
-    def append(self, segment: int, length: int, blocks: list[Encoded]) -> int:
+    def append(self, segment: int, length: int, blocks: list[Encoded], *, is_cached: bool) -> int:
         """Add blocks, durably, and return the file's length."""
         ...
 
@@ -51,6 +51,7 @@ class Move(NamedTuple):
     source: int | None  # the segment, or INLINE or LEGACY, from which stored blocks are moved
     target: Target | None  # None: all goes inline
     source_bytes: int = MOVE_BYTES  # of a segment: what it still holds
+    is_cached: bool = True  # see Log
 
 
 class Moved(NamedTuple):
@@ -74,7 +75,7 @@ def perform(move: Move, snapshots: Snapshots, segments: Appendable) -> Moved:
         legacy_end = blocks[-1].block.end if blocks and move.source == LEGACY else 0
         if move.target is None or 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
             return Moved(replaced, legacy_end, blocks, None)
-        return Moved(replaced, legacy_end, *_append(blocks, move.target, segments))
+        return Moved(replaced, legacy_end, *_append(blocks, move.target, segments, is_cached=move.is_cached))
     except (CommitFailedError, DamagedStoreError):
         raise
     except STRUCTURE_ERRORS as error:
@@ -84,12 +85,14 @@ def perform(move: Move, snapshots: Snapshots, segments: Appendable) -> Moved:
         return Moved([], 0, encode(pending), None, is_refused=True)
 
 
-def _append(blocks: list[Encoded], target: Target, segments: Appendable) -> tuple[list[Encoded], Target]:
+def _append(
+    blocks: list[Encoded], target: Target, segments: Appendable, *, is_cached: bool
+) -> tuple[list[Encoded], Target]:
     placed = [
         each._replace(block=each.block._replace(segment=target.segment, number=number))
         for number, each in enumerate(blocks, target.number)
     ]
-    length = segments.append(target.segment, target.file_bytes, placed)
+    length = segments.append(target.segment, target.file_bytes, placed, is_cached=is_cached)
     written = [Encoded(each.block, b"", b"") for each in placed]
     return written, Target(target.segment, length, target.number + len(blocks))
 

@@ -79,11 +79,11 @@ class SegmentFiles:
             raise damaged(f"{self.file(segment)} lacks its block {number}")
         return found
 
-    def append(self, segment: int, length: int, blocks: Sequence[Encoded]) -> int:
+    def append(self, segment: int, length: int, blocks: Sequence[Encoded], *, is_cached: bool = True) -> int:
         """Add blocks under their numbers, durably, and return the file's length. `length` 0: create the file.
 
         Raises SegmentRefusedError, SegmentGoneError, DamagedStoreError, CommitFailedError. Nothing may be appended to
-        the segment after an error.
+        the segment after an error. Without `is_cached`, the blocks leave the page cache.
         """
         size = sum(each.block.weight for each in blocks) + SLACK_BYTES
         try:
@@ -92,6 +92,8 @@ class SegmentFiles:
             self._append(segment, length, blocks, length + size + 4 * _LARGEST_PAGE * len(blocks))
             if not length:
                 sync_directory(self.path)
+            if not is_cached:
+                self._uncache(segment, max(length, _LARGEST_PAGE))  # the next append needs the first pages
             return self.file(segment).stat().st_size
         except (BlockingIOError, FileNotFoundError) as error:
             raise SegmentGoneError(segment) from error  # another process reads it, or it has just been removed
@@ -117,6 +119,10 @@ class SegmentFiles:
             if os.fstat(descriptor).st_size < _needed(environment):  # LMDB does not write last pages that are free
                 os.ftruncate(descriptor, _needed(environment))
                 os.fdatasync(descriptor)
+
+    def _uncache(self, segment: int, position: int) -> None:
+        with contextlib.suppress(OSError), self.file(segment).open("rb", buffering=0) as file:
+            os.posix_fadvise(file.fileno(), position, 0, os.POSIX_FADV_DONTNEED)
 
     def remove(self, segment: int) -> None:
         """Remove a segment, if it is there. A power loss may bring it back."""

@@ -30,6 +30,7 @@ class StoreState:
         self.snapshots = LiveSnapshots(environment)
         self.memtables = self.snapshots.memtables
         self.pending_bytes = self.pending_batches = 0  # in all memtables
+        self.appended = 0  # to memtables since the start, with ROW_WEIGHT for each batch
         self.oldest_pending_ms = layout.GARBAGE_ALL  # no producer in a memtable has an earlier time
         self.segments = SegmentTable()
         self.locals: dict[int, int] = {}  # data id -> local id

@@ -24,7 +24,7 @@ from penstock.storage.errors import (
 from penstock.storage.journal_records import ACT_IN, APPEND, HIGH_WATERMARK, MOVE_START, RECORD
 from penstock.storage.layout import GARBAGE_ALL, BatchRow, LogRow
 from penstock.storage.log import Log
-from penstock.storage.memtable import Memtable
+from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.producer_rows import Identity, ProducerRows, take_expired, write_producer
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
 from penstock.storage.state_transaction import StateTransaction
@@ -186,6 +186,7 @@ class WriteGroup:
                 memtable.size += size
                 store.pending_bytes += size
                 store.pending_batches += len(batches[local])
+                store.appended += size + ROW_WEIGHT * len(batches[local])
                 store.note_growth(memtable)
         for local in self._trimmed & rows.keys():
             store.trimmed[rows[local].data] = None

@@ -152,9 +152,9 @@ def test_retention_leaves_an_eighth_at_most_and_copies_little(store: Store, kept
     clock, log, written = Clock(store), new_log(store), [0]
     append_blocks = store.environment.segments.append
 
-    def counted(segment: int, length: int, added: Any) -> int:
+    def counted(segment: int, length: int, added: Any, **options: Any) -> int:
         written[0] += sum(each.block.weight for each in added)
-        return append_blocks(segment, length, added)
+        return append_blocks(segment, length, added, **options)
 
     store.environment.segments.append = counted  # type: ignore[method-assign,assignment]  # to count
     for _ in range(kept // 10 + 15):

@@ -430,7 +430,12 @@ class ReplicaShell:
         epochs = tuple((entry.leader_epoch, entry.start_offset) for entry in seed.epochs)
         self.run(lambda core: core.on_seed(session, seed.start_offset, epochs, seed.tombstones_below))
 
+    def _lead(self, _: Lead) -> None:
+        self._log().is_cached = True
+        self._owner.role_began()
+
     def _follow(self, out: Follow) -> None:
+        self._log().is_cached = False
         self._owner.role_began()
         self._dependencies.follow(self, out.leader)
 
@@ -491,6 +496,6 @@ class ReplicaShell:
         WriteActIn: lambda self, out: self._submit(ActIn(self._log(), out.leader_epoch)),
         WriteCheckpoint: lambda self, out: self._submit(CheckpointHighWatermark(self._log(), out.high_watermark)),
         Ended: _ended,
-        Lead: lambda self, _: self._owner.role_began(),
+        Lead: _lead,
         Follow: _follow,
     }
