@@ -34,7 +34,7 @@ def rewrite(stored: StateTransaction, row: LogRow, write: Compact) -> LogRow:
     for base, head in found:
         if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
             forget_aborted(stored.rows, row.data, head.header.producer_id, base)
-    rows = [(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
+    rows = [layout.split_row(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
     stored.replace(row, [(step.start, step.end) for step in steps if step.rows], rows)
     return row._replace(
         state=state._replace(

@@ -76,7 +76,7 @@ class Batches:
         """Yield base offsets and heads. Reads no payloads."""
         for block in self.blocks(start, end):
             yield from self._heads_of(block, start, end)
-        for key, row in self._pending_rows(start, end):
+        for key, row, _ in self._pending_rows(start, end):
             yield OFFSET_KEY.unpack(key)[1], layout.head_of(row)
 
     def whole(self, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
@@ -86,9 +86,9 @@ class Batches:
                 yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))
             else:
                 yield from self._decoded(block, payloads=True).batches(start, end)
-        for key, row in self._pending_rows(start, end):
+        for key, row, payload in self._pending_rows(start, end):
             head, (data, base) = layout.head_of(row), OFFSET_KEY.unpack(key)
-            yield layout.batch_of(data, base, head, row[len(row) - head.payload_bytes :]), head
+            yield layout.batch_of(data, base, head, payload), head
 
     def holding(self, offset: int) -> tuple[int, BatchHead]:
         """Return base offset and head of the batch that contains an offset of the log."""

@@ -67,7 +67,7 @@ class Encoded(NamedTuple):
 
     block: Block
     heads: bytes
-    payloads: "bytes | memoryview"
+    payloads: bytes
 
 
 def pack_block(block: Block) -> bytes:
@@ -84,12 +84,12 @@ def encode(rows: Iterable[BatchRow]) -> list[Encoded]:
     """Return blocks with these batches, in order. Where offsets leave a gap, a new block begins."""
     encoded: list[Encoded] = []
     builder = _Builder()
-    for key, row in rows:
+    for key, head, payload in rows:
         base = OFFSET_KEY.unpack(key)[1]
-        if builder.bases and (base != builder.end or builder.is_full() or len(row) >= BLOCK_BYTES):
+        if builder.bases and (base != builder.end or builder.is_full() or len(payload) >= BLOCK_BYTES):
             encoded.append(builder.build())
             builder = _Builder()
-        builder.add(base, row)
+        builder.add(base, head, payload)
     return [*encoded, builder.build()] if builder.bases else encoded
 
 
@@ -98,7 +98,7 @@ class _Builder:
         self.bases: list[int] = []
         self.end = 0
         self._heads: list[bytes] = []
-        self._payloads: list[memoryview] = []
+        self._payloads: list[bytes] = []
         self._size = self._records = 0
         self._max_time_ms = NO_MAXIMUM
         self._since_ms = NO_TIME
@@ -106,12 +106,11 @@ class _Builder:
     def is_full(self) -> bool:
         return self._size >= BLOCK_BYTES or len(self.bases) >= BLOCK_BATCHES
 
-    def add(self, base: int, row: bytes) -> None:
-        last, appended_ms, time_type, since_ms, records, time_ms, payload_bytes = layout.SUMS.unpack_from(row)
-        at = len(row) - payload_bytes
+    def add(self, base: int, head: bytes, payload: bytes) -> None:
+        last, appended_ms, time_type, since_ms, records, time_ms, payload_bytes = layout.SUMS.unpack_from(head)
         self.bases.append(base)
-        self._heads.append(row[:at])
-        self._payloads.append(memoryview(row)[at:])
+        self._heads.append(head)
+        self._payloads.append(payload)
         self.end = last + 1
         self._size += BATCH_ROW_BYTES + payload_bytes
         self._records += records
@@ -126,7 +125,7 @@ class _Builder:
         ends = (*accumulate(map(len, self._heads)), *accumulate(map(len, self._payloads)))
         plain = b"".join([struct.pack(f">I{count}Q{2 * count}I", count, *self.bases, *ends), *self._heads])
         heads = _PLAIN + plain if count < COMPRESSED_FROM else _ZSTD + bytes(cramjam.zstd.compress(plain, level=1))
-        payloads = self._payloads[0] if count == 1 else b"".join(self._payloads)
+        payloads = b"".join(self._payloads)
         place = (self.bases[0], self.end, INLINE, 0, len(heads), len(payloads), google_crc32c.value(heads))
         sums = (self._size, self._records, self._max_time_ms, self._max_time_ms, self._since_ms)
         return Encoded(Block(*place, *sums), heads, payloads)
@@ -164,7 +163,7 @@ class Decoded:
     def rows(self, start: int, end: int) -> Iterator[BatchRow]:
         """Yield the rows from which the block was made. Raises DamagedStoreError: no damage is copied."""
         for index, (batch, _) in zip(self._indexes(start, end), self.batches(start, end), strict=True):
-            yield OFFSET_KEY.pack(self._data, batch.base_offset), self._head(index) + batch.payload
+            yield OFFSET_KEY.pack(self._data, batch.base_offset), self._head(index), batch.payload
 
     def _indexes(self, start: int, end: int) -> range:
         return range(max(0, bisect_right(self._bases, start) - 1), bisect_right(self._bases, end - 1))

@@ -57,7 +57,7 @@ def append_batches(
                 transactions, undo = _advance_transaction(added, producers, data, transactions, batch)
             else:
                 undo = _advance_producer(producers, data, batch)
-        rows.append((key, layout.pack_batch(key, batch, position, undo) + payload))
+        rows.append((key, layout.pack_batch(key, batch, position, undo), payload))
         if leader_epoch != epoch:
             added.epochs.append((leader_epoch, base_offset, epoch))
             epoch = leader_epoch

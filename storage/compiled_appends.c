@@ -132,8 +132,8 @@ static int advance_producer(Append *append, Batch *batch)
     return is_set;
 }
 
-/* As layout.seal. `keyed`: the key, then the content that the CRC covers. `rest` follows that in the row. */
-static int add_row(const Append *append, PyObject *rows, Span keyed, int key_bytes, Span rest)
+/* As layout.seal. `keyed`: the key, then the content that the CRC covers. With the payload, that makes a layout.BatchRow. */
+static int add_row(const Append *append, PyObject *rows, Span keyed, int key_bytes, PyObject *payload)
 {
     uint32_t crc = 0;
     Py_ssize_t sealed = keyed.end - keyed.at - key_bytes;
@@ -141,14 +141,14 @@ static int add_row(const Append *append, PyObject *rows, Span keyed, int key_byt
         return 0;
     PyObject *items[] = {
         PyBytes_FromStringAndSize((const char *)keyed.at, key_bytes),
-        PyBytes_FromStringAndSize(NULL, CRC_BYTES + sealed + (rest.end - rest.at)),
+        PyBytes_FromStringAndSize(NULL, CRC_BYTES + sealed),
+        Py_NewRef(payload),
     };
     if (items[1] != NULL) {
         uint8_t *at = put_number((uint8_t *)PyBytes_AsString(items[1]), crc, CRC_BYTES);
         memcpy(at, keyed.at + key_bytes, sealed);
-        memcpy(at + sealed, rest.at, rest.end - rest.at);
     }
-    PyObject *row = new_tuple((PyObject *)&PyTuple_Type, items, 2);
+    PyObject *row = new_tuple((PyObject *)&PyTuple_Type, items, 3);
     int is_added = row != NULL && PyList_Append(rows, row) == 0;
     Py_XDECREF(row);
     return is_added;
@@ -172,7 +172,8 @@ static int add_batch_row(const Append *append, const Batch *batch)
         at = put_number(at, batch->header[place], HEADER_BYTES[place]);
     at = put_number(put_number(at, size, 4), batch->undo_bytes, 1);
     memcpy(at, batch->undo, batch->undo_bytes);
-    return add_row(append, append->batch_rows, (Span){keyed, at + batch->undo_bytes}, KEY_BYTES, batch->payload);
+    return add_row(append, append->batch_rows, (Span){keyed, at + batch->undo_bytes}, KEY_BYTES,
+                   PyTuple_GetItem(batch->given, PAYLOAD));
 }
 
 static int add_batch(Append *append, PyObject *given)

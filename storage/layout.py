@@ -113,8 +113,8 @@ class LogRow(NamedTuple):
     """Transactions without a marker, by producer id. Replaced, never changed."""
 
 
-BatchRow = tuple[bytes, bytes]
-"""Key and row of a batch."""
+BatchRow = tuple[bytes, bytes, bytes]
+"""Key, head and payload of a batch. They stay apart, so that a memtable shares the payload with whoever appended it."""
 
 
 class BatchHead(NamedTuple):
@@ -210,6 +210,12 @@ def pack_batch(key: bytes, batch: LogBatch, position: int, undo: bytes, tombston
     place = (position, google_crc32c.value(payload), last_offset, leader_epoch)
     times = (append_time_ms, timestamp_type, tombstones_since_ms)
     return seal(key, _BATCH.pack(*place, *times, *header, len(payload), len(undo)) + undo)
+
+
+def split_row(key: bytes, row: bytes) -> BatchRow:
+    """Return the parts of a batch's row that is known to be intact."""
+    at = BATCH_ROW_BYTES + row[BATCH_ROW_BYTES - 1]
+    return key, row[:at], row[at:]
 
 
 def row_length(buffer: memoryview, at: int) -> int:

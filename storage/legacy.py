@@ -59,7 +59,8 @@ class LegacyFile:
 
     def _row(self, node: Node) -> tuple[BatchRow, BatchHead]:
         row = self.pages.value(node)
-        return (node.key, row), layout.unpack_whole(node.key, memoryview(row))[1]
+        batch, head = layout.unpack_whole(node.key, memoryview(row))
+        return (node.key, row[: len(row) - head.payload_bytes], batch.payload), head
 
     def _walk(
         self, data: int, start: int, end: int, read: Callable[[Node], tuple[T, BatchHead]]

@@ -112,7 +112,7 @@ def _read(move: Move, snapshots: Snapshots) -> tuple[list[Block], list[BatchRow]
                 replaced.append(block)
                 for each in batches.rows_of(block, move.row.state.first_offset, block.end):
                     found.append(each)
-                    size += len(each[1]) + ROW_WEIGHT
+                    size += len(each[2]) + ROW_WEIGHT
                     if size >= MOVE_BYTES and block.segment == LEGACY:
                         break
                 if size >= MOVE_BYTES or block.segment == LEGACY:

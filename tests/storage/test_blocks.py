@@ -25,11 +25,11 @@ shapes = st.tuples(
 
 def row_of(made: LogBatch, undo: bytes = b"", since_ms: int = NO_TIME) -> BatchRow:
     key = layout.offset_key(DATA, made.base_offset)
-    return key, layout.pack_batch(key, made, 0, undo, since_ms) + made.payload
+    return key, layout.pack_batch(key, made, 0, undo, since_ms), made.payload
 
 
 def decoded(encoded: Encoded) -> Decoded:
-    return Decoded(DATA, encoded.block, encoded.heads, bytes(encoded.payloads))
+    return Decoded(DATA, encoded.block, encoded.heads, encoded.payloads)
 
 
 @settings(max_examples=40)

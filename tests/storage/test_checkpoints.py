@@ -1,0 +1,92 @@
+"""What checkpoints cost beside appends: they come one by one, and leave in the page cache only what may be read."""
+
+import contextlib
+import os
+from collections.abc import Iterator
+from concurrent.futures import Executor, Future
+from pathlib import Path
+
+import pytest
+
+from penstock.storage import Append, Committer, Store, checkpoints, pacing, store_state
+from tests.storage.support import append, batch, new_log, new_store, settle
+
+KIB = 1024
+VALUE = b"v" * 16 * KIB
+
+
+class AtOnce(Executor):
+    def submit(self, work, /):
+        future = Future()
+        future.set_result(work())
+        return future
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    with contextlib.closing(new_store(tmp_path, ballast_bytes=0, journal_bytes=8192 * KIB)) as opened:
+        yield opened
+
+
+def moved_after_each_commit(store: Store, partitions: int, rounds: int) -> list[int]:
+    """Write to all partitions in turn. Return how many memtables were moved between each two commits."""
+    committer, logs, moved = Committer(store), [new_log(store, 1, at) for at in range(partitions)], []
+    committer.use_threads(AtOnce())
+    for offset in range(rounds):
+        for log in logs:
+            committer.commit([Append(log, 0, (batch(offset, value=VALUE),))])
+            before = len(store.memtables)
+            while committer.sweep():
+                pass
+            moved.append(before - len(store.memtables))
+            assert store.journal.used < 0.76 * store.journal.capacity
+    assert all(len(log.read(0, rounds, 2**30)) == rounds for log in logs)
+    return moved
+
+
+def test_logs_that_become_large_together_are_moved_apart(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store_state, "LARGE_BYTES", 256 * KIB)
+    monkeypatch.setattr(pacing, "LEAST_BYTES", 1)
+    moved = moved_after_each_commit(store, 8, 40)
+    assert sum(moved) >= 12
+    assert max(sum(moved[at : at + 8]) for at in range(len(moved))) == 1
+
+
+def test_a_half_full_journal_is_emptied_in_portions(store: Store) -> None:
+    moved = moved_after_each_commit(store, 100, 6)
+    assert sum(moved) >= 100
+    assert max(moved) <= 35
+
+
+def test_checkpoints_hurry_when_their_pace_is_too_slow(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pacing, "SPEED", 0)
+    assert sum(moved_after_each_commit(store, 100, 6)) >= 100
+    monkeypatch.setattr(checkpoints, "MAX_BATCHES", 20)
+    committer = Committer(store)
+    while committer.sweep():
+        pass
+    assert store.pending_batches < 30
+
+
+def test_a_memtable_shares_its_payloads(store: Store) -> None:
+    log, sent = new_log(store), [batch(0, value=VALUE), batch(1, value=VALUE)]
+    for each in sent:  # the second one takes the way of usual appends
+        append(store, log, each)
+    assert all(found.payload is each.payload for found, each in zip(log.read(0, 2, 2**20), sent, strict=True))
+
+
+@pytest.mark.parametrize("is_cached", [True, False])
+def test_blocks_that_nobody_reads_leave_the_page_cache(store: Store, is_cached: bool) -> None:
+    log, sent = new_log(store), [batch(at, value=VALUE) for at in range(64)]
+    log.is_cached = is_cached
+    append(store, log, *sent)
+    settle(store)
+    with store.environment.segments.file(2).open("rb") as file:
+        try:
+            found = os.preadv(file.fileno(), [bytearray(1)], 900 * KIB, os.RWF_NOWAIT)
+        except BlockingIOError:
+            found = 0
+        except OSError:
+            pytest.skip("this file system does not tell what is cached")
+    assert found == is_cached
+    assert log.read(0, 64, 2**30) == sent
