@@ -103,15 +103,15 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
         rows.put("store", b"store_id", identity.store_id)
 
     _prepare(path, fill)
+    sync_directory(path.parent)  # first, because a start takes the folder for durable when it finds DATA_FILE
     (path / UNFINISHED).rename(path / DATA_FILE)
     sync_directory(path)
-    sync_directory(path.parent)
     return identity
 
 
 def _is_unused(entry: Path) -> bool:
     """Whether this is left from formatting that was interrupted."""
-    if entry.name == JOURNAL_FILE:
+    if entry.name in (JOURNAL_FILE, LOCK_FILE):  # the lock file: of a start that ended before it had synced the format
         return entry.stat().st_size == 0
     if entry.name == SEGMENTS:
         return entry.is_dir() and not any(entry.iterdir())
