@@ -7,8 +7,9 @@
 
 Each record is a batch of its own, from an idempotent producer. Bytes read and written are those of the node's process
 at the disk (/proc/PID/io). Both systems sync every append; a run on Kafka prints the settings that are not its
-defaults. Segments have at least 1 MiB, so below about 1 GB retention returns less than it has deleted. The data is kept
-below --folder, a disk, and removed at the end.
+defaults. Segments have at least 1 MiB, so below about 1 GB retention returns less than it has deleted. On Penstock,
+`small` needs its default size: less stays in the journal. The data is kept below --folder, a disk, and removed at the
+end.
 """
 
 import argparse
