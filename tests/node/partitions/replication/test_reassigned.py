@@ -13,6 +13,7 @@ from penstock.node.partitions.replication.replica import Role
 from penstock.node.partitions.replication.tail import PLACE_BYTES
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.node.partitions.replication.fetcher import LeaderLink
 from penstock.raft.metadata.apply_reassignments import complete_reassignments, reassign_partitions
 from penstock.storage import Append, Write
 from penstock.v1 import common_pb2
@@ -245,3 +246,16 @@ async def test_rule_28_a_log_that_was_kept_is_deleted_with_its_topic(cluster: Te
     cluster.tell()
     await until(lambda: node.store.log(KEY) is None, "deleted with the others")
     await until(lambda: cluster.nodes[1].store.log(KEY) is None, "deleted where it was in use")
+
+
+async def test_a_removed_replica_closes_its_slot_without_a_search_among_all_of_the_stream(
+    cluster: TestCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise, deleting a topic costs the square of its partitions."""
+    searched: list[object] = []
+    monkeypatch.setattr(LeaderLink, "drop", lambda _, replica: searched.append(replica))
+    move(cluster, (1, 2))
+    node = cluster.nodes[3]
+    node.replicas.apply(cluster.image, node.node_epoch)
+    assert searched == []
+    await until(lambda: 3 not in cluster.leader.partition.shell._slots, "the leader has closed the slot")
