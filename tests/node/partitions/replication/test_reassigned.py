@@ -13,7 +13,6 @@ from penstock.node.partitions.replication.replica import Role
 from penstock.node.partitions.replication.tail import PLACE_BYTES
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.node.partitions.replication.fetcher import LeaderLink
 from penstock.raft.metadata.apply_reassignments import complete_reassignments, reassign_partitions
 from penstock.storage import Append, Write
 from penstock.v1 import common_pb2
