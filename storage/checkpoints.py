@@ -31,7 +31,7 @@ from penstock.storage.errors import StoreFullError
 from penstock.storage.legacy_moves import LegacyMoves
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.moves import MOVE_BYTES, Move, Moved, Target, perform
-from penstock.storage.pacing import Pacing
+from penstock.storage.pacing import DutyCycle, Pacing
 from penstock.storage.room import OVERHEAD, RoomState
 from penstock.storage.segment_files import SLACK_BYTES
 from penstock.storage.segment_table import SEGMENT_FROM_BYTES
@@ -51,6 +51,8 @@ UNPACED_FROM = 1.5
 CHECKPOINT_LOGS = 128
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""
+REMOVAL_SHARE = 32
+"""One job removes one in this many of the files that wait, so that rests never let them pile up."""
 _SEGMENT_WEIGHT = 256 * 1024  # what the syncs of a segment count for
 
 
@@ -77,6 +79,7 @@ class Checkpoints:
         self._running: list[_Running] = []
         self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
         self._removing: Future[None] | None = None
+        self._removals = DutyCycle()
         self._releasing: list[int] = []
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
@@ -133,8 +136,10 @@ class Checkpoints:
         table, environment = self._store.segments, self._store.environment
         if self._removing is not None and not self._removing.done():
             return
+        if table.unnamed and self.is_resting(self._removals):
+            return
         removals: list[Callable[[], None]] = []
-        while table.unnamed:
+        for _ in range(-(-len(table.unnamed) // (1 if self._executor is None else REMOVAL_SHARE))):
             data, segment = table.unnamed.pop()
             for key in ((data, False), (data, True)):
                 if key in self._targets and self._targets[key].segment == segment:
@@ -143,8 +148,25 @@ class Checkpoints:
         if environment.legacy_bytes and not table.legacy and not self._legacy.is_releasing:
             removals.append(environment.drop_legacy())
         if removals:
-            self._removing = self._submit(partial(_remove, removals))
+            self._removals.begin(self._store.appended, environment.now_ms())
+            self._removing = self._submit(partial(self._remove, removals))
             self._removing.add_done_callback(lambda _: self._wake())
+
+    def _remove(self, removals: list[Callable[[], None]]) -> None:
+        """Runs on any thread."""
+        for remove in removals:
+            try:
+                remove()
+            except OSError as error:
+                text = "cannot remove a file that the store does not need; the next start tries again: %s"
+                _log.warning(text, error)
+        self._removals.end(self._store.environment.now_ms())
+
+    def is_resting(self, deleting: DutyCycle) -> bool:
+        """Whether the next step of deleting must wait. Never without `background`, nor when space is short."""
+        store = self._store
+        may_rest = self._executor is not None and store.room.state is RoomState.OK
+        return may_rest and deleting.is_resting(store.appended, store.environment.now_ms())
 
     def _submit(self, work: Callable[[], T]) -> "Future[T]":
         if self._executor is not None:
@@ -381,11 +403,3 @@ def _drain(listed: dict[int, None]) -> Iterator[tuple[int, int]]:
         data = next(iter(listed))
         del listed[data]
         yield data, INLINE
-
-
-def _remove(removals: list[Callable[[], None]]) -> None:
-    for remove in removals:
-        try:
-            remove()
-        except OSError as error:
-            _log.warning("cannot remove a file that the store does not need; the next start tries again: %s", error)

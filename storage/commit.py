@@ -25,6 +25,7 @@ from penstock.storage.errors import (
     StoreFullError,
 )
 from penstock.storage.garbage import Sweep
+from penstock.storage.pacing import DutyCycle
 from penstock.storage.room import RoomState
 from penstock.storage.state_transaction import StateTransaction, irrevocable
 from penstock.storage.write_group import WriteGroup, log_of
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-SWEEP_ROWS = 512
+SWEEP_ROWS = 256
 """The most that one sweep deletes, so that it never delays appends for long."""
 RELEASE_MS = 10_000
 """In a running node: how often logs whose start has moved get a checkpoint, so that their files can go."""
@@ -53,6 +54,7 @@ class Committer:
         self._store = store
         self._failed: frozenset[int] = frozenset()  # local ids of logs to which a write has failed in the current call
         self._sweep_failed = False  # so that the failure is logged once
+        self._sweeps = DutyCycle()
 
     def use_threads(self, executor: Executor | None, wake: Callable[[], None] = lambda: None) -> None:
         """Let an executor write and remove segments, or with None, do that in `sweep` again.
@@ -194,10 +196,13 @@ class Committer:
 
     def _delete(self) -> bool:
         store = self._store
-        if store.garbage:
-            with StateTransaction(store) as state:
-                Sweep(state, SWEEP_ROWS).run(store.garbage, store.rows(), store.locals)
-                state.commit()
+        if not store.garbage or store.checkpoints.is_resting(self._sweeps):
+            return False
+        self._sweeps.begin(store.appended, store.environment.now_ms())
+        with StateTransaction(store) as state:
+            Sweep(state, SWEEP_ROWS).run(store.garbage, store.rows(), store.locals)
+            state.commit()
+        self._sweeps.end(store.environment.now_ms())
         return bool(store.garbage)
 
     def _expire(self) -> bool:

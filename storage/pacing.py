@@ -1,13 +1,18 @@
-"""How much a checkpoint may take of the memtables while the journal has room. Pure.
+"""How the work between commits makes way for appends, as long as the journal and the disk have room. Pure.
 
 Logs that are written evenly become due at the same moment. Moved at once, they would take the processor and the disk
-from appends for some hundred ms. So they are moved as appends come in, only faster.
+from appends for some hundred ms. So they are moved as appends come in, only faster (`Pacing`).
+
+Deleting at full speed makes a sync take several times as long. So it rests between its steps (`DutyCycle`).
 """
 
 SPEED = 3
 """Memtables are moved this many times as fast as they grow."""
 LEAST_BYTES = 1024 * 1024
 """A checkpoint may always take this much, because its commit costs the same for less."""
+REST = 4
+"""A step that appends have met is followed by a rest of this many times its length."""
+LONGEST_REST_MS = 100
 
 
 class Pacing:
@@ -27,3 +32,24 @@ class Pacing:
     def take(self, weight: int) -> None:
         """A checkpoint has taken this much after `limit`. While nothing is due, no tokens are saved up."""
         self._tokens = self._tokens - weight if weight else min(self._tokens, 0)
+
+
+class DutyCycle:
+    """Of work that is done in steps. `appended`: as in Pacing."""
+
+    def __init__(self) -> None:
+        self._appended = 0
+        self._began_ms = 0
+        self._rest = range(0)
+
+    def begin(self, appended: int, now_ms: int) -> None:
+        """A step begins."""
+        self._appended, self._began_ms = appended, now_ms
+
+    def end(self, now_ms: int) -> None:
+        """It has ended. Any thread may tell that."""
+        self._rest = range(now_ms, now_ms + min(REST * (now_ms - self._began_ms), LONGEST_REST_MS))
+
+    def is_resting(self, appended: int, now_ms: int) -> bool:
+        """Whether the next step must wait."""
+        return appended != self._appended and now_ms in self._rest

@@ -1,15 +1,17 @@
-"""What checkpoints cost beside appends: they come one by one, and leave in the page cache only what may be read."""
+"""Checkpoints and deleting make way for appends, and leave in the page cache only what may be read."""
 
 import contextlib
 import os
 from collections.abc import Iterator
 from concurrent.futures import Executor, Future
+from itertools import count
 from pathlib import Path
 
 import pytest
 
-from penstock.storage import Append, Committer, Store, checkpoints, pacing, store_state
-from tests.storage.support import append, batch, new_log, new_store, settle
+from penstock.storage import Append, Committer, DropLog, Store, checkpoints, pacing, store_state
+from penstock.storage.room import RoomState
+from tests.storage.support import append, batch, done, new_log, new_store, settle
 
 KIB = 1024
 VALUE = b"v" * 16 * KIB
@@ -66,6 +68,29 @@ def test_checkpoints_hurry_when_their_pace_is_too_slow(store: Store, monkeypatch
     while committer.sweep():
         pass
     assert store.pending_batches < 30
+
+
+@pytest.mark.parametrize("meanwhile", ["appends", "nothing", "appends and little room"])
+def test_deleting_rests_only_for_appends(store: Store, monkeypatch: pytest.MonkeyPatch, meanwhile: str) -> None:
+    monkeypatch.setattr("penstock.storage.commit.SWEEP_ROWS", 8)
+    kept, dropped = new_log(store), [new_log(store, 2, partition) for partition in range(6)]
+    for log in dropped:
+        append(store, log, batch(0, value=5 * VALUE))
+    settle(store)
+    done(store, *(DropLog(log.key) for log in dropped))
+    clock = count()
+    monkeypatch.setattr(store.environment, "now_ms", lambda: next(clock))
+    monkeypatch.setattr(pacing, "REST", 50)
+    committer, steps = Committer(store), 0
+    committer.use_threads(AtOnce())
+    while store.garbage or store.environment.segments.lengths():
+        if meanwhile != "nothing":
+            append(store, kept, batch(steps))
+        if meanwhile == "appends and little room":
+            store.room.state = RoomState.NEARLY_FULL
+        committer.sweep()
+        steps += 1
+    assert 60 < steps < 600 if meanwhile == "appends" else steps < 20
 
 
 def test_a_memtable_shares_its_payloads(store: Store) -> None:
