@@ -64,6 +64,8 @@ class Cleaner:
         """By topic id: the topics of `_topics` that have a retention."""
         self._known: dict[PartitionKey, _Known] = {}
         self._busy: dict[PartitionKey, asyncio.Task[None]] = {}
+        self._turn = asyncio.Lock()
+        """One log is read at a time. Otherwise all starts would move in one commit, for which appends wait."""
 
     async def close(self) -> None:
         """Cancel what is in progress."""
@@ -113,13 +115,14 @@ class Cleaner:
 
     async def _retain(self, partition: Partition, log: Log, known: _Known, now_ms: int, wall_ms: int | None) -> None:
         """Determine which batches must go, and move the log start behind them."""
-        mark = partition.high_watermark
 
         def look(size_bytes: int, batches: Iterator[BatchSummary]) -> Choice:
             return choose(islice(batches, AT_ONCE), size_bytes, mark, known.retention, wall_ms)
 
         try:
-            choice = await asyncio.to_thread(log.look_at_oldest, mark, look, merged=True)
+            async with self._turn:
+                mark = partition.high_watermark
+                choice = await asyncio.to_thread(log.look_at_oldest, mark, look, merged=True)
         except StorageError as error:
             LOG.warning("partition %s: cannot apply retention, will retry: %s", partition.name, error)
             return

@@ -190,3 +190,24 @@ async def test_what_is_not_committed_does_not_count_as_left(store: Store) -> Non
         bench.replica.grow(committed=committed)
     await bench.tick()
     assert (bench.replica.looks, bench.replica.log_start_offset) == (1, 2)
+
+
+async def test_one_log_is_read_at_a_time(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So the starts of many logs do not move in one commit."""
+    bench = Bench(store, BY_TIME)
+    bench.partitions += [Replica(store, new_log(store, 1, partition)) for partition in range(1, 5)]
+    reading, most = set(), 0
+
+    async def in_thread(read: Any, *arguments: Any, **options: Any) -> Any:
+        nonlocal most
+        reading.add(read)
+        most = max(most, len(reading))
+        await asyncio.sleep(0)
+        reading.remove(read)
+        return read(*arguments, **options)
+
+    monkeypatch.setattr(asyncio, "to_thread", in_thread)
+    for replica in bench.partitions:
+        replica.grow(committed=2)
+    await bench.tick()
+    assert ([replica.log_start_offset for replica in bench.partitions], most) == ([2] * 5, 1)
