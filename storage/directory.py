@@ -104,6 +104,9 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
 
     _prepare(path, fill)
     sync_directory(path.parent)  # first, because a start takes the folder for durable when it finds DATA_FILE
+    for above in path.absolute().parent.parents:  # they may be new too
+        with contextlib.suppress(OSError):  # one that is not ours, or is read-only, is not new
+            sync_directory(above)
     (path / UNFINISHED).rename(path / DATA_FILE)
     sync_directory(path)
     return identity

@@ -200,8 +200,8 @@ class World:
     def _format(self) -> None:
         """Format until there is a store."""
         volume, rng = self.volume, self.rng
-        volume.path.mkdir(exist_ok=True)
         while not (volume.path / DATA_FILE).exists():
+            volume.path.mkdir(exist_ok=True)
             volume.mount()
             volume.is_named = False
             if rng.random() < 0.4:
@@ -209,7 +209,6 @@ class World:
             with contextlib.suppress(Ended):
                 format_store(volume.path, *self._expected.store.identity)
             self._is_formatted = not volume.ended
-            volume.is_named |= not self._is_formatted  # only formatting that has returned promises it
             self._end(volume.ended or rng.choice(ENDS))
             if self._is_formatted:
                 return
