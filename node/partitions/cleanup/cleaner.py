@@ -20,7 +20,10 @@ LOG = logging.getLogger(__name__)
 AT_ONCE = 4_096
 """The log start moves by at most this many batches. The rest follows at the next check."""
 AGAIN_MS = 1_000
-"""If the log start has not moved after this time, the move is requested again."""
+"""The shortest pause before the next check of a log. If its start has not moved by then, that is requested again."""
+PAUSE_FOR_EACH_MS = 50
+LONGEST_PAUSE_MS = 20_000
+"""The pause grows with the logs that are pausing, so that many logs get fewer checks, each of which deletes more."""
 LOOK_MS = 60_000
 """Pause before the next check of a log for which no due time or size could be determined."""
 
@@ -64,6 +67,7 @@ class Cleaner:
         """By topic id: the topics of `_topics` that have a retention."""
         self._known: dict[PartitionKey, _Known] = {}
         self._busy: dict[PartitionKey, asyncio.Task[None]] = {}
+        self._pausing = 0
         self._turn = asyncio.Lock()
         """One log is read at a time. Otherwise all starts would move in one commit, for which appends wait."""
 
@@ -81,6 +85,7 @@ class Cleaner:
         self._learn(self._image().topics)
         wall_ms = self._wall.now_ms() if self._wall.is_trusted() else None
         former, self._known = self._known, {}
+        self._pausing = sum(now_ms < known.again_ms for known in former.values())
         for partition in self._partitions() if self._limited else ():
             retention = self._limited.get(partition.key.topic_id)
             if retention is None or not partition.is_leader:
@@ -107,7 +112,8 @@ class Cleaner:
         by_time = known.due_ms is not None and wall_ms is not None and wall_ms > known.due_ms
         by_size = known.due_bytes is not None and log.state.size_bytes >= known.due_bytes
         if by_time or by_size:
-            known.again_ms = now_ms + AGAIN_MS
+            self._pausing += 1
+            known.again_ms = now_ms + min(max(AGAIN_MS, self._pausing * PAUSE_FOR_EACH_MS), LONGEST_PAUSE_MS)
             task = self._busy[key] = asyncio.get_running_loop().create_task(
                 self._retain(partition, log, known, now_ms, wall_ms)
             )

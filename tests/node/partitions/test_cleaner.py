@@ -211,3 +211,15 @@ async def test_one_log_is_read_at_a_time(store: Store, monkeypatch: pytest.Monke
         replica.grow(committed=2)
     await bench.tick()
     assert ([replica.log_start_offset for replica in bench.partitions], most) == ([2] * 5, 1)
+
+
+async def test_many_growing_logs_get_fewer_checks(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.node.partitions.cleanup.cleaner.PAUSE_FOR_EACH_MS", AGAIN_MS // 2)
+    bench = Bench(store, TopicConfig(retention_bytes=SIZE))
+    bench.partitions += [Replica(store, new_log(store, 1, partition)) for partition in range(1, 10)]
+    for second in range(1, 21):
+        for replica in bench.partitions:
+            replica.grow(committed=2 * second)
+        await bench.tick()
+    assert sum(replica.looks for replica in bench.partitions) <= 10 + 20 * 2.5
+    assert all(replica.log_start_offset >= 2 * (20 - 6) for replica in bench.partitions)
