@@ -71,6 +71,8 @@ class Checkpoints:
         """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
         self.rewrites_all = False
         """Segments with deleted records are rewritten before they are due."""
+        self.has_rested = False
+        """`rests` has said so since this was reset."""
         self._store = store
         self._next_segment = next_segment
         self._targets: dict[tuple[int, bool], Target] = {}
@@ -80,7 +82,7 @@ class Checkpoints:
         self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
         self._removing: Future[None] | None = None
         self._removals = DutyCycle()
-        self._releasing: list[int] = []
+        self._releasing: dict[int, None] = {}
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
         self._legacy = LegacyMoves(store.environment, store.segments, store.room)
@@ -136,7 +138,7 @@ class Checkpoints:
         table, environment = self._store.segments, self._store.environment
         if self._removing is not None and not self._removing.done():
             return
-        if table.unnamed and self.is_resting(self._removals):
+        if table.unnamed and self.rests(self._removals):
             return
         removals: list[Callable[[], None]] = []
         for _ in range(-(-len(table.unnamed) // (1 if self._executor is None else REMOVAL_SHARE))):
@@ -162,11 +164,13 @@ class Checkpoints:
                 _log.warning(text, error)
         self._removals.end(self._store.environment.now_ms())
 
-    def is_resting(self, deleting: DutyCycle) -> bool:
+    def rests(self, deleting: DutyCycle) -> bool:
         """Whether the next step of deleting must wait. Never without `background`, nor when space is short."""
         store = self._store
         may_rest = self._executor is not None and store.room.state is RoomState.OK
-        return may_rest and deleting.is_resting(store.appended, store.environment.now_ms())
+        is_resting = may_rest and deleting.is_resting(store.appended, store.environment.now_ms())
+        self.has_rested |= is_resting
+        return is_resting
 
     def _submit(self, work: Callable[[], T]) -> "Future[T]":
         if self._executor is not None:
@@ -184,10 +188,13 @@ class Checkpoints:
         store, moves = self._store, dict[int, Move]()
         fullness = max(2 * store.journal.used / store.journal.capacity, store.pending_batches / MAX_BATCHES)
         is_paced = self._executor is not None and not is_urgent and fullness < UNPACED_FROM
-        limit = min(self._pacing.limit(store.appended), CHECKPOINT_BYTES) if is_paced else CHECKPOINT_BYTES
+        left = min(1, (UNPACED_FROM - fullness) / (UNPACED_FROM - 1))
+        limit = min(self._pacing.limit(store.appended, left), CHECKPOINT_BYTES) if is_paced else CHECKPOINT_BYTES
         weight = self._add(moves, self._oldest(), limit) if is_urgent or fullness >= 1 else 0
         if not is_urgent:
             weight += self._add(moves, _drain(store.large), limit - weight)
+            is_late = self._plan_releases()
+            weight += self._add(moves, _drain(self._releasing), (CHECKPOINT_BYTES if is_late else limit) - weight)
             self._add(moves, self._others(), CHECKPOINT_BYTES - weight)
         if is_paced:
             self._pacing.take(weight)
@@ -230,7 +237,6 @@ class Checkpoints:
     def _others(self) -> Iterator[tuple[int, int]]:
         """Yield what is moved for the sake of the disk's space, the most pressing first."""
         store, journal = self._store, self._store.journal
-        yield from self._to_release()
         if not self.is_paused:
             yield from (
                 (data, INLINE) for data in takewhile(lambda _: store.room.growth > 0, store.segments.inline_full)
@@ -239,14 +245,15 @@ class Checkpoints:
             legacy = self._legacy.wanted(journal.last, is_paced=self._executor is not None)
             yield from ((data, LEGACY) for data in legacy)
 
-    def _to_release(self) -> Iterator[tuple[int, int]]:
+    def _plan_releases(self) -> bool:
+        """Take up the trimmed logs when it is time. Return whether they must not wait for the pace any more."""
         store = self._store
-        if store.trimmed and not self._releasing:
-            now_ms = store.environment.now_ms()
-            if abs(now_ms - self._released_ms) >= self.release_ms or store.room.state is not RoomState.OK:
-                self._releasing, store.trimmed, self._released_ms = list(store.trimmed), {}, now_ms
-        while self._releasing:
-            yield self._releasing.pop(), INLINE
+        if not store.trimmed and not self._releasing:
+            return False
+        now_ms, is_short = store.environment.now_ms(), store.room.state is not RoomState.OK
+        if not self._releasing and (is_short or abs(now_ms - self._released_ms) >= self.release_ms):
+            self._releasing, store.trimmed, self._released_ms = store.trimmed, {}, now_ms
+        return is_short or 2 * abs(now_ms - self._released_ms) >= self.release_ms
 
     def _to_rewrite(self) -> Iterator[tuple[int, int]]:
         table, room = self._store.segments, self._store.room

@@ -180,8 +180,14 @@ class Committer:
 
         Return whether more can be done now. Raises as `commit`.
         """
+        self._store.checkpoints.has_rested = False
         steps = (self._delete, self._expire, self._store.checkpoints.step)
         return any([self._unless_full(step) for step in steps])  # noqa: C419  all of them run
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether the last `sweep` has put work off, which can be done a moment later."""
+        return self._store.checkpoints.has_rested
 
     def _unless_full(self, step: Callable[[], bool | None]) -> bool:
         try:
@@ -196,11 +202,11 @@ class Committer:
 
     def _delete(self) -> bool:
         store = self._store
-        if not store.garbage or store.checkpoints.is_resting(self._sweeps):
+        if not store.garbage or store.checkpoints.rests(self._sweeps):
             return False
         self._sweeps.begin(store.appended, store.environment.now_ms())
         with StateTransaction(store) as state:
-            Sweep(state, SWEEP_ROWS).run(store.garbage, store.rows(), store.locals)
+            Sweep(state, SWEEP_ROWS).run(store)
             state.commit()
         self._sweeps.end(store.environment.now_ms())
         return bool(store.garbage)

@@ -3,14 +3,14 @@
 Nothing reads it any more. No segment is read for this: a file goes when its last block has gone from the index.
 """
 
-from collections.abc import Mapping
-from itertools import islice, takewhile
+from itertools import chain, filterfalse, islice, takewhile
 
 from penstock.storage import layout
 from penstock.storage.block_rows import scan_blocks
 from penstock.storage.blocks import INLINE, LEGACY, Block, encode
 from penstock.storage.layout import GARBAGE_ALL, LogRow
 from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.store_state import StoreState
 from penstock.storage.transactions import forget_aborted
 
 LOG_ROWS = 8
@@ -24,21 +24,31 @@ class Sweep:
         self._state = state
         self._left = max_rows
 
-    def run(self, garbage: Mapping[int, int], rows: Mapping[int, LogRow], local_ids: Mapping[int, int]) -> None:
-        """`garbage`: see Store.garbage. `rows`: of the logs, by local id. `local_ids`: by data id."""
-        for data, below in garbage.items():
-            if self._delete_all(data) if below == GARBAGE_ALL else self._delete_below(rows[local_ids[data]], below):
+    def run(self, store: StoreState) -> None:
+        """Delete of `store.garbage`. Logs that still hold space come first: a dropped one's index is only rows."""
+        garbage, holding = store.garbage, store.segments.counts
+        for data in chain(filter(holding.__contains__, garbage), filterfalse(holding.__contains__, garbage)):
+            if garbage[data] != GARBAGE_ALL:
+                is_done = self._delete_below(store.rows()[store.locals[data]], garbage[data])
+            elif data in holding:
+                self._drop_segments(data)
+                is_done = False
+            else:
+                is_done = self._delete_rows(data)
+            if is_done:
                 self._state.put_garbage(data, None)
             self._left -= LOG_ROWS
             if self._left <= 0:
                 return
 
-    def _delete_all(self, data: int) -> bool:
-        """Return whether nothing is left. Segments go first, because they hold the space."""
-        first, beyond, rows = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1), self._state.rows
-        for key, _ in list(islice(rows.scan("segments", first), self._left)):
+    def _drop_segments(self, data: int) -> None:
+        for key, _ in list(islice(self._state.rows.scan("segments", layout.LOCAL.pack(data)), self._left)):
             self._state.blocks.drop_segment(*layout.OFFSET_KEY.unpack(key))
             self._left -= 1
+
+    def _delete_rows(self, data: int) -> bool:
+        """Return whether nothing is left."""
+        first, beyond, rows = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1), self._state.rows
         for space in layout.LOG_DATABASES:
             for _ in rows.pop(space, first, beyond):
                 if self._left <= 0:

@@ -7,12 +7,13 @@ Deleting at full speed makes a sync take several times as long. So it rests betw
 """
 
 SPEED = 3
-"""Memtables are moved this many times as fast as they grow."""
+"""Memtables are moved this many times as fast as they grow, and faster as the journal fills."""
 LEAST_BYTES = 1024 * 1024
 """A checkpoint may always take this much, because its commit costs the same for less."""
 REST = 4
 """A step that appends have met is followed by a rest of this many times its length."""
-LONGEST_REST_MS = 100
+LONGEST_REST_MS = 300
+"""So the long steps of a very large deletion have hardly any rest, and its space comes back as fast as it can."""
 
 
 class Pacing:
@@ -23,9 +24,12 @@ class Pacing:
         self._appended = 0
         self._tokens = 0
 
-    def limit(self, appended: int) -> int:
-        """Return how much may be taken now; the last memtable may exceed it. `appended`: by all commits so far."""
-        self._tokens = min(self._tokens + SPEED * (appended - self._appended), self._most)
+    def limit(self, appended: int, left: float) -> int:
+        """Return how much may be taken now; the last memtable may exceed it.
+
+        `appended`: by all commits so far. `left`: the share, above 0, of the room for pacing that the journal has.
+        """
+        self._tokens = min(self._tokens + int(SPEED * (appended - self._appended) / left), self._most)
         self._appended = appended
         return max(self._tokens, LEAST_BYTES) if self._tokens >= 0 else 0
 

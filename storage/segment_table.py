@@ -1,5 +1,6 @@
 """The rows of `segments` in memory, with the sums and lists that the store needs of them. Pure."""
 
+from collections import Counter
 from collections.abc import Mapping
 
 from penstock.storage.block_rows import NEVER, Segment, SegmentKey
@@ -14,6 +15,8 @@ class SegmentTable:
 
     def __init__(self) -> None:
         self.rows: dict[SegmentKey, Segment] = {}
+        self.counts: Counter[int] = Counter()
+        """Of the rows, by data id. None is 0."""
         self.file_bytes = 0
         """Of all segments."""
         self.deleted_bytes = 0
@@ -35,6 +38,9 @@ class SegmentTable:
             (data, segment), former = key, self.rows.pop(key, None)
             if row.live:
                 self.rows[key] = row
+            self.counts[data] += bool(row.live) - (former is not None)
+            if not self.counts[data]:
+                del self.counts[data]
             if segment == INLINE:
                 _list(self.inline_full, data, is_listed=row.live >= SEGMENT_FROM_BYTES)
             elif segment == LEGACY:

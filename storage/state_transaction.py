@@ -150,9 +150,7 @@ class StateTransaction:
         """Commit durably, then update the store's memory. `publish` does the caller's part of that."""
         store, rows = self._store, self.rows
         self.blocks.flush()
-        staying = map(store.memtables.__getitem__, store.memtables.keys() - self.memtables.keys())
-        memtables = chain(staying, filter(None, self.memtables.values()))
-        needed = min(map(attrgetter("since"), memtables), default=store.journal.last + 1)
+        needed = self._first_needed()
         cursor = store.journal.cursor(needed)
         rows.put("store", b"journal", cursor.pack())
         with store.snapshots.publishing(self._txn.id()):
@@ -164,6 +162,15 @@ class StateTransaction:
         with irrevocable():
             store.journal.release(cursor)
             store.environment.after_commit()
+
+    def _first_needed(self) -> int:
+        """Return the number of the oldest group of the journal that is needed after this commit."""
+        store = self._store
+        if store.memtables and not self.memtables:  # none goes, so all of them need not be looked at
+            return store.journal.first
+        staying = map(store.memtables.__getitem__, store.memtables.keys() - self.memtables.keys())
+        memtables = chain(staying, filter(None, self.memtables.values()))
+        return min(map(attrgetter("since"), memtables), default=store.journal.last + 1)
 
 
 class irrevocable:  # noqa: N801  used like a function

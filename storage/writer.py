@@ -21,6 +21,8 @@ _log = logging.getLogger(__name__)
 
 ROOM_INTERVAL_S = 1.0
 """How often the store's free space is measured, even if nothing is written."""
+REST_S = 0.02
+"""How often deleting is tried again while it rests."""
 SLOW_S = 0.25
 SEGMENT_THREADS = 4
 """They write the segments of a checkpoint. Each waits for its syncs most of the time."""
@@ -133,9 +135,12 @@ class Writer:
         """Take what to commit next. With `idle_wait`, wait for a write first. None: stopped, and nothing is left."""
         taken: list[Write] = []
         waits = idle_wait and not self._backlog
+        wait_s = min(
+            self._sync_interval_s or ROOM_INTERVAL_S, REST_S if self._committer.is_resting else ROOM_INTERVAL_S
+        )
         with contextlib.suppress(queue.Empty):
             while not self._stopping:
-                write = self._queue.get(waits, min(self._sync_interval_s or ROOM_INTERVAL_S, ROOM_INTERVAL_S))
+                write = self._queue.get(waits, wait_s)
                 waits = False
                 if write is None:
                     self._stopping = True

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.storage import Append, Committer, DropLog, Store, checkpoints, pacing, store_state
+from penstock.storage import Append, Committer, DropLog, MoveStart, Store, checkpoints, pacing, store_state
 from penstock.storage.room import RoomState
 from tests.storage.support import append, batch, done, new_log, new_store, settle
 
@@ -30,11 +30,13 @@ def store(tmp_path: Path) -> Iterator[Store]:
         yield opened
 
 
-def moved_after_each_commit(store: Store, partitions: int, rounds: int) -> list[int]:
+def moved_after_each_commit(store: Store, partitions: int, rounds: int, trim_at: int = -1) -> list[int]:
     """Write to all partitions in turn. Return how many memtables were moved between each two commits."""
     committer, logs, moved = Committer(store), [new_log(store, 1, at) for at in range(partitions)], []
     committer.use_threads(AtOnce())
     for offset in range(rounds):
+        if offset == trim_at:
+            committer.commit([MoveStart(log, 0, 1) for log in logs])
         for log in logs:
             committer.commit([Append(log, 0, (batch(offset, value=VALUE),))])
             before = len(store.memtables)
@@ -42,7 +44,7 @@ def moved_after_each_commit(store: Store, partitions: int, rounds: int) -> list[
                 pass
             moved.append(before - len(store.memtables))
             assert store.journal.used < 0.76 * store.journal.capacity
-    assert all(len(log.read(0, rounds, 2**30)) == rounds for log in logs)
+    assert all(len(log.read(1, rounds, 2**30)) == rounds - 1 for log in logs)
     return moved
 
 
@@ -58,6 +60,35 @@ def test_a_half_full_journal_is_emptied_in_portions(store: Store) -> None:
     moved = moved_after_each_commit(store, 100, 6)
     assert sum(moved) >= 100
     assert max(moved) <= 35
+
+
+def test_logs_that_are_trimmed_together_are_moved_apart(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pacing, "LEAST_BYTES", 1)
+    monkeypatch.setattr(store.environment, "now_ms", lambda: 10**12)
+    moved = moved_after_each_commit(store, 8, 18, trim_at=8)
+    assert (sum(moved), max(moved)) == (8, 1)
+
+
+def test_the_pace_keeps_up_with_memtables_that_are_just_worth_a_segment(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pacing, "LEAST_BYTES", 1)
+    assert max(moved_after_each_commit(store, 50, 8)) <= 2
+
+
+def test_dropped_logs_give_up_their_segments_before_their_index(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.storage.commit.SWEEP_ROWS", 8)
+    monkeypatch.setattr("penstock.storage.blocks.BLOCK_BYTES", 1)
+    logs = [new_log(store, 1, partition) for partition in range(4)]
+    for log in logs:
+        append(store, log, *(batch(at, value=VALUE) for at in range(40)))
+    settle(store)
+    done(store, *(DropLog(log.key) for log in logs))
+    for _ in logs:
+        assert Committer(store).sweep()
+    assert (store.environment.segments.lengths(), len(store.garbage)) == ({}, 4)
+    settle(store)
+    assert (store.garbage, store.segments.counts) == ({}, {})
 
 
 def test_checkpoints_hurry_when_their_pace_is_too_slow(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,7 +119,7 @@ def test_deleting_rests_only_for_appends(store: Store, monkeypatch: pytest.Monke
             append(store, kept, batch(steps))
         if meanwhile == "appends and little room":
             store.room.state = RoomState.NEARLY_FULL
-        committer.sweep()
+        assert committer.sweep() or committer.is_resting or meanwhile != "appends" or not store.garbage
         steps += 1
     assert 60 < steps < 600 if meanwhile == "appends" else steps < 20
 

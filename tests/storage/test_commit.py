@@ -147,4 +147,6 @@ def test_a_sweep_deletes_a_bounded_part(store: Store, monkeypatch: pytest.Monkey
     assert row_counts(store)["blocks"] == 10
     done(store, DropLog(log.key))
     assert Committer(store).sweep()
+    assert (row_counts(store)["blocks"], store.segments.rows) == (10, {})
+    assert Committer(store).sweep()
     assert row_counts(store)["blocks"] in {6, 7}

@@ -339,6 +339,7 @@ def test_kill_9_in_a_sweep_and_it_goes_on_after_the_next_start(tmp_path: Path) -
 def test_appends_wait_for_one_chunk_at_most(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Between two rounds of a writer that has work all the time there is one sweep, which deletes a bounded part."""
     monkeypatch.setattr("penstock.storage.commit.SWEEP_ROWS", CHUNK_ROWS)
+    monkeypatch.setattr("penstock.storage.pacing.REST", 0)
     dropped, live = new_log(store, 2), new_log(store)
     append(store, dropped, *(batch(at, stamp=ProducerStamp(at, 0, 0)) for at in range(20 * CHUNK_ROWS)))
     settle(store)

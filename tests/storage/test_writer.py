@@ -31,6 +31,7 @@ class Recorded:
         self.fails: BaseException | None = None
         self._committer = Committer(store)
         self.use_threads = self._committer.use_threads
+        self.is_resting = False
 
     def commit(self, writes: Sequence[Write]) -> list[Outcome]:
         self.rounds.append(list(writes))
