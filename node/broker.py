@@ -260,7 +260,7 @@ class Broker:
         )
         self._replicas.registrar = self._transactions.registrar
         stack.push_async_callback(self._replicas.close)
-        wall = self._wall = WallClock(wall_ms, lambda: self.clock_trust.trusted)
+        wall = self._wall = WallClock.judged_by(self.clock_trust, wall_ms, monotonic_ms)
         self._cleaner = Cleaner(
             self._replicas.partitions, lambda: self._view.image, wall, lambda: self._session.serving
         )
@@ -511,7 +511,8 @@ class Broker:
     async def _expire(self) -> None:
         while True:
             await asyncio.sleep(EXPIRY_INTERVAL_S)
-            self._writer.submit(ExpireProducers(wall_ms() - self.config.limits.producer_expiry_ms))
+            if (now_ms := self._wall.trusted_ms()) is not None:  # rule 30
+                self._writer.submit(ExpireProducers(now_ms - self.config.limits.producer_expiry_ms))
 
     async def _drain(self) -> None:
         """Move leaderships away, and then sign off, so that the other nodes do not have to detect the stop."""

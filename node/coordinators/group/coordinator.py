@@ -406,9 +406,9 @@ class Coordinator:
         """Delete expired offsets and groups, unless the clock is not trusted (rule 30)."""
         wall, pace = self._dependencies.wall, self._dependencies.pace
         await pace.admit(len(self._dependencies.image().groups))
-        if not wall.is_trusted():
+        now_ms, retention_ms = wall.trusted_ms(), self._dependencies.retention_ms
+        if now_ms is None:
             return
-        now_ms, retention_ms = wall.now_ms(), self._dependencies.retention_ms
         self._housekeeping.expire_fences(now_ms, self._dependencies.producer_expiry_ms)
         deletable = []
         for group_id in [group.group_id for group in self._groups() if not group.members]:

@@ -386,8 +386,8 @@ class TransactionCoordinator:
             return
         self._act(self._core.tick(now_ms))
         wall = self._dependencies.wall
-        if now_ms >= self._expire_ms and wall.is_trusted():  # rule 30
-            writes = self._core.expire(wall.now_ms() - self._dependencies.expiry_ms, now_ms)
+        if now_ms >= self._expire_ms and (wall_ms := wall.trusted_ms()) is not None:  # rule 30
+            writes = self._core.expire(wall_ms - self._dependencies.expiry_ms, now_ms)
             if len(writes) < EXPIRED_AT_ONCE:  # otherwise the next tick goes on
                 self._expire_ms = now_ms + EXPIRY_CHECK_MS
             self._act(writes)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
+from penstock.node.cluster.clock_trust import ClockTrust
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.retention import Choice, Retention, choose
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
@@ -45,6 +46,22 @@ class WallClock(NamedTuple):
 
     now_ms: Callable[[], int]
     is_trusted: Callable[[], bool]
+    """Judges the clock as it is at the call."""
+
+    @classmethod
+    def judged_by(cls, trust: ClockTrust, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]) -> "WallClock":
+        """Return the wall clock of a node."""
+
+        def is_trusted() -> bool:
+            trust.observe(wall_ms(), monotonic_ms())
+            return trust.trusted
+
+        return cls(wall_ms, is_trusted)
+
+    def trusted_ms(self) -> int | None:
+        """Return the time, if it may decide what is old. It is read first, so no jump comes between verdict and use."""
+        now_ms = self.now_ms()
+        return now_ms if self.is_trusted() else None
 
 
 class Cleaner:
@@ -83,7 +100,7 @@ class Cleaner:
         if not self._is_serving():
             return
         self._learn(self._image().topics)
-        wall_ms = self._wall.now_ms() if self._wall.is_trusted() else None
+        wall_ms = self._wall.trusted_ms()
         former, self._known = self._known, {}
         self._pausing = sum(now_ms < known.again_ms for known in former.values())
         for partition in self._partitions() if self._limited else ():

@@ -149,9 +149,10 @@ class Compactor:
         """Compact one log, and note the result."""
         cleaned, replaced = log.state.cleaned_offset, self._replaced
         ended = _Ended()
-        passed = partition.passed_offset if self._wall.is_trusted() else 0  # rule 30: keep all tombstones meanwhile
+        now_ms = self._wall.trusted_ms()
+        passed = 0 if now_ms is None else partition.passed_offset  # rule 30: keep all tombstones meanwhile
         try:
-            ended = await self._compact(partition, log, config, passed)
+            ended = await self._compact(partition, log, config, now_ms or self._wall.now_ms(), passed)
         except DamagedStoreError:
             raise
         except StorageError as error:
@@ -217,10 +218,10 @@ class Compactor:
             return None
         return past.tombstones_due_ms
 
-    async def _compact(self, partition: Partition, log: Log, config: TopicConfig, passed: int) -> _Ended:
+    async def _compact(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int, passed: int) -> _Ended:
         """Compact one log. Raises StorageError."""
         task = Task(
-            self._wall.now_ms(),
+            now_ms,
             config.delete_retention_ms,
             config.min_compaction_lag_ms,
             passed,

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from penstock.node.cluster.clock_trust import ClockTrust
 from penstock.node.partitions.cleanup.cleaner import AGAIN_MS, LOOK_MS, Cleaner, WallClock
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import CheckpointHighWatermark, MoveStart, Store
@@ -223,3 +224,16 @@ async def test_many_growing_logs_get_fewer_checks(store: Store, monkeypatch: pyt
         await bench.tick()
     assert sum(replica.looks for replica in bench.partitions) <= 10 + 20 * 2.5
     assert all(replica.log_start_offset >= 2 * (20 - 6) for replica in bench.partitions)
+
+
+async def test_rule_30_a_jump_is_noticed_before_the_new_time_is_used(store: Store) -> None:
+    bench, trust, wall_ms = Bench(store, TopicConfig(retention_time_ms=3_600_000)), ClockTrust(), NOW_MS
+    trust.on_cluster_time(NOW_MS, 0)
+    trust.observe(NOW_MS, 0)
+    bench.cleaner._wall = WallClock.judged_by(trust, lambda: wall_ms, lambda: 0)
+    bench.replica.grow(committed=2)
+    await bench.tick()
+    assert trust.trusted
+    wall_ms += 7_200_000
+    await bench.tick()
+    assert (bench.replica.log_start_offset, trust.trusted) == (0, False)
