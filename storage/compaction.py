@@ -46,6 +46,9 @@ MERGED_BATCHES = 512
 """The most batches that are merged into one."""
 MAX_SPAN = 2**31 - 1
 """The most offsets in a merged batch."""
+RETENTION_PERIODS = 8
+"""Time is divided into periods, so many to a retention time. Only batches that were appended in one are merged, because
+retention goes by a batch's latest record."""
 JOINED_BYTES = 512 * 1024
 """Neighbouring steps are joined until they have this size."""
 
@@ -58,6 +61,8 @@ class CompactionPolicy:
     delete_retention_ms: int
     passed_offset: int
     """Every replica has the records below this offset."""
+    retention_ms: int = 0
+    """0: no record is deleted because of its age."""
 
 
 class StoredRow(NamedTuple):
@@ -280,8 +285,10 @@ class Rewriter:
         if not merge.rows:
             return True
         first, last = merge.rows[0].batch, row.batch
+        period_ms = -(-self._policy.retention_ms // RETENTION_PERIODS)
         return (
             first.leader_epoch == last.leader_epoch
+            and (not period_ms or first.append_time_ms // period_ms == last.append_time_ms // period_ms)
             and len(merge.rows) < MERGED_BATCHES
             and last.last_offset - first.base_offset < MAX_SPAN
         )

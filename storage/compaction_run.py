@@ -47,6 +47,8 @@ class Task(NamedTuple):
     max_key_bytes: int
     salt: bytes = b""
     """For the digests of keys. Clients must not know it."""
+    retention_ms: int = 0
+    """See CompactionPolicy."""
 
 
 class End(NamedTuple):
@@ -79,7 +81,7 @@ class Run:
         dirty_offsets = max(0, self._committed - max(state.cleaned_offset, state.first_offset))
         survey = Survey(task.max_key_bytes, min(dirty_offsets, state.record_count), task.salt)
         end = self._survey(survey)
-        policy = CompactionPolicy(task.now_ms, task.delete_retention_ms, task.passed_offset)
+        policy = CompactionPolicy(task.now_ms, task.delete_retention_ms, task.passed_offset, task.retention_ms)
         rewriter = Rewriter(self.content[0], state.log_start_offset, survey, policy)
         records = 0
         for row in self._rows(state.first_offset, end):

@@ -126,6 +126,7 @@ def task_of(request: pb.CompactionRequest) -> Task:
         request.passed_offset,
         request.max_key_bytes,
         secrets.token_bytes(SALT_BYTES),
+        request.retention_ms,
     )
 
 

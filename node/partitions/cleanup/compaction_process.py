@@ -96,6 +96,7 @@ def _request(store_path: Path, log: Log, task: Task) -> bytes:
         min_lag_ms=task.min_lag_ms,
         passed_offset=task.passed_offset,
         max_key_bytes=task.max_key_bytes,
+        retention_ms=task.retention_ms,
     ).SerializeToString()
 
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from penstock.node.partitions import Partition
-from penstock.node.partitions.cleanup.cleaner import WallClock
+from penstock.node.partitions.cleanup.cleaner import WallClock, retention_of
 from penstock.node.partitions.cleanup.compaction_process import Planner
 from penstock.node.partitions.cleanup.schedule import Candidate, due_logs
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
@@ -226,6 +226,7 @@ class Compactor:
             config.min_compaction_lag_ms,
             passed,
             self._limits.key_bytes,
+            retention_ms=retention_of(config).retention_ms or 0,
         )
         began_s, before = asyncio.get_running_loop().time(), log.state
         group: list[Compact] = []

@@ -311,3 +311,22 @@ async def test_passes_go_on_below_the_dirty_ratio_until_all_keys_were_seen(store
     done(store, CheckpointHighWatermark(log, 41))
     bench.topic.config = replace(CONFIG, min_dirty_ratio=1.0)
     assert not await bench.compactor.compact_due(), "then the ratio counts again"
+
+
+async def test_an_old_record_is_not_merged_into_ever_newer_batches_that_retention_keeps(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(log_compactor, "MAX_REST_S", 0)
+    config = TopicConfig(
+        cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE, retention_time_ms=8 * 60_000, min_dirty_ratio=0
+    )
+    log = new_log(store)
+    bench = Bench(store, log, config, grows=False)
+    for at in range(12):
+        append(store, log, record(at, b"once" if at == 1 else b"often", b"v")._replace(append_time_ms=at * 25_000))
+        done(store, CheckpointHighWatermark(log, at + 1))
+        bench.long_after()
+        await bench.compactor.compact_due()
+    assert log.state.record_count == 2
+    first = log.read(0, 12, 2**20)[0]
+    assert (first.last_offset, first.append_time_ms, first.header.record_count) == (2, 50_000, 1)

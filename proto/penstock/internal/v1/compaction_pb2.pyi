@@ -34,6 +34,7 @@ class CompactionRequest(_message.Message):
     MIN_LAG_MS_FIELD_NUMBER: _builtins.int
     PASSED_OFFSET_FIELD_NUMBER: _builtins.int
     MAX_KEY_BYTES_FIELD_NUMBER: _builtins.int
+    RETENTION_MS_FIELD_NUMBER: _builtins.int
     store_path: _builtins.str
     map_bytes: _builtins.int
     """not used: the size of the map follows from the file"""
@@ -47,6 +48,8 @@ class CompactionRequest(_message.Message):
     """every replica has what is below it"""
     max_key_bytes: _builtins.int
     """memory for keys"""
+    retention_ms: _builtins.int
+    """0: no record is deleted because of its age"""
     def __init__(
         self,
         *,
@@ -58,10 +61,11 @@ class CompactionRequest(_message.Message):
         min_lag_ms: _builtins.int = ...,
         passed_offset: _builtins.int = ...,
         max_key_bytes: _builtins.int = ...,
+        retention_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "store_path", b"store_path"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "retention_ms", b"retention_ms", "store_path", b"store_path"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
