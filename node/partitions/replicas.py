@@ -277,8 +277,8 @@ class Replicas:
 
     def _release(self, partition: Partition) -> None:
         del self._partitions[partition.key]
-        partition.shell.stop()  # first: it leaves its slot by number, which `unfollow` would have to search for
         self._fetcher.unfollow(partition.shell)
+        partition.shell.stop()
         self._busy.pop(partition, None)
 
     def _drop_removed(self, removed: Mapping[bytes, str]) -> None:

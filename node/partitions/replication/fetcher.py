@@ -75,6 +75,8 @@ class LeaderLink:
         self._next_stream_number = next_stream_number
         self._members: dict[PartitionKey, ReplicaShell] = {}
         self._slots: dict[int, tuple[ReplicaShell, SessionKey]] = {}
+        self._numbers: dict[ReplicaShell, set[int]] = {}
+        """Of each replica's slots."""
         self._reopen_ms: dict[PartitionKey, int] = {}
         self._opened: dict[PartitionKey, float] = {}
         self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}
@@ -116,10 +118,11 @@ class LeaderLink:
         The pause doubles from session to session. It is reset after a session that lasted longer than the pause. That
         batches arrive says nothing about success: with a full store they cannot be written, and the session ends again.
         """
-        if self._slots.pop(session.slot, None) is not None:
+        if (known := self._slots.pop(session.slot, None)) is not None:
+            self._numbers.get(known[0], set()).discard(session.slot)
             self._close_slot(session.slot)
         if not retry:
-            self._drop(replica.key)
+            self.drop(replica)
             return
         if at_once:
             self._reopen(replica)
@@ -134,10 +137,9 @@ class LeaderLink:
 
     def drop(self, replica: ReplicaShell) -> None:
         """Stop following a partition here, whether or not it has a session."""
-        for number, (member, _) in list(self._slots.items()):
-            if member is replica:
-                del self._slots[number]
-                self._close_slot(number)
+        for number in sorted(self._numbers.pop(replica, ())):
+            del self._slots[number]
+            self._close_slot(number)
         self._drop(replica.key)
 
     def _close_slot(self, number: int) -> None:
@@ -169,6 +171,7 @@ class LeaderLink:
         self._last_slot += 1
         session = SessionKey(self._node_epoch, self._stream_number, self._last_slot)
         self._slots[self._last_slot] = (replica, session)
+        self._numbers.setdefault(replica, set()).add(self._last_slot)
         self._opened[replica.key] = asyncio.get_running_loop().time()
         replica.connect(self, session)
 
@@ -179,6 +182,7 @@ class LeaderLink:
             self._cancel_timer(key)
         self._members.clear()
         self._slots.clear()
+        self._numbers.clear()
         return members
 
     async def close(self) -> None:
@@ -320,6 +324,7 @@ class LeaderLink:
     def _break(self) -> None:
         self._connected = False
         self._slots.clear()
+        self._numbers.clear()
         for replica in list(self._members.values()):
             replica.disconnect()
 

@@ -247,14 +247,17 @@ async def test_rule_28_a_log_that_was_kept_is_deleted_with_its_topic(cluster: Te
     await until(lambda: cluster.nodes[1].store.log(KEY) is None, "deleted where it was in use")
 
 
-async def test_a_removed_replica_closes_its_slot_without_a_search_among_all_of_the_stream(
-    cluster: TestCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_removed_replica_closes_its_slot_without_a_search_among_all_of_the_stream(cluster: TestCluster) -> None:
     """Otherwise, deleting a topic costs the square of its partitions."""
-    searched: list[object] = []
-    monkeypatch.setattr(LeaderLink, "drop", lambda _, replica: searched.append(replica))
-    move(cluster, (1, 2))
+
+    class Unsearchable(dict):
+        items = values = keys = __iter__ = None
+
     node = cluster.nodes[3]
+    link = node.replicas._fetcher._links[1]
+    link._slots = Unsearchable(link._slots)
+    assert len(link._slots) == 1
+    move(cluster, (1, 2))
     node.replicas.apply(cluster.image, node.node_epoch)
-    assert searched == []
+    assert (len(link._slots), link._numbers) == (0, {})
     await until(lambda: 3 not in cluster.leader.partition.shell._slots, "the leader has closed the slot")
