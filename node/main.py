@@ -162,7 +162,8 @@ def _tune_process() -> None:
             m_trim_threshold, m_mmap_threshold = -1, -3
             libc.mallopt(m_mmap_threshold, 32 * 1024 * 1024)
             libc.mallopt(m_trim_threshold, 256 * 1024 * 1024)
-    gc.set_threshold(20_000, 20, 50)  # gRPC leaves 7 objects a call; to collect 50,000 of them took up to 110 ms
+    # A collection stops the event loop for about 1 ms for each 1,000 objects. Only full ones look at more than 80,000.
+    gc.set_threshold(20_000, 3, 250)
 
 
 def main() -> None:
