@@ -20,6 +20,8 @@ from penstock.storage import BatchSummary, Log, PartitionKey, StorageError
 LOG = logging.getLogger(__name__)
 AT_ONCE = 4_096
 """The log start moves by at most this many batches. The rest follows at the next check."""
+LOGS_AT_ONCE = 16
+"""The most logs that are read in one call of the thread, and one for each so many that are due."""
 AGAIN_MS = 1_000
 """The shortest pause before the next check of a log. If its start has not moved by then, that is requested again."""
 PAUSE_FOR_EACH_MS = 50
@@ -39,6 +41,16 @@ class _Known:
     due_bytes: int | None = 0
     again_ms: int = 0
     """Monotonic time before which the log is not checked again."""
+
+
+class _Due(NamedTuple):
+    """A log that waits to be read, and the times at which it was found due."""
+
+    partition: Partition
+    log: Log
+    known: _Known
+    now_ms: int
+    wall_ms: int | None
 
 
 class WallClock(NamedTuple):
@@ -83,17 +95,15 @@ class Cleaner:
         self._limited: dict[bytes, Retention] = {}
         """By topic id: the topics of `_topics` that have a retention."""
         self._known: dict[PartitionKey, _Known] = {}
-        self._busy: dict[PartitionKey, asyncio.Task[None]] = {}
+        self._due: dict[PartitionKey, _Due] = {}
+        self._worker: asyncio.Task[None] | None = None
         self._pausing = 0
-        self._turn = asyncio.Lock()
-        """One log is read at a time. Otherwise all starts would move in one commit, for which appends wait."""
 
     async def close(self) -> None:
         """Cancel what is in progress."""
-        tasks = list(self._busy.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        if self._worker is not None:
+            self._worker.cancel()
+            await asyncio.gather(self._worker, return_exceptions=True)
 
     def tick(self, now_ms: int) -> None:
         """Check all logs. `now_ms`: monotonic time."""
@@ -112,6 +122,8 @@ class Cleaner:
                 known = _Known(retention)
             self._known[partition.key] = known
             self._look(partition, known, now_ms, wall_ms)
+        if self._due and (self._worker is None or self._worker.done()):
+            self._worker = asyncio.get_running_loop().create_task(self._work())
 
     def _learn(self, topics: Mapping[bytes, TopicInfo]) -> None:
         if topics is self._topics:
@@ -122,7 +134,7 @@ class Cleaner:
 
     def _look(self, partition: Partition, known: _Known, now_ms: int, wall_ms: int | None) -> None:
         key, log = partition.key, partition.shell.log
-        if log is None or now_ms < known.again_ms or key in self._busy:
+        if log is None or now_ms < known.again_ms or key in self._due:
             return
         if log.state.first_offset >= partition.high_watermark:  # no committed records
             return
@@ -131,39 +143,55 @@ class Cleaner:
         if by_time or by_size:
             self._pausing += 1
             known.again_ms = now_ms + min(max(AGAIN_MS, self._pausing * PAUSE_FOR_EACH_MS), LONGEST_PAUSE_MS)
-            task = self._busy[key] = asyncio.get_running_loop().create_task(
-                self._retain(partition, log, known, now_ms, wall_ms)
-            )
-            task.add_done_callback(lambda _: self._busy.pop(key, None))
+            self._due[key] = _Due(partition, log, known, now_ms, wall_ms)
 
-    async def _retain(self, partition: Partition, log: Log, known: _Known, now_ms: int, wall_ms: int | None) -> None:
-        """Determine which batches must go, and move the log start behind them."""
+    async def _work(self) -> None:
+        """Read the due logs in one thread, a few at a time.
 
-        def look(size_bytes: int, batches: Iterator[BatchSummary]) -> Choice:
-            return choose(islice(batches, AT_ONCE), size_bytes, mark, known.retention, wall_ms)
-
-        try:
-            async with self._turn:
-                mark = partition.high_watermark
-                choice = await asyncio.to_thread(log.look_at_oldest, mark, look, merged=True)
-        except StorageError as error:
-            LOG.warning("partition %s: cannot apply retention, will retry: %s", partition.name, error)
-            return
-        if not self._still_holds(partition.key, known.retention):
-            return
-        start = choice.log_start_offset
-        if start is not None and start > partition.log_start_offset:
-            partition.move_start(start)
-            known.again_ms = 0 if choice.whole else known.again_ms
-        if choice.due_ms is not None or choice.due_bytes is not None:
-            known.due_ms, known.due_bytes = choice.due_ms, choice.due_bytes
-        elif not choice.whole:
-            known.again_ms = now_ms + LOOK_MS
+        All at once, their starts would move in one commit, for which appends wait. One by one, each would wait for
+        several turns of a busy event loop.
+        """
+        while self._due:
+            portion = list(islice(self._due.values(), min(1 + len(self._due) // LOGS_AT_ONCE, LOGS_AT_ONCE)))
+            try:
+                marks = [due.partition.high_watermark for due in portion]
+                choices = await asyncio.to_thread(list, map(_choose, portion, marks))
+            finally:
+                for due in portion:
+                    del self._due[due.partition.key]
+            for due, choice in zip(portion, choices, strict=True):
+                if choice is not None and self._still_holds(due.partition.key, due.known.retention):
+                    _apply(due, choice)
 
     def _still_holds(self, key: PartitionKey, retention: Retention) -> bool:
         """Whether what was decided before reading may be done now. Any time can have passed meanwhile (rule 22)."""
         topic = self._image().topics.get(key.topic_id)
         return self._is_serving() and topic is not None and retention_of(topic.config) == retention
+
+
+def _choose(due: _Due, mark: int) -> Choice | None:
+    """Determine which batches must go. Runs in another thread. None: the log cannot be read now."""
+
+    def look(size_bytes: int, batches: Iterator[BatchSummary]) -> Choice:
+        return choose(islice(batches, AT_ONCE), size_bytes, mark, due.known.retention, due.wall_ms)
+
+    try:
+        return due.log.look_at_oldest(mark, look, merged=True)
+    except StorageError as error:
+        LOG.warning("partition %s: cannot apply retention, will retry: %s", due.partition.name, error)
+        return None
+
+
+def _apply(due: _Due, choice: Choice) -> None:
+    """Move the log start behind the batches that go, and note when to check again."""
+    known, start = due.known, choice.log_start_offset
+    if start is not None and start > due.partition.log_start_offset:
+        due.partition.move_start(start)
+        known.again_ms = 0 if choice.whole else known.again_ms
+    if choice.due_ms is not None or choice.due_bytes is not None:
+        known.due_ms, known.due_bytes = choice.due_ms, choice.due_bytes
+    elif not choice.whole:
+        known.again_ms = due.now_ms + LOOK_MS
 
 
 def retention_of(config: TopicConfig) -> Retention:

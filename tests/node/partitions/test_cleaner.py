@@ -81,7 +81,8 @@ class Bench:
     async def tick(self, after_ms: int = AGAIN_MS) -> None:
         self._now_ms += after_ms
         self.cleaner.tick(self._now_ms)
-        await asyncio.gather(*self.cleaner._busy.values())
+        if self.cleaner._worker is not None:
+            await self.cleaner._worker
 
 
 @pytest.fixture
@@ -193,25 +194,22 @@ async def test_what_is_not_committed_does_not_count_as_left(store: Store) -> Non
     assert (bench.replica.looks, bench.replica.log_start_offset) == (1, 2)
 
 
-async def test_one_log_is_read_at_a_time(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_due_logs_are_read_in_portions(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """So the starts of many logs do not move in one commit."""
-    bench = Bench(store, BY_TIME)
-    bench.partitions += [Replica(store, new_log(store, 1, partition)) for partition in range(1, 5)]
-    reading, most = set(), 0
+    monkeypatch.setattr("penstock.node.partitions.cleanup.cleaner.LOGS_AT_ONCE", 3)
+    bench, portions = Bench(store, BY_TIME), []
+    bench.partitions += [Replica(store, new_log(store, 1, partition)) for partition in range(1, 12)]
 
-    async def in_thread(read: Any, *arguments: Any, **options: Any) -> Any:
-        nonlocal most
-        reading.add(read)
-        most = max(most, len(reading))
-        await asyncio.sleep(0)
-        reading.remove(read)
-        return read(*arguments, **options)
+    async def in_thread(read: Any, *arguments: Any) -> Any:
+        portions.append(len(choices := read(*arguments)))
+        return choices
 
     monkeypatch.setattr(asyncio, "to_thread", in_thread)
     for replica in bench.partitions:
         replica.grow(committed=2)
     await bench.tick()
-    assert ([replica.log_start_offset for replica in bench.partitions], most) == ([2] * 5, 1)
+    assert [replica.log_start_offset for replica in bench.partitions] == [2] * 12
+    assert portions == [3, 3, 3, 2, 1]
 
 
 async def test_many_growing_logs_get_fewer_checks(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
