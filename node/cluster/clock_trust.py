@@ -3,8 +3,7 @@
 It is not trusted while it differs by more than the tolerance from what most nodes' clocks say, as reported by the
 controller. Nor is it trusted after it has moved against the monotonic clock, because it was set or the machine slept.
 It is trusted again when both clocks have agreed on the new difference for a while, and most nodes' clocks agree too. A
-node that has not heard about other clocks yet trusts its own after the tolerance has passed: the controller then runs a
-version that does not report them.
+node that has not heard about other clocks yet does not trust its own, however long that lasts.
 
 Where the clocks have no majority, as with two that differ, none is trusted. But none is called wrong for that.
 """
@@ -22,8 +21,7 @@ class ClockTrust:
         self._tolerance_ms = tolerance_ms
         self._settle_ms = settle_ms
         self._trusted = False
-        self._began_ms: int | None = None
-        self._baseline = 0
+        self._baseline: int | None = None
         """Wall time minus monotonic time, when the clock was last trusted."""
         self._stepped: tuple[int, int] | None = None
         """Wall time minus monotonic time after the clock was set, and the monotonic time at which that was noticed."""
@@ -53,23 +51,18 @@ class ClockTrust:
     def observe(self, wall_ms: int, monotonic_ms: int) -> bool:
         """Compare the clocks, both read at the same moment. Return whether `trusted` has changed."""
         offset = wall_ms - monotonic_ms
-        if self._began_ms is None:
-            self._began_ms, self._baseline = monotonic_ms, offset
-        agrees = self._agrees_with_others(offset, monotonic_ms - self._began_ms)
+        agrees = self._cluster is not None and abs(offset - self._cluster) <= self._tolerance_ms
         ahead_ms = 0 if agrees or self._agreed is None else offset - self._agreed
         self.ahead_ms = ahead_ms if abs(ahead_ms) > self._tolerance_ms else 0
         self._follow(offset, monotonic_ms, agrees=agrees)
         former, self._trusted = self._trusted, agrees and self._stepped is None
         return former != self._trusted
 
-    def _agrees_with_others(self, offset: int, age_ms: int) -> bool:
-        if self._cluster is None:
-            return age_ms >= self._tolerance_ms
-        return abs(offset - self._cluster) <= self._tolerance_ms
-
     def _follow(self, offset: int, monotonic_ms: int, *, agrees: bool) -> None:
         """Detect that the wall clock was set, and that it was set back or has run correctly for long enough since."""
-        if abs(offset - self._baseline) <= self._tolerance_ms:
+        if self._baseline is None:
+            self._baseline = offset
+        elif abs(offset - self._baseline) <= self._tolerance_ms:
             self._stepped = None
         elif self._stepped is None or not agrees or abs(offset - self._stepped[0]) > self._tolerance_ms:
             self._stepped = (offset, monotonic_ms)

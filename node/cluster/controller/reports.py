@@ -33,7 +33,7 @@ class ClusterTime(NamedTuple):
     """What the live nodes' clocks say."""
 
     wall_ms: int
-    """Their median. 0: most of them have not reported theirs."""
+    """Their median. 0: most of them have not reported theirs, or only one of several nodes is left."""
     is_disputed: bool = False
     """No majority of them is near it, as between two that differ. So it does not tell whose clock is off."""
 
@@ -76,7 +76,7 @@ class HeartbeatReports:
         """Return what the clocks say at this monotonic time."""
         live = [node for node in image.nodes.values() if not node.fenced]
         ahead = [report.clock_ahead_ms for report in self._present(image).values() if report.clock_ahead_ms is not None]
-        if 2 * len(ahead) <= len(live):
+        if 2 * len(ahead) <= len(live) or len(ahead) == 1 < len(image.nodes):
             return ClusterTime(0)
         middle = round(median(ahead))
         near = sum(abs(one - middle) <= TOLERANCE_MS for one in ahead)

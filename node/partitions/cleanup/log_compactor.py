@@ -134,9 +134,11 @@ class Compactor:
         has_compacted = False
         for chosen in due_logs(found, self._wall.now_ms()):
             partition, config = found[chosen]
-            log = partition.shell.log
+            log, now_ms = partition.shell.log, self._wall.trusted_ms()
+            if now_ms is None:  # rule 30: the time says which records are young, and is stored with tombstones
+                break
             if log is not None and self._is_unchanged(partition, config):
-                await self._take_up(partition, log, config)
+                await self._take_up(partition, log, config, now_ms)
                 has_compacted = True
         return has_compacted
 
@@ -145,14 +147,13 @@ class Compactor:
         topic = self._image().topics.get(partition.key.topic_id)
         return topic is not None and topic.config == config and not partition.shell.failed
 
-    async def _take_up(self, partition: Partition, log: Log, config: TopicConfig) -> None:
+    async def _take_up(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
         """Compact one log, and note the result."""
         cleaned, replaced = log.state.cleaned_offset, self._replaced
         ended = _Ended()
-        now_ms = self._wall.trusted_ms()
-        passed = 0 if now_ms is None else partition.passed_offset  # rule 30: keep all tombstones meanwhile
+        passed = partition.passed_offset
         try:
-            ended = await self._compact(partition, log, config, now_ms or self._wall.now_ms(), passed)
+            ended = await self._compact(partition, log, config, now_ms, passed)
         except DamagedStoreError:
             raise
         except StorageError as error:

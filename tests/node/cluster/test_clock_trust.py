@@ -99,18 +99,14 @@ def test_rule_30_a_machine_that_slept_waits_for_the_others_word() -> None:
     assert clocks.changes == [True, False, True]
 
 
-def test_a_controller_that_does_not_tell_leaves_the_monotonic_clock() -> None:
+def test_rule_30_a_clock_that_nobody_confirms_is_never_trusted() -> None:
     clocks = Clocks(told=False)
     clocks.trust.on_cluster_time(0, clocks.now_ms)
-    clocks.run(TOLERANCE_MS - STEP_MS)
+    clocks.run(3 * SETTLE_MS, 1_000)
     assert clocks.changes == []
+    clocks.told = True
     clocks.run(STEP_MS)
     assert clocks.changes == [True]
-    clocks.ahead_ms = 3_600_000
-    clocks.run(STEP_MS)
-    assert clocks.changes == [True, False]
-    clocks.run(SETTLE_MS + STEP_MS)
-    assert clocks.changes == [True, False, True]
 
 
 @pytest.mark.parametrize(

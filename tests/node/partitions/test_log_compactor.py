@@ -330,3 +330,16 @@ async def test_an_old_record_is_not_merged_into_ever_newer_batches_that_retentio
     assert log.state.record_count == 2
     first = log.read(0, 12, 2**20)[0]
     assert (first.last_offset, first.append_time_ms, first.header.record_count) == (2, 50_000, 1)
+
+
+async def test_rule_30_nothing_is_compacted_without_a_clock_to_be_trusted(store: Store) -> None:
+    """A tombstone would wait from a time long ago, and young records would count as old."""
+    log, is_trusted = new_log(store), False
+    bench = Bench(store, log, TopicConfig(cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT), grows=False)
+    bench.compactor._wall = WallClock(lambda: NOW_MS, lambda: is_trusted)
+    append(store, log, record(0, b"key", VALUE), record(1, b"key", None))
+    done(store, CheckpointHighWatermark(log, 2))
+    assert not await bench.compactor.compact_due()
+    is_trusted = True
+    assert await bench.compactor.compact_due()
+    assert (bench.runs, log.state.record_count) == (1, 1)

@@ -110,6 +110,8 @@ def test_the_answer_has_the_median_of_the_live_nodes_clocks() -> None:
     assert rule.heartbeat(1, wall_ms=here + 11_000).wall_time_ms == here + 10_500
     rule.world.fence(2)
     assert rule.heartbeat(1, wall_ms=here + 11_000).wall_time_ms == here + 10_750
+    rule.world.fence(3)
+    assert rule.heartbeat(1, wall_ms=here + 11_000).wall_time_ms == 0  # nor is the last one that is left
 
 
 def test_a_jump_of_one_clock_does_not_move_those_of_the_others() -> None:
