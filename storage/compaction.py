@@ -36,7 +36,7 @@ from penstock.storage import layout
 from penstock.storage.batch_records import Contents, KafkaRecord, Survivor, contents_of, sealed
 from penstock.storage.layout import NO_TIME
 from penstock.storage.offset_map import ENTRY_BYTES, OffsetMap
-from penstock.storage.types import LogBatch
+from penstock.storage.types import APPEND_TIME, LogBatch
 
 MERGED_BYTES = 256 * 1024
 """Batches are merged up to this size, uncompressed."""
@@ -47,7 +47,7 @@ MERGED_BATCHES = 512
 MAX_SPAN = 2**31 - 1
 """The most offsets in a merged batch."""
 RETENTION_PERIODS = 8
-"""Time is divided into periods, so many to a retention time. Only batches that were appended in one are merged, because
+"""Time is divided into periods, so many to a retention time. Only batches of one period are merged, because
 retention goes by a batch's latest record."""
 JOINED_BYTES = 512 * 1024
 """Neighbouring steps are joined until they have this size."""
@@ -141,6 +141,7 @@ class _Merge:
     rows: list[StoredRow] = field(default_factory=list)
     survivors: list[Survivor] = field(default_factory=list)
     size: int = 0
+    latest_ms: int | None = None  # timestamp of the last batch that has survivors
     tombstones_since_ms: int = NO_TIME
     tombstones_below: int = 0
 
@@ -285,13 +286,23 @@ class Rewriter:
         if not merge.rows:
             return True
         first, last = merge.rows[0].batch, row.batch
-        period_ms = -(-self._policy.retention_ms // RETENTION_PERIODS)
         return (
             first.leader_epoch == last.leader_epoch
-            and (not period_ms or first.append_time_ms // period_ms == last.append_time_ms // period_ms)
+            and self._is_of_same_period(last)
             and len(merge.rows) < MERGED_BATCHES
             and last.last_offset - first.base_offset < MAX_SPAN
         )
+
+    def _is_of_same_period(self, batch: LogBatch) -> bool:
+        """Whether a batch is, like those being merged: by its append time, and by the time of its records."""
+        period_ms, merge = -(-self._policy.retention_ms // RETENTION_PERIODS), self._merge
+        if not period_ms:
+            return True
+        times = [(merge.rows[0].batch.append_time_ms, batch.append_time_ms)]
+        if merge.latest_ms is not None and batch.header.record_count:
+            times.append((merge.latest_ms, batch.header.max_timestamp_ms))
+        is_by_append = batch.timestamp_type == APPEND_TIME
+        return all(one // period_ms == other // period_ms for one, other in times[: 1 if is_by_append else 2])
 
     def _join(self, row: StoredRow, survivors: list[Survivor], dropped_below: int) -> Iterator[Step]:
         size = sum(survivor.size for survivor in survivors)
@@ -305,6 +316,8 @@ class Rewriter:
         merge.rows.append(row)
         merge.survivors += survivors
         merge.size += size
+        if survivors:
+            merge.latest_ms = row.batch.header.max_timestamp_ms
         merge.tombstones_since_ms = max(merge.tombstones_since_ms, row.tombstones_since_ms)
         merge.tombstones_below = max(merge.tombstones_below, dropped_below)
         if row.pinned:

@@ -125,8 +125,8 @@ def grown(store: Store) -> Log:
 CONFIG = replace(TopicConfig(), cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.0)
 
 
-def record(at: int, key: bytes, value: bytes | None) -> LogBatch:
-    message = build([NewRecord(key, value, NOW_MS)])
+def record(at: int, key: bytes, value: bytes | None, time_ms: int = NOW_MS) -> LogBatch:
+    message = build([NewRecord(key, value, time_ms)])
     payload = message.SerializeToString()
     return LogBatch(at, at, 0, NOW_MS, header_of(message), payload, common_pb2.TIMESTAMP_TYPE_CREATE)
 
@@ -313,8 +313,9 @@ async def test_passes_go_on_below_the_dirty_ratio_until_all_keys_were_seen(store
     assert not await bench.compactor.compact_due(), "then the ratio counts again"
 
 
+@pytest.mark.parametrize("is_backfill", [False, True])
 async def test_an_old_record_is_not_merged_into_ever_newer_batches_that_retention_keeps(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: Store, monkeypatch: pytest.MonkeyPatch, is_backfill: bool
 ) -> None:
     monkeypatch.setattr(log_compactor, "MAX_REST_S", 0)
     config = TopicConfig(
@@ -323,13 +324,16 @@ async def test_an_old_record_is_not_merged_into_ever_newer_batches_that_retentio
     log = new_log(store)
     bench = Bench(store, log, config, grows=False)
     for at in range(12):
-        append(store, log, record(at, b"once" if at == 1 else b"often", b"v")._replace(append_time_ms=at * 25_000))
+        made = record(at, b"once" if at == 1 else b"often", b"v", at * 25_000)
+        append(store, log, made if is_backfill else made._replace(append_time_ms=at * 25_000))
         done(store, CheckpointHighWatermark(log, at + 1))
         bench.long_after()
         await bench.compactor.compact_due()
     assert log.state.record_count == 2
     first = log.read(0, 12, 2**20)[0]
-    assert (first.last_offset, first.append_time_ms, first.header.record_count) == (2, 50_000, 1)
+    assert (first.header.max_timestamp_ms, first.header.record_count) == (25_000, 1)
+    assert first.last_offset >= 2
+    assert is_backfill or first.append_time_ms < 60_000
 
 
 async def test_rule_30_nothing_is_compacted_without_a_clock_to_be_trusted(store: Store) -> None:
