@@ -195,10 +195,18 @@ async def test_offsets_may_be_set_beyond_the_end_and_consumers_then_begin_as_the
     consumer.close()
 
 
-async def test_kafkas_administrators_list_describe_move_and_delete_groups(kafka: DevCluster) -> None:
+@pytest.fixture
+def confluent_admin(kafka: DevCluster, capfd: pytest.CaptureFixture[str]) -> Iterator[Any]:
+    """Closed in this thread. Nothing is captured, so that the reason shows if the library ends the process."""
+    settings = {"bootstrap.servers": kafka.bootstrap, "log_level": 0}
+    with capfd.disabled(), confluent_kafka.admin.AdminClient(settings) as admin:
+        yield admin
+
+
+async def test_kafkas_administrators_list_describe_move_and_delete_groups(kafka: DevCluster, confluent_admin: Any) -> None:
     share = await shared(kafka, "listed")
     produce(kafka, "listed", range(80))
-    admin = confluent_kafka.admin.AdminClient({"bootstrap.servers": kafka.bootstrap, "log_level": 0})
+    admin = confluent_admin
     one, other = (KINDS[kind](kind[0], "g-listed", share, kafka.bootstrap) for kind in ("penstock", "newer"))
     with one, other:
         share.settles(one, other)
