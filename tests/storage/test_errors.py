@@ -218,7 +218,7 @@ def test_a_crash_while_formatting_leaves_nothing_or_a_store(
     def doomed(real: object) -> object:
         def call(*args: object, **kwargs: object) -> object:
             nonlocal calls
-            calls += 1
+            calls += not (args and args[0] in tmp_path.parents)  # their number depends on the machine
             if calls > step:
                 raise Crash
             return real(*args, **kwargs)  # type: ignore[operator]  # whatever is patched

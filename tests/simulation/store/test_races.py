@@ -51,7 +51,7 @@ def test_files_are_removed_in_one_job_at_a_time(tmp_path, monkeypatch):
             done(store, *(DropLog(log.key) for log in dropped))
             while committer.sweep():
                 pass
-        for _ in range(2):
+        for _ in range(4):
             (removing,) = jobs.unfinished
             removing.finish()
             committer.sweep()
