@@ -53,7 +53,8 @@ TESTS = Path(__file__).parent
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add --long and --quick."""
+    """Add --long, --quick and --no-searches."""
+    parser.addoption("--no-searches", action="store_true", help="with --long: leave out tiers.SEARCHES (.ci/run)")
     parser.addoption("--long", action="store_true", help="run the long tests, and only those (make test-long)")
     parser.addoption("--quick", action="store_true", help="run only a few tests of each layer (make test-quick)")
 
@@ -173,7 +174,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if (is_long or is_marked) and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
         if config.option.long:
-            is_wanted = is_long or (is_selection and is_marked)
+            is_search = config.option.no_searches and tiers.is_in(name, tiers.SEARCHES)
+            is_wanted = (is_long or (is_selection and is_marked)) and not is_search
         elif config.option.quick:
             is_wanted = not is_long and tiers.is_in(name, tiers.QUICK)
         else:

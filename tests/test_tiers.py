@@ -10,7 +10,9 @@ import pytest
 from tests import tiers
 
 TESTS = Path(__file__).parent
-ENTRIES = sorted({*tiers.PROOFS, *tiers.LONG, *tiers.QUICK, *tiers.COMPUTING, *tiers.FIRST, *tiers.SECOND})
+ENTRIES = sorted(
+    {*tiers.PROOFS, *tiers.LONG, *tiers.QUICK, *tiers.SEARCHES, *tiers.COMPUTING, *tiers.FIRST, *tiers.SECOND}
+)
 
 
 def exists(entry: str) -> bool:

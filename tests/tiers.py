@@ -138,6 +138,18 @@ LONG = (
 )
 """Left to `make test-long`, although not marked: each is quick enough for whoever names its file."""
 
+SEARCHES = (
+    "chaos/test_mutants.py",
+    "simulation/cluster/test_client_mutants.py",
+    "simulation/test_copying.py::test_a_deliberate_bug_is_caught",
+    "simulation/test_frail_and_addresses.py::test_a_deliberate_bug_is_caught",
+    "simulation/test_publishing.py::test_a_deliberate_bug_is_found",
+    "simulation/test_runner.py",
+    "simulation/test_transactions.py::test_every_mutant_is_caught",
+)
+"""Long tests of the tests: they run many worlds to find deliberate bugs, or try the runner of worlds. `--no-searches`
+leaves them out, as continuous integration does."""
+
 QUICK = (
     "client/consumer/test_consumer.py",
     "client/consumer/test_deduplication.py",
