@@ -178,5 +178,6 @@ MUTANTS = (
         Admin,
         "_change",
         _version_forgotten,
+        first_seed=100,
     ),
 )
