@@ -59,11 +59,19 @@ class StateTransaction:
         if isinstance(error, lmdb.MapFullError):
             environment.grow_map()
             return StoreFullError(f"the state store at {environment.path} had no address space left")
-        # A full file system can look like EIO. After a panic, an environment writes nothing any more.
-        if (isinstance(error, lmdb.DiskError) or room.is_exhausted()) and not isinstance(error, lmdb.PanicError):
+        is_full = isinstance(error, lmdb.DiskError) or room.is_exhausted()  # a full file system can look like EIO
+        if is_full and not isinstance(error, lmdb.PanicError) and not self._has_panicked():
             room.on_exhausted()
             return StoreFullError(f"the file system of {environment.path} is full: {error}")
         return CommitFailedError(f"the disk failed a commit to {environment.path}: {error}")
+
+    def _has_panicked(self) -> bool:
+        """Whether LMDB failed in the write of a meta page, so that the commit may be durable. Only `begin` tells."""
+        try:
+            self._store.environment.begin(write=True).abort()
+        except lmdb.Error:
+            return True
+        return False
 
     @cached_property
     def rows(self) -> Rows:
