@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} deletes nothing by age"
-          description: "Its clock differs from those of the other nodes, or has jumped. Check its time synchronization."
+          description: "It compacts nothing either. Its clock differs from those of the other nodes, has jumped, or no other node runs to confirm it. Check its time synchronization."
       - alert: PenstockFilesRunOut
         expr: process_open_fds{job=~"penstock.*"} / process_max_fds{job=~"penstock.*"} > 0.8
         for: 5m

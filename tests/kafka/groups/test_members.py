@@ -203,7 +203,9 @@ def confluent_admin(kafka: DevCluster, capfd: pytest.CaptureFixture[str]) -> Ite
         yield admin
 
 
-async def test_kafkas_administrators_list_describe_move_and_delete_groups(kafka: DevCluster, confluent_admin: Any) -> None:
+async def test_kafkas_administrators_list_describe_move_and_delete_groups(
+    kafka: DevCluster, confluent_admin: Any
+) -> None:
     share = await shared(kafka, "listed")
     produce(kafka, "listed", range(80))
     admin = confluent_admin
