@@ -47,7 +47,7 @@ SEGMENT_SHARE = 8
 MAX_BATCHES = 40_000
 """From this many batches in all memtables on, the oldest are moved. A start performs them all again."""
 UNPACED_FROM = 1.5
-"""With this many times MAX_BATCHES, or half of the journal, checkpoints run as fast as they can."""
+"""At this multiple of MAX_BATCHES or of half the journal (three quarters), checkpoints run as fast as they can."""
 CHECKPOINT_LOGS = 128
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""

@@ -10,6 +10,7 @@ The state store gets its name last. So a crash leaves a complete store, or what 
 """
 
 import contextlib
+import errno
 import fcntl
 import logging
 import os
@@ -44,6 +45,8 @@ UNFINISHED = "format.tmp"
 """A state store that is being made. If a crash leaves it behind, it is worthless."""
 COPY = "copy.tmp"
 """Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it is worthless."""
+_NOT_OURS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP)
+"""A folder that may not be read, or whose file system has no sync, was not made by a format."""
 _FIRST_MAP_BYTES = 64 * 1024 * 1024
 _STATE_GROWTH = 3
 """A migrated state store is at most about this many times as large as the same rows were in the old store."""
@@ -105,8 +108,11 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
     _prepare(path, fill)
     sync_directory(path.parent)  # first, because a start takes the folder for durable when it finds DATA_FILE
     for above in path.absolute().parent.parents:  # they may be new too
-        with contextlib.suppress(OSError):  # one that is not ours, or is read-only, is not new
+        try:
             sync_directory(above)
+        except OSError as error:
+            if error.errno not in _NOT_OURS:
+                raise
     (path / UNFINISHED).rename(path / DATA_FILE)
     sync_directory(path)
     return identity

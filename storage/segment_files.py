@@ -121,6 +121,7 @@ class SegmentFiles:
                 os.fdatasync(descriptor)
 
     def _uncache(self, segment: int, position: int) -> None:
+        """The blocks are durable already. If this fails, they only stay in the cache."""
         with contextlib.suppress(OSError), self.file(segment).open("rb", buffering=0) as file:
             os.posix_fadvise(file.fileno(), position, 0, os.POSIX_FADV_DONTNEED)
 

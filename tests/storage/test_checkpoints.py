@@ -1,6 +1,7 @@
 """Checkpoints and deleting make way for appends, and leave in the page cache only what may be read."""
 
 import contextlib
+import errno
 import os
 from collections.abc import Iterator
 from concurrent.futures import Executor, Future
@@ -142,7 +143,9 @@ def test_blocks_that_nobody_reads_leave_the_page_cache(store: Store, is_cached: 
             found = os.preadv(file.fileno(), [bytearray(1)], 900 * KIB, os.RWF_NOWAIT)
         except BlockingIOError:
             found = 0
-        except OSError:
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:  # RWF_NOWAIT, as on tmpfs
+                raise
             pytest.skip("this file system does not tell what is cached")
     assert found == is_cached
     assert log.read(0, 64, 2**30) == sent
