@@ -3,11 +3,11 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check record-release lock test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
+	@awk -F ':.*## ' '/^[a-z-]+:.*##/ { printf "%-16s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # uv installs what requirements.lock says, many times as fast as pip. Where there is none, or an old one, pip fetches it.
 UV := PATH="$(abspath $(BIN)):$$PATH" uv
@@ -32,7 +32,8 @@ COMPILED := proto/penstock/protocol client/producer storage
 INSTALLED := pyproject.toml requirements.lock setup.py $(wildcard $(COMPILED:=/*.[ch]))
 WITHIN_test := node
 WITHIN_bench := node
-WITHIN_dev := test bench node
+WITHIN_docs := node
+WITHIN_dev := test bench docs node
 $(VENV)/.installed-%: $(INSTALLED)
 	$(ENVIRONMENT)
 	@echo "installing penstock[$*] into $(VENV)"
@@ -90,7 +91,7 @@ test: $(VENV)/.installed-test $(TOXIPROXY) ## about three minutes: a first proof
 test-long: $(VENV)/.installed-test $(TOXIPROXY) ## all other tests, about half an hour: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
 	@$(PYTEST) --long $(PYTEST_ARGS)
 
-suites: $(VENV)/.installed-test ## run the test suites of other projects' Kafka clients and tools: SUITES='franz-go kafka-tools churn' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
+suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools churn debezium flink quix-streams mirror-maker' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
 	@$(BIN)/python -m tests.suites $(SUITES)
 
 # $(call option,flag,value): --flag value, if there is a value.
@@ -133,23 +134,49 @@ model: ## check the model of the replication rules, about two minutes (needs Rus
 check: $(VENV)/.installed-dev proto-check ## lint, types, import rules, generated code
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
+	@$(BIN)/python client/blocking/generate.py --check
 	@$(BIN)/lint-imports
 	@$(BIN)/mypy -p penstock
 	@$(BIN)/mypy -p deploy
 	@$(BIN)/mypy -p examples
 	@$(BIN)/mypy -p benchmarks
+	@$(BIN)/mypy -p docs.site
 
 format: $(VENV)/.installed-dev ## format and mend what can be mended
 	@$(BIN)/ruff check --fix-only --quiet .
 	@$(BIN)/ruff format --quiet .
 
-proto: $(VENV)/.installed-dev ## generate the stubs and the messages of Kafka anew
+proto: $(VENV)/.installed-dev ## generate the stubs, the fields of topic settings and the messages of Kafka anew
 	@$(BIN)/python proto/generate.py
+	@$(BIN)/python proto/generate_settings.py
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate
 
 proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto files and schemas? buf lint
 	@$(BIN)/python proto/generate.py --check
+	@$(BIN)/python proto/generate_settings.py --check
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate --check
+
+blocking: $(VENV)/.installed-dev ## generate the blocking client's methods anew, from those of the asyncio client
+	@$(BIN)/python client/blocking/generate.py
+
+reference: $(VENV)/.installed-node ## write the manual's tables of commands and settings anew, from the code
+	@$(BIN)/python -m docs.site.reference
+
+# Mermaid draws the diagrams in the reader's browser. The site has its own copy, if npm can fetch one.
+MERMAID_VERSION := 13.0.0
+MERMAID := $(VENV)/mermaid-$(MERMAID_VERSION).min.js
+MERMAID_URL := https://cdn.jsdelivr.net/npm/mermaid@$(MERMAID_VERSION)/dist/mermaid.min.js
+
+$(MERMAID): | $(VENV)/.installed-docs
+	@folder=$$(mktemp -d) || exit; \
+	(cd "$$folder" && npm pack --silent --fetch-retries 0 mermaid@$(MERMAID_VERSION) && tar xzf mermaid-*.tgz package/dist/mermaid.min.js) >/dev/null 2>&1 \
+		&& mv "$$folder/package/dist/mermaid.min.js" $@ \
+		|| echo "Mermaid could not be fetched (no npm, or no network): the site's diagrams will load it from $(MERMAID_URL)" >&2; \
+	rm -rf "$$folder"
+
+docs: $(VENV)/.installed-docs reference $(MERMAID) ## build the manual into a site with search, in build/docs; fails on a broken link
+	@rm -rf build/docs
+	@$(BIN)/python -m docs.site.build build/docs "$$(test -e $(MERMAID) && echo $(MERMAID) || echo $(MERMAID_URL))"
 
 record-release: $(VENV)/.installed-test ## record in tests/released what a released commit offers, and its data: CHECKOUT=folder (this one)
 	@$(BIN)/python -m tests.released.record '$(or $(CHECKOUT),.)'

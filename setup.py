@@ -17,6 +17,7 @@ STABLE_ABI = "cp311"
 """One wheel serves this version of CPython and all later ones."""
 PARTS = "proto/penstock/protocol"
 """Has what the compiled modules have in common."""
+HEADERS = [f"{PARTS}/compiled_abi.h", f"{PARTS}/compiled_parts.h"]
 PACKAGE = Path(__file__).resolve().parent / "penstock"
 
 
@@ -55,7 +56,7 @@ pure = (
     or sysconfig.get_config_var("Py_GIL_DISABLED") == 1  # has no stable ABI
 )
 compiled = [
-    Extension(name, [source], [PARTS], depends=[f"{PARTS}/compiled_parts.h"], py_limited_api=True, optional=True)
+    Extension(name, [source], [PARTS], depends=HEADERS, py_limited_api=True, optional=True)
     for name, source in {
         "penstock.protocol.compiled_records": "proto/penstock/protocol/compiled_records.c",
         "penstock.protocol.compiled_record_set": "proto/penstock/protocol/compiled_record_set.c",

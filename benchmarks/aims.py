@@ -1,7 +1,7 @@
 """The performance goals of Penstock, as data, and whether given results reach them. Pure.
 
 Each part of a goal is one Part: a figure of Penstock, or its ratio to another figure of the same repeat. The median
-over all repeats is compared with a bound. docs/performance-results.md shows the table.
+over all repeats is compared with a bound. `python -m benchmarks report` shows the table.
 """
 
 from dataclasses import dataclass, replace

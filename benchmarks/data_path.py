@@ -26,12 +26,11 @@ from benchmarks.drive import tune_process
 from benchmarks.wired_nodes import TOPIC, WiredNode, image_of, leader_of, start, wires
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.network.unanswered import Unanswered
+from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.node.services.locate import Locator
-from penstock.node.services.produce_wire import read_request
-from penstock.node.services.producer_service import ProduceStream
-from penstock.node.settings.config import Limits
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.records.producer_service import ProduceStreamHandler, read_request
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.v1 import common_pb2, record_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -79,9 +78,9 @@ class Client:
         self._load = load
         self._due: list[int] = []
         self._changed = asyncio.Event()
-        locator, limits = Locator(node.node_id, view, node.replicas, lambda: True), Limits()
-        unanswered, meter = Unanswered(limits.produce_stream_bytes), UNLIMITED.meter("", "")
-        stream = ProduceStream(server, locator, unanswered, limits, meter)
+        locator, limits = PartitionLocator(node.node_id, view, node.replicas, lambda: True), NodeLimits()
+        unanswered, meter = InFlightLimit(limits.produce_stream_bytes), UNLIMITED.meter("", "")
+        stream = ProduceStreamHandler(server, locator, unanswered, limits, meter)
         self._tasks = [asyncio.create_task(part) for part in (stream.run(), self._write(), self._read())]
 
     def send(self, partition: int) -> None:

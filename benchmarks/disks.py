@@ -5,7 +5,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 MEMORY_FILESYSTEMS = {"tmpfs", "ramfs", "devtmpfs"}
 SYNCS = 200
@@ -44,9 +44,9 @@ def check_disk(folder: Path) -> str:
     return kind
 
 
-def sync_latency(folder: Path, count: int = SYNCS) -> Histogram:
+def sync_latency(folder: Path, count: int = SYNCS) -> LatencyHistogram:
     """Measure `count` appends of 4 KiB to a temporary file, each followed by fsync."""
-    histogram, block = Histogram(), os.urandom(SYNC_BYTES)
+    histogram, block = LatencyHistogram(), os.urandom(SYNC_BYTES)
     with tempfile.NamedTemporaryFile(dir=folder, buffering=0) as file:
         for _ in range(count):
             began = time.perf_counter()

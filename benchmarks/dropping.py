@@ -23,7 +23,7 @@ from pathlib import Path
 from benchmarks.aging_nodes import disk_bytes
 from benchmarks.procfs import PROC, usage
 from penstock.client import Admin, BufferFullError, Producer
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -165,9 +165,11 @@ async def _fill(bootstrap: str, records: int, keys: int) -> None:
                 await producer.wait_for_room()
 
 
-async def _open_loop(bootstrap: str, rate: int, seconds: float, samples: Samples | None) -> tuple[Histogram, float]:
+async def _open_loop(
+    bootstrap: str, rate: int, seconds: float, samples: Samples | None
+) -> tuple[LatencyHistogram, float]:
     """Measure single records at a steady rate. With `samples`: until a compaction has begun and ended."""
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     loop = asyncio.get_running_loop()
     waiting: set[asyncio.Task[None]] = set()
     seen, ended = False, 0.0

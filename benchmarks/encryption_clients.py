@@ -8,10 +8,9 @@ from typing import NamedTuple
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 from penstock.client import TopicPartition as Partition
-from penstock.client.bench.payload import make_values
-from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.read import TopicReader
-from penstock.client.bench.send import Sender
+from penstock.client.bench.consumers import ThroughputConsumer
+from penstock.client.bench.producers import LoadGenerator
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan, make_values
 
 PARTITIONS = 6
 STALLED_S = 60.0
@@ -51,9 +50,9 @@ class Client(NamedTuple):
 
 
 async def _produce(servers: Servers, topic: Topic) -> float:
-    phase = Phase(records=topic.records)
-    plan = Plan(topic.name, PARTITIONS, topic.record_bytes, phase)
-    async with Sender(servers.grpc, plan, asyncio.Event()) as sender:
+    phase = BenchmarkPhase(records=topic.records)
+    plan = BenchmarkPlan(topic.name, PARTITIONS, topic.record_bytes, phase)
+    async with LoadGenerator(servers.grpc, plan, asyncio.Event()) as sender:
         tally = await sender.run(phase)
     if tally.done != topic.records:
         raise RuntimeError(f"{tally.done} of {topic.records} records were acknowledged")
@@ -62,7 +61,9 @@ async def _produce(servers: Servers, topic: Topic) -> float:
 
 async def _consume(servers: Servers, topic: Topic) -> float:
     partitions = [Partition(topic.name, partition) for partition in range(PARTITIONS)]
-    return (await TopicReader(servers.grpc, partitions, "batches", STALLED_S).read(records=topic.records)).seconds
+    return (
+        await ThroughputConsumer(servers.grpc, partitions, "batches", STALLED_S).read(records=topic.records)
+    ).seconds
 
 
 async def _kafka_produce(servers: Servers, topic: Topic) -> float:

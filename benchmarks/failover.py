@@ -23,10 +23,10 @@ from benchmarks.cluster import new_cluster
 from benchmarks.failover_phases import SLOW_S, Try, moments_in, usual_phases
 from benchmarks.pace import SHORTEST_SLEEP_S
 from penstock.client import Admin, ClusterDescription, Delivery, PenstockError, Producer
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.local.cluster import DevCluster
-from penstock.client.network.catalog import NO_LEADER, Leadership
-from penstock.client.network.metadata import Metadata
+from penstock.client.network.catalog import NO_LEADER, LeaderAndEpoch
+from penstock.client.network.metadata import MetadataUpdater
 
 TOPIC = "orders"
 PATIENCE_S = 60.0
@@ -49,13 +49,13 @@ class Load:
     """When a record that was sent after the kill was acknowledged first, by partition."""
     known: dict[int, float] = field(default_factory=dict)
     """When the producer knew another leader first, by partition."""
-    former: tuple[Leadership, ...] = ()
+    former: tuple[LeaderAndEpoch, ...] = ()
     """The leaders before the kill."""
     news: asyncio.Event = field(default_factory=asyncio.Event)
-    calm: Histogram = field(default_factory=Histogram)
-    disturbed: Histogram = field(default_factory=Histogram)
+    calm: LatencyHistogram = field(default_factory=LatencyHistogram)
+    disturbed: LatencyHistogram = field(default_factory=LatencyHistogram)
     """From sending to the acknowledgement, for QUIET_S before each kill, and until QUIET_S after the failover."""
-    histogram: Histogram | None = None
+    histogram: LatencyHistogram | None = None
     """The one for the records that are sent now. None: the killed node is coming back."""
     failures: list[BaseException] = field(default_factory=list)
 
@@ -86,7 +86,7 @@ class Load:
         self.producer.send_nowait(TOPIC, self.value, partition=partition, on_delivery=settled)
 
     @property
-    def metadata(self) -> Metadata:
+    def metadata(self) -> MetadataUpdater:
         """What the producer knows about the cluster."""
         return self.producer._session.metadata  # noqa: SLF001  nobody else knows when it learned of a leader
 
@@ -103,7 +103,7 @@ class Load:
             if leadership.leader_epoch > former.leader_epoch and leadership.leader != NO_LEADER:
                 self.known.setdefault(partition, time.time())
 
-    def _leaders(self) -> tuple[Leadership, ...]:
+    def _leaders(self) -> tuple[LeaderAndEpoch, ...]:
         return self.metadata.catalog.topics[TOPIC].partitions
 
     async def written_to(self, partitions: set[int]) -> None:

@@ -16,10 +16,9 @@ from pathlib import Path
 
 from benchmarks.cluster import new_cluster
 from penstock.client import Admin
-from penstock.client.bench.crew import Workers
-from penstock.client.bench.histogram import Histogram
-from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.send import Sender
+from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.producers import LoadGenerator, SubprocessProducerPool
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.producer.options import ProducerOptions
 
 QUIET, HEAVY = "quiet", "heavy"
@@ -35,26 +34,28 @@ class Trial:
     def __init__(self, arguments: argparse.Namespace, servers: str) -> None:
         self._arguments = arguments
         self._servers = servers
-        phase = Phase(seconds=arguments.seconds)
-        self._quiet = Plan(QUIET, 1, 100, phase, rate=arguments.rate, options={"linger_ms": 0})
+        phase = BenchmarkPhase(seconds=arguments.seconds)
+        self._quiet = BenchmarkPlan(QUIET, 1, 100, phase, rate=arguments.rate, options={"linger_ms": 0})
         named: ProducerOptions = {"client_id": HEAVY}
-        self._heavy = Plan(
+        self._heavy = BenchmarkPlan(
             HEAVY, HEAVY_PARTITIONS, arguments.record_bytes, phase, options=named, producers=arguments.heavy
         )
-        self.alone, self.beside = Histogram(), Histogram()
+        self.alone, self.beside = LatencyHistogram(), LatencyHistogram()
         self.heavy_bytes_s: list[float] = []
 
     async def run(self) -> None:
         """Measure all rounds."""
-        async with Sender(self._servers, self._quiet, asyncio.Event()) as sender:
-            await sender.run(Phase(seconds=2))
+        async with LoadGenerator(self._servers, self._quiet, asyncio.Event()) as sender:
+            await sender.run(BenchmarkPhase(seconds=2))
             for _ in range(self._arguments.rounds):
                 self.alone.merge((await sender.run(self._quiet.phase)).latency)
                 self.beside.merge(await self._beside(sender))
 
-    async def _beside(self, sender: Sender) -> Histogram:
+    async def _beside(self, sender: LoadGenerator) -> LatencyHistogram:
         seconds = HEAD_START_S + self._arguments.seconds
-        async with Workers(self._servers, replace(self._heavy, phase=Phase(seconds=seconds + 60))) as crew:
+        async with SubprocessProducerPool(
+            self._servers, replace(self._heavy, phase=BenchmarkPhase(seconds=seconds + 60))
+        ) as crew:
             await crew.warm_up()
             load = asyncio.create_task(crew.measure())
             await asyncio.sleep(HEAD_START_S)

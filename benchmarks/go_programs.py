@@ -15,7 +15,7 @@ from typing import Any
 
 from benchmarks.result import Load
 from benchmarks.system import UnavailableError
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 GO_VERSION = "1.26"
 """The oldest version that the programs' go.mod accept."""
@@ -73,7 +73,7 @@ def go(arguments: Sequence[str], folder: Path, built: Path, what: str) -> None:
 def load_of(printed: str) -> Load:
     """Read what a program has printed. Its latencies are exact microseconds, which become buckets."""
     content = json.loads(printed)
-    return Load.from_json({**content, "latency": Histogram(map(tuple, content["latency"])).to_json()})
+    return Load.from_json({**content, "latency": LatencyHistogram(map(tuple, content["latency"])).to_json()})
 
 
 def run(program: Path, arguments: Sequence[str], workload: dict[str, Any]) -> str:

@@ -20,7 +20,7 @@ from typing import Any
 import grpc
 
 from benchmarks.procfs import usage
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -202,9 +202,9 @@ async def new_member(cluster: Cluster, group_id: str, topic: str, member_id: str
     return Member(services.GroupServiceStub(cluster.channel(node_id)).Join(), [topic], group_id, member_id)
 
 
-async def _open_loop(commit: Sequence[Callable[[], Any]], rate: float, seconds: float) -> tuple[Histogram, int]:
+async def _open_loop(commit: Sequence[Callable[[], Any]], rate: float, seconds: float) -> tuple[LatencyHistogram, int]:
     """Commit for each group in turn at a steady rate, without waiting for answers. Also returns how many failed."""
-    histogram, refused = Histogram(), 0
+    histogram, refused = LatencyHistogram(), 0
     loop = asyncio.get_running_loop()
     waiting: set[asyncio.Task[None]] = set()
 

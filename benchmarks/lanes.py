@@ -10,7 +10,7 @@ from collections.abc import Callable
 from benchmarks.pace import Stopwatch
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 
 class Lanes:
@@ -22,7 +22,7 @@ class Lanes:
         self._left = workload.warm_records + workload.records
         self._unsettled = self._left
         self._sent_s = [0.0] * workload.partitions
-        self._histogram = Histogram()
+        self._histogram = LatencyHistogram()
         self._watch = Stopwatch()
         self._error: BaseException | None = None
         self._finished = asyncio.Event()

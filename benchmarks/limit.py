@@ -19,7 +19,7 @@ from benchmarks.registry import MODULES, prepare_client, system
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 
 def run(name: str, workload: Workload, path: Path | None = None) -> Load:
@@ -48,7 +48,7 @@ def client(servers: System, workload: Workload, *options: str) -> str:
 
 def summary(name: str, workload: Workload, load: Load) -> dict[str, str | float]:
     """Return the most important figures."""
-    histogram = Histogram(load.latency)
+    histogram = LatencyHistogram(load.latency)
     figures: dict[str, str | float] = {
         "system": name,
         "workload": workload.name,

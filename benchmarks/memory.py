@@ -15,9 +15,9 @@ from pathlib import Path
 from benchmarks.cluster import new_cluster
 from benchmarks.procfs import usage
 from penstock.client import Admin
-from penstock.client.bench.crew import Workers
-from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.tally import Tally
+from penstock.client.bench.producers import SubprocessProducerPool
+from penstock.client.bench.report import BenchmarkCounters
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 from penstock.client.producer.options import ProducerOptions
 
@@ -60,15 +60,15 @@ async def stall(cluster: DevCluster, seconds: float) -> None:
                 cluster.signal(node_id, signal.SIGCONT)
 
 
-async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> Tally:
+async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> BenchmarkCounters:
     """Run the load and print the peaks."""
     async with Admin(cluster.bootstrap) as admin:
         await admin.create_topic(TOPIC, PARTITIONS)
     peaks = Peaks(cluster)
     options: ProducerOptions = {"batch_bytes": arguments.batch_bytes}
-    phase = Phase(seconds=arguments.seconds)
-    plan = Plan(TOPIC, PARTITIONS, RECORD_BYTES, phase, options=options, producers=arguments.producers)
-    async with Workers(cluster.bootstrap, plan) as crew:
+    phase = BenchmarkPhase(seconds=arguments.seconds)
+    plan = BenchmarkPlan(TOPIC, PARTITIONS, RECORD_BYTES, phase, options=options, producers=arguments.producers)
+    async with SubprocessProducerPool(cluster.bootstrap, plan) as crew:
         await crew.warm_up()
         beside = [asyncio.create_task(work) for work in (peaks.watch(), stall(cluster, arguments.stall))]
         tally = (await crew.measure()).tally

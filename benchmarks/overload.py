@@ -20,8 +20,8 @@ from benchmarks.kafka_flood import RECORD_BYTES, Flooded, flood
 from benchmarks.memory import Peaks
 from benchmarks.procfs import usage
 from penstock.client import Admin
-from penstock.client.bench.crew import Workers
-from penstock.client.bench.plan import Phase, Plan
+from penstock.client.bench.producers import SubprocessProducerPool
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 
 HEAVY, SMALL = "heavy", "small"
@@ -63,12 +63,14 @@ async def load(
     cluster: DevCluster, producers: int, seconds: float, buffer_bytes: int = BUFFER_BYTES
 ) -> tuple[Flooded, dict[str, float]]:
     """Return what the heavy producers have written, and the latency of the small one."""
-    phase = Phase(seconds=seconds)
+    phase = BenchmarkPhase(seconds=seconds)
     if cluster.plan.nodes[0].kafka_port:
         ready = await flood(cluster.bootstrap, HEAVY, producers, seconds, buffer_bytes)
         return await asyncio.gather(ready.measure(), small_producer(cluster.bootstrap, seconds))
-    heavy = Plan(HEAVY, PARTITIONS, RECORD_BYTES, phase, options={"buffer_bytes": buffer_bytes}, producers=producers)
-    async with Workers(cluster.bootstrap, heavy) as crew:
+    heavy = BenchmarkPlan(
+        HEAVY, PARTITIONS, RECORD_BYTES, phase, options={"buffer_bytes": buffer_bytes}, producers=producers
+    )
+    async with SubprocessProducerPool(cluster.bootstrap, heavy) as crew:
         await crew.warm_up()
         measured, latency = await asyncio.gather(crew.measure(), small_producer(cluster.bootstrap, seconds))
     tally = measured.tally

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from benchmarks.procfs import servers_cpu_s
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 SHORTEST_SLEEP_S = 0.001
 """uvloop's timers have a resolution of 1 ms; a shorter sleep busy-waits."""
@@ -51,7 +51,7 @@ class Stopwatch:
         self.cpu_s = cpu_seconds() - self._cpu_s
         self.server_cpu_s = servers_cpu_s() - self._server_cpu_s
 
-    def load(self, workload: Workload, records: int, histogram: Histogram | None = None) -> Load:
+    def load(self, workload: Workload, records: int, histogram: LatencyHistogram | None = None) -> Load:
         """Return what was measured between start and stop."""
         latency = histogram.to_json() if histogram is not None else []
         return Load(records, records * workload.record_bytes, self.seconds, latency, self.cpu_s, self.server_cpu_s)
@@ -65,7 +65,7 @@ class Pace:
 
     def __init__(self, workload: Workload, clock: Callable[[], float] = time.perf_counter) -> None:
         self.workload = workload
-        self.histogram = Histogram()
+        self.histogram = LatencyHistogram()
         self.first_counted = round(workload.rate * workload.warm_seconds)
         self.total = self.first_counted + round(workload.rate * workload.seconds)
         self.settled = 0

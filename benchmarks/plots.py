@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from benchmarks.plan import can
 from benchmarks.summary import CEILING, LATENCY_KINDS, PRODUCT, Spread, Summary
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -215,7 +215,7 @@ def _latency(summary: Summary) -> "Figure | None":
     return figure
 
 
-def _curve(axes: "Axes", system: str, histogram: Histogram) -> None:
+def _curve(axes: "Axes", system: str, histogram: LatencyHistogram) -> None:
     # A percentile above which there is less than one record is just the maximum.
     shown = [percent for percent in PERCENTILES if histogram.count * (100 - percent) >= 100]
     axes.plot(

@@ -6,16 +6,16 @@ Start it with `.venv/bin/python -m benchmarks.record_schemas`.
 import time
 from statistics import median
 
-from penstock.node.services.admission import admit, admit_kafka
+from penstock.node.requests.validation import admit, admit_kafka
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
 from penstock.raft.metadata.image import TopicInfo
-from penstock.raft.metadata.schema_image import SchemaInfo, SchemaPlace, SchemaRegistry
+from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectAndVersion
 from penstock.raft.metadata.topic_config import TopicConfig
 
 ROUNDS = 400
-SCHEMAS = SchemaRegistry(schemas={7: SchemaInfo(7, 1, b"", b"", b"", places=(SchemaPlace("t-value", 1),))})
+SCHEMAS = SchemaRegistryImage(schemas={7: SchemaInfo(7, 1, b"", b"", b"", places=(SubjectAndVersion("t-value", 1),))})
 TOPICS = {
     "without": TopicInfo(b"t" * 16, "t", TopicConfig(), ()),
     "with": TopicInfo(b"t" * 16, "t", TopicConfig(value_schema_validation=True), ()),

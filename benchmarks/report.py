@@ -31,10 +31,14 @@ def write_folder(summary: Summary, folder: Path, soak: dict[str, Any] | None = N
 
 
 def markdown(summary: Summary, folder: str, drawn: list[Path], soak: dict[str, Any] | None = None) -> str:
-    """Return the whole report as Markdown. `folder`: where the plots are, relative to the document."""
+    """Return the report as Markdown. `folder`: where the plots are, relative to the document.
+
+    The tables of ratios and aims are left out: they follow from the figures.
+    """
     lines = ["Machine and software:", "", *(f"- {line}" for line in machine_lines(summary))]
     lines += ["", *(f"![{plots.CAPTIONS[file.stem]}]({folder}/{file.name})\n" for file in drawn)]
-    return "\n".join(lines) + "\n" + "\n\n".join(table.markdown() for table in tables(summary, soak))
+    shown = [table for table in tables(summary, soak) if not table.title.startswith(("Ratio to ", "Aims"))]
+    return "\n".join(lines) + "\n" + "\n\n".join(table.markdown() for table in shown)
 
 
 def write_into(document: Path, summary: Summary, soak: dict[str, Any] | None = None) -> list[Path]:

@@ -14,7 +14,7 @@ class Load:
     """Size of the records' values."""
     seconds: float
     latency: list[tuple[int, int]] = field(default_factory=list)
-    """Histogram.to_json(): upper bound of each bucket in microseconds, and count. Empty if the kind measures none."""
+    """LatencyHistogram.to_json(): upper bound of each bucket in µs, and count. Empty if the kind measures none."""
     client_cpu_s: float = 0.0
     """User and system time of the client process in the measured time."""
     server_cpu_s: float | None = None

@@ -28,8 +28,8 @@ from benchmarks.cluster import new_cluster
 from benchmarks.groups import OWN_CHANNEL, Cluster, all_assigned, beats, end, new_member
 from benchmarks.procfs import Usage, usages
 from penstock.client import Admin, PartitionDescription
-from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.send import Sender
+from penstock.client.bench.producers import LoadGenerator
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 from penstock.v1 import cluster_service_pb2, cluster_service_pb2_grpc
 
@@ -151,9 +151,9 @@ async def _stop_and_kill(nodes: Nodes, admin: Admin) -> None:
 
 
 async def _load(nodes: Nodes, seconds: float) -> None:
-    plan = Plan("topic-0", PARTITIONS_PER_TOPIC, 100, Phase(seconds=seconds), rate=LOAD)
-    async with Sender(nodes.cluster.bootstrap, plan, asyncio.Event()) as sender:
-        await sender.run(Phase(seconds=1))
+    plan = BenchmarkPlan("topic-0", PARTITIONS_PER_TOPIC, 100, BenchmarkPhase(seconds=seconds), rate=LOAD)
+    async with LoadGenerator(nodes.cluster.bootstrap, plan, asyncio.Event()) as sender:
+        await sender.run(BenchmarkPhase(seconds=1))
         tally, used = await asyncio.gather(sender.run(plan.phase), nodes.during(seconds))
     rate = tally.done / (tally.last_ns - tally.first_ns) * 1e9
     percentiles = f"p50 {tally.latency.percentile(50):.0f} ms, p99 {tally.latency.percentile(99):.0f} ms"
@@ -190,9 +190,9 @@ async def size(nodes: Nodes, scale: Scale, seconds: float) -> None:
     """See the module."""
     async with Admin(nodes.cluster.bootstrap) as admin:
         await admin.create_topic("topic-0", PARTITIONS_PER_TOPIC)
-        phase = Phase(records=scale.topic_bytes // RECORD_BYTES)
-        plan = Plan("topic-0", PARTITIONS_PER_TOPIC, RECORD_BYTES, phase, options={"batch_bytes": 1 << 20})
-        async with Sender(nodes.cluster.bootstrap, plan, asyncio.Event()) as sender:
+        phase = BenchmarkPhase(records=scale.topic_bytes // RECORD_BYTES)
+        plan = BenchmarkPlan("topic-0", PARTITIONS_PER_TOPIC, RECORD_BYTES, phase, options={"batch_bytes": 1 << 20})
+        async with LoadGenerator(nodes.cluster.bootstrap, plan, asyncio.Event()) as sender:
             show(f"write {scale.topic_bytes / 1e9:g} GB", await nodes.cost(sender.run(phase)))
         await asyncio.sleep(SETTLE_S)
         show("at rest", await nodes.during(seconds))

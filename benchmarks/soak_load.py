@@ -16,7 +16,7 @@ from time import perf_counter
 from typing import Literal
 
 from penstock.client import Admin, BufferFullError, Consumer, Delivery, Position, Producer
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from penstock.protocol.errors import PenstockError
 
 TURN_S = 0.01
@@ -82,12 +82,12 @@ class Counts:
     visit_reads: int = 0
     errors: Counter[str] = field(default_factory=Counter)
     """Failed records and restarted clients, by the error's name."""
-    latency: Histogram = field(default_factory=Histogram)
+    latency: LatencyHistogram = field(default_factory=LatencyHistogram)
     """Time from due to acknowledged, since the last call of `take_latency`."""
 
-    def take_latency(self) -> Histogram:
+    def take_latency(self) -> LatencyHistogram:
         """Return the latencies and reset them."""
-        taken, self.latency = self.latency, Histogram()
+        taken, self.latency = self.latency, LatencyHistogram()
         return taken
 
 

@@ -11,7 +11,7 @@ from statistics import median
 from benchmarks.archive import Results, Run
 from benchmarks.result import Load
 from benchmarks.workloads import ROUNDS, Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 CEILING = "limit"
 PRODUCT = "penstock"
@@ -70,7 +70,7 @@ def _cpu_for_each(load: Load) -> dict[str, float]:
 
 
 def _latency(load: Load) -> dict[str, float]:
-    histogram = Histogram(load.latency)
+    histogram = LatencyHistogram(load.latency)
     if not histogram.count:
         return {}
     percentiles = {name: histogram.percentile(percent) for name, percent in PERCENTS.items()}
@@ -116,10 +116,10 @@ class Summary:
         repeats = self._runs.get((system, workload), {})
         return {repeat: found[name] for repeat, found in repeats.items() if name in found}
 
-    def histogram(self, system: str, workload: str) -> Histogram:
+    def histogram(self, system: str, workload: str) -> LatencyHistogram:
         """Return the latencies of all repeats together."""
-        whole = Histogram()
+        whole = LatencyHistogram()
         for run in self.results.runs:
             if (run.system, run.workload) == (system, workload) and run.load is not None:
-                whole.merge(Histogram(run.load.latency))
+                whole.merge(LatencyHistogram(run.load.latency))
         return whole

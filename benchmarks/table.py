@@ -75,19 +75,29 @@ def _grid(systems: Sequence[str], lines: Iterable[Line], get: Get) -> list[list[
     return [row for row in rows if any(text != NOTHING for text in row[1:])]
 
 
+def _by_system(summary: Summary, workload: str, figures: Sequence[str]) -> list[list[str]]:
+    """Return a row for each system that has run the workload, with a column for each figure."""
+    rows = [
+        [workload, system, *(cell(summary.value(system, workload, figure)) for figure in figures)]
+        for system in summary.systems
+    ]
+    return [row for row in rows if any(text != NOTHING for text in row[2:])]
+
+
 def _plain(summary: Summary) -> list[Table]:
     rates = summary.workloads(*RATES)
     paced = summary.workloads(*LATENCY_KINDS)
     header = ["workload", *summary.systems]
     records = [(w.name, w.name, "records_s") for w in rates]
     volume = [(w.name, w.name, "mb_s") for w in rates if w.record_bytes >= 1024]
-    latency = [(f"{w.name} {figure.removesuffix('_ms')}", w.name, figure) for w in paced for figure in _LATENCIES]
+    latency = [row for w in paced for row in _by_system(summary, w.name, _LATENCIES)]
+    percentiles = [figure.removesuffix("_ms") for figure in _LATENCIES]
     grid = summary.systems
     commits = "For commits-*: commits a second." if summary.workloads("commits") else ""
     return [
         Table("Records a second", commits, header, _grid(grid, records, summary.value)),
         Table("Megabytes of values a second", "", header, _grid(grid, volume, summary.value)),
-        Table("Latency in milliseconds", "", header, _grid(grid, latency, summary.value)),
+        Table("Latency in milliseconds", "", ["workload", "system", *percentiles], latency),
     ]
 
 
@@ -110,17 +120,16 @@ def _ratios(summary: Summary, reference: str, name: str) -> Table:
 
 def _costs(summary: Summary) -> Table:
     """Return the table of CPU and memory use."""
-    lines = []
+    rows = []
     for workload in summary.workloads():
-        figure = "server_cpu_s" if workload.rate else "cpu_us"
-        unit = "CPU s" if workload.rate else "µs CPU/record"
-        name = workload.name
-        lines += [(f"{name}: {unit}", name, figure), (f"{name}: own MB", name, "anon_mb")]
+        figure, unit = ("server_cpu_s", "s") if workload.rate else ("cpu_us", "µs")
+        for name, system, cpu, memory in _by_system(summary, workload.name, (figure, "anon_mb")):
+            rows.append([name, system, cpu if cpu == NOTHING else f"{cpu} {unit}", memory])
     note = (
-        "All servers together. µs CPU/record: in the measured time. CPU s: during the client's whole call, warm-up "
-        "included. Own MB: resident memory that no file backs, at the end of the call."
+        "All servers together. CPU is in µs per record during the measured time; at a fixed rate, in seconds during "
+        "the client's whole run, warm-up included. Own MB: resident memory that no file backs, at the end of the run."
     )
-    return Table("What it takes", note, ["workload", *summary.systems], _grid(summary.systems, lines, summary.value))
+    return Table("What it takes", note, ["workload", "system", "CPU", "own MB"], rows)
 
 
 def aims(judged: Sequence[Judgement]) -> Table:

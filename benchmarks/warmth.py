@@ -8,7 +8,7 @@ histogram of its latencies.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 LEAST_S = 45.0
 """A JVM with less load is not warm, however steady its latency looks."""
@@ -30,7 +30,7 @@ class WarmUp:
     """False: the latency still changed at MOST_S."""
 
 
-def ended(seconds: float, rounds: Sequence[Histogram]) -> WarmUp | None:
+def ended(seconds: float, rounds: Sequence[LatencyHistogram]) -> WarmUp | None:
     """Return the result of a warm-up after so many seconds, or None if it needs another round."""
     steady = is_steady(rounds)
     if seconds >= MOST_S or (steady and seconds >= LEAST_S):
@@ -38,7 +38,7 @@ def ended(seconds: float, rounds: Sequence[Histogram]) -> WarmUp | None:
     return None
 
 
-def is_steady(rounds: Sequence[Histogram]) -> bool:
+def is_steady(rounds: Sequence[LatencyHistogram]) -> bool:
     """Whether the last COMPARED_ROUNDS have about the same latencies as those before them."""
     if len(rounds) < 2 * COMPARED_ROUNDS:
         return False
@@ -49,8 +49,8 @@ def is_steady(rounds: Sequence[Histogram]) -> bool:
     )
 
 
-def _merged(rounds: Sequence[Histogram]) -> Histogram:
-    whole = Histogram()
+def _merged(rounds: Sequence[LatencyHistogram]) -> LatencyHistogram:
+    whole = LatencyHistogram()
     for histogram in rounds:
         whole.merge(histogram)
     return whole

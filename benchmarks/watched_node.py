@@ -50,7 +50,7 @@ class _Stopwatch:
             os.write(sys.stderr.fileno(), f"{MARK}{json.dumps(step)}\n".encode())
 
 
-class WatchedLoop(event_loop.NodeLoop):
+class WatchedLoop(event_loop.NodeEventLoop):
     """See the module."""
 
     def __init__(self) -> None:
@@ -76,5 +76,5 @@ def steps_in(log: str) -> list[Step]:
 
 
 if __name__ == "__main__":
-    event_loop.NodeLoop = WatchedLoop  # type: ignore[misc]  # `start` imports it when it is called
+    event_loop.NodeEventLoop = WatchedLoop  # type: ignore[misc]  # `start` imports it when it is called
     main.main()

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from penstock.node.partitions.replicas import Replicas, ReplicationDependencies, ReplicationOptions
+from penstock.node.partitions.replicas import ReplicaManager, ReplicaManagerDependencies, ReplicationOptions
 from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
 from penstock.node.process.clock import monotonic_ms
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
@@ -60,7 +60,7 @@ def wires(parse_request: Callable[[bytes], Any], parse_response: Callable[[bytes
 class Channel:
     """Reaches the replication service of a node."""
 
-    def __init__(self, replicas: Replicas) -> None:
+    def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -87,7 +87,7 @@ class WiredNode:
         committer = Committer(store)
         committer.commit([RecordStart(bytes(16))])
         self.node_id = node_id
-        self.replicas: Replicas
+        self.replicas: ReplicaManager
         self.commits = 0
 
         def hop(outcomes: Sequence[Outcome]) -> None:
@@ -98,7 +98,7 @@ class WiredNode:
         self._writer.start()
         channel: Any = lambda leader: Channel(nodes[leader].replicas)  # noqa: E731
         unused: Any = None
-        dependencies = ReplicationDependencies(
+        dependencies = ReplicaManagerDependencies(
             monotonic_ms,
             random.Random(node_id),  # noqa: S311 - jitter
             channel,
@@ -108,7 +108,7 @@ class WiredNode:
             _fail,
         )
         options = ReplicationOptions(replica_lag_max_ms=LAG_MAX_MS)
-        self.replicas = Replicas(("c", node_id), store, self._writer.submit, options, dependencies)
+        self.replicas = ReplicaManager(("c", node_id), store, self._writer.submit, options, dependencies)
 
     def _committed(self, outcomes: Sequence[Outcome]) -> None:
         self.commits += 1

@@ -3,6 +3,8 @@
 import sys
 from importlib.util import find_spec
 
+from penstock._extras import install_command
+
 NEEDED = ("jinja2", "matplotlib", "requests", "toxiproxy")
 
 
@@ -12,7 +14,7 @@ def main() -> None:
     if missing:
         sys.exit(
             f"penstock-chaos: the chaos suite's dependencies are not installed ({', '.join(missing)}):"
-            " pip install 'penstock[node,chaos]'"
+            f" {install_command('node,chaos')}"
         )
     from penstock.chaos import cli  # noqa: PLC0415  only now is everything there
 

@@ -28,9 +28,11 @@ from penstock.chaos.run import INVALID, RUN, UNKNOWN, VALID, VERDICT, Document, 
 from penstock.chaos.scenario import SCENARIOS, Scenario
 from penstock.chaos.status import summary
 from penstock.chaos.toxiproxy_api import ToxiproxyError
+from penstock.protocol.text_files import FileError, read_text
 
 EXIT = {VALID: 0, INVALID: 1, UNKNOWN: 3}
 DEFAULT_OUT = Path("chaos-runs")
+MAX_JSON_BYTES = 256 << 20
 _ENDED_BY_USER = 130
 
 app = typer.Typer(
@@ -198,7 +200,7 @@ def _schedule(path: Path | None) -> plans.Plan | None:
         return None
     try:
         return plans.from_json(_read(path)["schedule"])
-    except (KeyError, plans.PlanError) as error:
+    except (KeyError, TypeError, plans.PlanError) as error:
         raise typer.BadParameter(f"{path} has no schedule of faults: {error}") from error
 
 
@@ -212,8 +214,11 @@ def _folder(out: Path, scenario: Scenario, seed: int) -> Path:
 def _done(results: Path | None) -> dict[tuple[str, int], str]:
     if results is None or not results.exists():
         return {}
-    rows = [json.loads(line) for line in results.read_text().splitlines() if line.strip()]
-    return {(row["scenario"], row["seed"]): row["verdict"] for row in rows}
+    try:
+        rows = [json.loads(line) for line in _text(results).splitlines() if line.strip()]
+        return {(row["scenario"], row["seed"]): row["verdict"] for row in rows}
+    except (json.JSONDecodeError, KeyError, TypeError) as error:
+        raise typer.BadParameter(f"{results} has a line that is not the result of a run: {error}") from error
 
 
 def _note(results: Path | None, scenario: Scenario, seed: int, document: Document, folder: Path) -> None:
@@ -241,10 +246,17 @@ def _existing(folder: Path) -> Path:
 
 def _read(path: Path) -> Document:
     try:
-        found: dict[str, Any] = json.loads(path.read_text())
-    except (OSError, ValueError) as error:
+        found: dict[str, Any] = json.loads(_text(path))
+    except ValueError as error:
         raise typer.BadParameter(f"{path} cannot be read: {error}") from error
     return found
+
+
+def _text(path: Path) -> str:
+    try:
+        return read_text(path, MAX_JSON_BYTES)
+    except FileError as error:
+        raise typer.BadParameter(str(error)) from error
 
 
 def main() -> None:

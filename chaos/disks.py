@@ -7,6 +7,7 @@ them in a thread, and only one at a time for each node.
 import os
 import random
 import shutil
+import sys
 from collections.abc import Collection
 from enum import StrEnum
 from pathlib import Path
@@ -246,6 +247,8 @@ class Disks:
 
 def missing(kind: DiskKind, folder: Path) -> str | None:
     """Return why disks of this kind are not possible below a folder, or None. Tries it with a tiny one."""
+    if kind is not DiskKind.PLAIN and sys.platform != "linux":
+        return f"{kind} disks need Linux"
     try:
         with Disks(folder / "trial", kind, TRIAL_BYTES) as trial:
             trial.prepare([0])

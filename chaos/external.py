@@ -9,13 +9,13 @@ import asyncio
 import os
 import signal
 import tempfile
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from penstock.chaos.cluster import Action, ClusterError
+from penstock.protocol.text_files import FileError, read_toml
 
 DEFAULT_COMMAND_TIMEOUT_S = 60.0
 OUTPUT_CHARS = 500
@@ -72,11 +72,9 @@ _KEYS: dict[str, dict[str, tuple[type, ...]]] = {
 def load(path: Path) -> ClusterFile:
     """Read a cluster file. Raises ClusterError with the file and the key."""
     try:
-        table = tomllib.loads(path.read_text())
-    except OSError as error:
-        raise ClusterError(f"{path}: cannot be read: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ClusterError(f"{path}: is not valid TOML: {error}") from error
+        table = read_toml(path)
+    except FileError as error:
+        raise ClusterError(f"{path}: {error.problem}") from error
     _check(path, "", table)
     for section in ("nodes", "links"):
         for row in table.get(section, []):

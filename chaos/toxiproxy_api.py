@@ -14,6 +14,7 @@ from typing import Any
 
 import requests
 
+from penstock._extras import install_command
 from penstock.chaos.cluster import ClusterError
 
 REQUEST_TIMEOUT_S = 10.0
@@ -111,7 +112,7 @@ def _library_copy() -> ModuleType:
     """Load another copy of toxiproxy-python: it keeps the server's address in a class variable."""
     found = importlib.util.find_spec("toxiproxy")
     if found is None or found.origin is None:
-        raise ToxiproxyError("toxiproxy-python is not installed: pip install 'penstock[chaos]'")
+        raise ToxiproxyError(f"toxiproxy-python is not installed: {install_command('chaos')}")
     spec = importlib.util.spec_from_file_location(
         f"_penstock_toxiproxy_{next(_copies)}",
         found.origin,

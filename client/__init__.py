@@ -1,6 +1,6 @@
 """Python clients of Penstock: asyncio here, the same names without async in `penstock.client.blocking`."""
 
-from penstock.client.admin.access_descriptions import (
+from penstock.client.admin.access import (
     AccessCheck,
     Acl,
     AclFilter,
@@ -26,7 +26,7 @@ from penstock.client.admin.descriptions import (
     TrimmedPartition,
     VoterChange,
 )
-from penstock.client.admin.group_descriptions import (
+from penstock.client.admin.groups import (
     AlteredOffset,
     GroupDescription,
     GroupEvent,
@@ -42,10 +42,10 @@ from penstock.client.admin.group_descriptions import (
     ResetPoint,
     Shift,
 )
-from penstock.client.admin.plans.plan import MovePlan, PlannedMove
+from penstock.client.admin.move_plans import MovePlan, PlannedMove
 from penstock.client.admin.quotas import Quota
-from penstock.client.admin.reassignment_descriptions import ChangedPartition, DowntimeCheck, Reassignment
-from penstock.client.admin.schema_descriptions import (
+from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
+from penstock.client.admin.schemas import (
     SchemaCheck,
     SchemaProblem,
     SchemaReference,
@@ -65,9 +65,9 @@ from penstock.client.consumer.consumer import Consumer, FetchedBatch
 from penstock.client.consumer.deduplication import DeduplicationError, Deduplicator, by_header
 from penstock.client.consumer.group.reader import GroupMembership
 from penstock.client.consumer.listener import RebalanceListener
+from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import Handler
 from penstock.client.consumer.processing.policies import DeadLetter, Failure, HandlerError, Retry, Skip, Stop
-from penstock.client.consumer.processing.statistics import ProcessingStatistics
 from penstock.client.errors import (
     AccessDeniedError,
     AccessLimitError,

@@ -1,8 +1,15 @@
-"""The client's clock. Its cores get `now_ms` as an argument, its shells ask a Clock, and the simulator has its own."""
+"""The client's clock. Its cores get `now_ms` as an argument, its shells ask a Clock, and the simulator has its own.
+
+An application's tests may set the clock. Then records get that time, and time limits still run in real time.
+"""
 
 import asyncio
+import sys
 import time
+from types import BuiltinFunctionType
 from typing import Protocol
+
+from penstock import _system
 
 
 class Clock(Protocol):
@@ -40,3 +47,27 @@ class SystemClock:
     async def sleep_ms(self, duration_ms: float) -> None:
         """See Clock."""
         await asyncio.sleep(duration_ms / 1000)
+
+
+def real_monotonic_s() -> float:
+    """Return what time.monotonic does where freezegun has not stopped it."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else time.monotonic()
+
+
+def keep_running(loop: asyncio.AbstractEventLoop) -> None:
+    """Give an event loop a clock that goes on from its present time, whatever replaces time.monotonic."""
+    if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:  # others have a clock of their own
+        ahead_s = loop.time() - real_monotonic_s()
+        loop.time = lambda: real_monotonic_s() + ahead_s  # type: ignore[method-assign]  # there is no setting
+
+
+def may_be_frozen() -> bool:
+    """Return whether time.monotonic is replaced, or may be soon. Then no timer of a plain event loop fires."""
+    return "freezegun" in sys.modules or not isinstance(time.monotonic, BuiltinFunctionType)
+
+
+def is_set() -> bool:
+    """Return whether time.time may differ from the machine's clock. gRPC for Python makes its deadlines from it."""
+    if not isinstance(time.time, BuiltinFunctionType):
+        return True
+    return not _system.real_wall_s() - 0.001 <= time.time() <= _system.real_wall_s() + 0.001

@@ -4,11 +4,126 @@ The command line and the Python client take the same texts. A place is looked up
 """
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Literal, TypeAlias
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from penstock.client.checks import MAX_OFFSET, invalid
 from penstock.client.records import BeforeEnd, Timestamp
+
+# ---- Reads dates and times as people and programs write them, where they have one meaning. Nothing is guessed.
+#
+# That is ISO 8601, and what databases, spreadsheets, Java, Go, `date` and mail make of it. Without a zone it is UTC.
+
+_MONTHS = "january february march april may june july august september october november december"
+_MONTH_NUMBERS = {form: at for at, name in enumerate(_MONTHS.split(), 1) for form in (name, name[:3])}
+_WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
+_CLOCK = r"(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<part>\d+))?)? ?(?P<half>[ap]m\b)?"
+_TIME = rf"(?:(?:T|,? ){_CLOCK})? ?(?P<zone>.*)"
+_FORMS = [
+    re.compile(form, re.ASCII | re.IGNORECASE)
+    for form in (
+        rf"(?P<year>\d{{4}})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?){_TIME}",
+        rf"{_WEEKDAY}(?P<day>\d\d?)[ -](?P<month>[a-z]+)[ -](?P<year>\d{{4}}){_TIME}",
+        rf"{_WEEKDAY}(?P<month>[a-z]+) (?P<day>\d\d?),? (?P<year>\d{{4}}){_TIME}",
+        rf"{_WEEKDAY}(?P<month>[a-z]+) (?P<day>\d\d?) {_CLOCK} ?(?P<zone>\S*) (?P<year>\d{{4}})",
+    )
+]
+_UTC = re.compile(r"[(\[]?(?:z|ut|(?:etc/)?(?:utc|gmt))[)\]]?(?:\[\w+\])?|", re.IGNORECASE)
+_OFFSET = re.compile(
+    r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?: ?\[.+\]| \(.+\)| (?![ap]m$)[a-z]+)?", re.ASCII | re.I
+)
+_NAMED_ZONE = re.compile(r"\[?([A-Z]\w+(?:/[\w+-]+)+)\]?", re.ASCII)
+_ISO_CLOCK = r"\d\d(?::?\d\d(?::?\d\d(?:[.,:]?\d+)?)?)?"
+_ISO = re.compile(rf"\d{{4}}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)(?:[^\d+]{_ISO_CLOCK}(?: ?(?:Z|[+-]{_ISO_CLOCK}))?)?")
+"""What `fromisoformat` reads rightly. It takes the 30 of `09.30` for a part of a second, and passes over a `PM`."""
+_FRACTION_AFTER_COLON = re.compile(r"((?<![-\d])\d\d:\d\d:\d\d):(?=\d+(?![\d:]))")
+"""Python 3.14 takes only a point or a comma there."""
+_YEAR_LAST = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d\d")
+
+_Y, _M, _D = r"(?:19|20)\d\d", r"(?:0[1-9]|1[0-2])", r"(?:0[1-9]|[12]\d|3[01])"
+_H, _S = r"(?:[01]\d|2[0-3])", r"[0-5]\d"
+_DATE_IN_DIGITS = re.compile(
+    rf"{_Y}{_M}{_D}(?:{_H}(?:{_S}(?:{_S}(?:\d{{3}})?)?)?)?"
+    rf"|[23]\d{_M}{_D}{_H}{_S}{_S}"
+    rf"|(?:{_D}{_M}|{_M}{_D}){_Y}(?:{_H}{_S}(?:{_S})?)?"
+)
+_UNTIL_S = 4_102_444_800
+_OTHER_UNITS = {"seconds": (1, 100_000_000), "µs": (10**6, 1_010_000_000), "ns": (10**9, 1_010_000_000)}
+"""How many of each a second has, and from which second to the year 2100 it is suspected. 10**15 often means "never"."""
+
+
+class DateError(ValueError):
+    """The text is no time. The message completes "TEXT ..."; it is empty if the text is not even like one."""
+
+
+def spells_a_date(digits: str) -> bool:
+    """Return whether a number is like 202601311200. No time in ms from 2001 to 2286 is: those have 13 digits."""
+    return _DATE_IN_DIGITS.fullmatch(digits) is not None
+
+
+def in_another_unit(number: int) -> tuple[str, datetime] | None:
+    """Return the unit and the time, if a number is one of our days only in another unit than ms since 1970."""
+    for unit, (size, from_s) in _OTHER_UNITS.items():
+        if from_s <= number // size < _UNTIL_S:
+            return unit, datetime.fromtimestamp(number // size, UTC)
+    return None
+
+
+def parse_date(text: str) -> datetime:
+    """Return the time, with its zone. Raises DateError."""
+    try:
+        moment = datetime.fromisoformat(_FRACTION_AFTER_COLON.sub(r"\1.", text)) if _ISO.fullmatch(text) else None
+    except ValueError:
+        moment = None
+    if moment is None:
+        return _in_another_form(" ".join(text.split()))
+    return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
+
+
+def _in_another_form(text: str) -> datetime:
+    found = next(filter(None, (form.fullmatch(text) for form in _FORMS)), None)
+    if found is None:
+        raise DateError("does not say which number is the day and which the month" if _YEAR_LAST.match(text) else "")
+    try:
+        month = _MONTH_NUMBERS.get(found["month"].lower()) or int(found["month"])
+        clock = _hour(found), int(found["minute"] or 0), int(found["second"] or 0)
+        microsecond = int((found["part"] or "")[:6].ljust(6, "0"))
+        local = datetime(int(found["year"]), month, int(found["day"]), *clock, microsecond, tzinfo=UTC)
+    except ValueError:
+        raise DateError("") from None
+    return _in_zone(local, found["zone"])
+
+
+def _hour(found: re.Match[str]) -> int:
+    hour, half = int(found["hour"] or 0), (found["half"] or "").lower()
+    if half and not 1 <= hour <= 12:
+        raise ValueError(hour)
+    return hour % 12 + 12 * (half == "pm") if half else hour
+
+
+def _in_zone(local: datetime, zone: str) -> datetime:
+    if _UTC.fullmatch(zone):
+        return local
+    if (offset := _OFFSET.fullmatch(zone)) and int(offset[2]) < 24:
+        size = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
+        return local.replace(tzinfo=timezone(size if offset[1] == "+" else -size))
+    if named := _NAMED_ZONE.fullmatch(zone):
+        return _in_named_zone(local, named[1])
+    raise DateError(f"has {zone} for its zone, and such names mean different ones" if zone.isalpha() else "")
+
+
+def _in_named_zone(local: datetime, name: str) -> datetime:
+    try:
+        moment = local.replace(tzinfo=ZoneInfo(name))
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise DateError(f"has the zone {name}, which this machine does not know") from None
+    if moment.utcoffset() != moment.replace(fold=1).utcoffset():
+        raise DateError(f"is in the hour that {name} skips or repeats, so it needs an offset")
+    return moment
+
+
+# ---- Places in a log.
 
 FoundPlace: TypeAlias = Literal["earliest", "latest"] | Timestamp | BeforeEnd
 """A place that has to be looked up."""
@@ -27,11 +142,20 @@ _UNITS_MS = {"w": 604_800_000, "d": 86_400_000, "h": 3_600_000, "m": 60_000, "mi
 _PART = r"([0-9]+)(min|ms|[wdhms])"
 _AGO = re.compile(f"-(?:{_PART})+")
 _FROM_END = re.compile(r"(?:latest)?-([0-9]+)")
-_MS = re.compile(r"@-?[0-9]+")
+_MS = re.compile(r"@(-?[0-9]+)(ms)?")
 
 
-class PlaceError(ValueError):
+class PositionSyntaxError(ValueError):
     """The text names no place. The message says what would."""
+
+
+class AmbiguousTimeError(PositionSyntaxError):
+    """The text is meant as a time, but may be more than one."""
+
+    def __init__(self, text: str, cause: str, ms: str | None = None) -> None:
+        other = "" if ms is None else f", or as @{ms}ms if it is in ms"
+        super().__init__(f"{_quoted(text)} {cause}: write it like 2026-01-31T12:00:00Z{other}")
+        self.cause = cause
 
 
 def parse_place(text: str, now_ms: int) -> Place:
@@ -47,37 +171,51 @@ def parse_place(text: str, now_ms: int) -> Place:
         return BeforeEnd(_checked(int(from_end[1]), text))
     try:
         return Timestamp(parse_moment(short, now_ms))
-    except PlaceError:
-        raise PlaceError(f"{_quoted(text)} is not {PLACES}") from None
+    except AmbiguousTimeError:
+        raise
+    except PositionSyntaxError:
+        raise PositionSyntaxError(f"{_quoted(text)} is not {PLACES}") from None
 
 
 def named(text: str, now_ms: int) -> Place:
     """Parse the place that an application named. Raises InvalidRequestError."""
     try:
         return parse_place(text, now_ms)
-    except PlaceError as error:
+    except PositionSyntaxError as error:
         raise invalid(f"no position: {error}") from error
 
 
 def parse_moment(text: str, now_ms: int) -> int:
     """Parse what MOMENTS lists into ms since 1970."""
     short = text if len(text) <= MAX_TEXT else ""
-    if _MS.fullmatch(short):
-        return _checked(int(short[1:]), text)
+    digits = short.removeprefix("@")
+    if spells_a_date(digits) and len(short) != len("20260131"):
+        raise AmbiguousTimeError(text, "has the digits of a date, but would be taken for ms since 1970", digits)
+    if digits.isascii() and digits.isdecimal() and (other := in_another_unit(int(digits))):
+        cause = f"looks like {other[0]} since 1970, which would be {other[1]:%Y-%m-%dT%H:%M:%SZ}"
+        raise AmbiguousTimeError(text, cause, digits)
+    if number := _MS.fullmatch(short):
+        return _checked(int(number[1]), text)
     if _AGO.fullmatch(short):
         return _checked(now_ms - sum(int(count) * _UNITS_MS[unit] for count, unit in re.findall(_PART, short)), text)
     try:
-        moment = datetime.fromisoformat(short)
-    except ValueError:
-        raise PlaceError(f"{_quoted(text)} is not {MOMENTS}") from None
-    return ((moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)) - _EPOCH) // timedelta(milliseconds=1)
+        return (parse_date(short) - _EPOCH) // timedelta(milliseconds=1)
+    except DateError as error:
+        if str(error):
+            raise AmbiguousTimeError(text, str(error)) from None
+        raise PositionSyntaxError(f"{_quoted(text)} is not {MOMENTS}") from None
 
 
 def _checked(number: int, text: str) -> int:
     if abs(number) > MAX_OFFSET:
-        raise PlaceError(f"{_quoted(text)} is too large: offsets and times are below 2**63")
+        raise PositionSyntaxError(f"{_quoted(text)} is too large: offsets and times are below 2**63")
     return number
 
 
 def _quoted(text: str) -> str:
     return repr(text if len(text) <= MAX_TEXT else f"{text[:MAX_TEXT]}…")
+
+
+# Former names, which programs may still import.
+PlaceError = PositionSyntaxError
+UnclearTimeError = AmbiguousTimeError

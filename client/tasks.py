@@ -1,8 +1,9 @@
-"""Ends tasks, and gives the event loop its turns."""
+"""Ends tasks, starts those again that others have ended, and gives the event loop its turns."""
 
 import asyncio
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from typing import Any
 
 TURNS = 16
 """More than the events that several brokers cause in the meantime. Together they take a fraction of a millisecond."""
@@ -46,3 +47,75 @@ def cancelled_afterwards() -> Iterator[None]:
     yield
     if task is not None and task.cancelling() > before:
         raise asyncio.CancelledError
+
+
+class TaskRestarter:
+    """A supervisor that starts a client's tasks again that were cancelled from outside, once the client needs them.
+
+    asyncio.run cancels all tasks at its end, and so do many handlers of SIGTERM. Flushing and committing come later.
+    """
+
+    def __init__(self) -> None:
+        self.are_needed: Callable[[], bool] = lambda: False
+        """Whether a task is started again as soon as it has ended. Else it waits for `resume`."""
+        self._due: list[Callable[[], None]] = []
+        self._is_closed = False
+
+    def watch(self, task: "asyncio.Task[None]", restart: Callable[[], None]) -> None:
+        """Call `restart` if the task is cancelled before `close`, or a signal handler raises in it."""
+
+        def ended(task: "asyncio.Task[None]") -> None:
+            if self._is_closed:
+                return
+            if task.cancelled() or isinstance(task._exception, SystemExit | KeyboardInterrupt):  # noqa: SLF001 - with exception(), asyncio would not log a bug
+                self._due.append(restart)
+                if self.are_needed():
+                    self.resume()
+
+        task.add_done_callback(ended)
+
+    def resume(self) -> None:
+        """Start those again that have ended."""
+        while self._due:
+            self._due.pop(0)()
+
+    def close(self) -> None:
+        """Start none any more: the client is about to end its tasks itself."""
+        self._is_closed = True
+        self._due.clear()
+        self.are_needed = lambda: False
+
+
+class LoopShutdownTask(asyncio.Task[None]):
+    """A task that waits for the end of its event loop, and then for all other tasks, and then does the last work.
+
+    Whoever cancels tasks while the loop does not run is about to close it, as asyncio.run is. They wait for this task
+    too. Inside the running loop it is cancelled like any other.
+    """
+
+    def __init__(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._others: asyncio.Future[set[asyncio.Task[Any]]] = asyncio.get_running_loop().create_future()
+        super().__init__(self._wait(work))
+
+    @property
+    def has_come(self) -> bool:
+        """Whether the loop is ending."""
+        return self._others.done() and not self._others.cancelled()
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Cancel the task. If the loop does not run, do the last work first."""
+        loop = self.get_loop()
+        if loop.is_running() or self._others.done():
+            return super().cancel(msg)
+        self._others.set_result({task for task in asyncio.all_tasks(loop) if not isinstance(task, LoopShutdownTask)})
+        return True
+
+    async def _wait(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if others := await self._others:
+            await asyncio.wait(others)
+        await work()
+
+
+# Former names, which programs may still import.
+LoopEnd = LoopShutdownTask
+Restarts = TaskRestarter

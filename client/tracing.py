@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Self
 
 from penstock import __version__
+from penstock._extras import install_command
 from penstock.client.records import Delivery, Headers, Record
 from penstock.protocol.errors import PenstockError
 
@@ -22,7 +23,7 @@ SYSTEM = "penstock"
 
 def links(records: Iterable[Record[Any, Any]]) -> "list[Link]":
     """Return links to the spans that have sent these records, for a span of your own around a whole batch."""
-    tracing = Tracing(_api().get_tracer_provider())
+    tracing = RecordTracer(_api().get_tracer_provider())
     return [link for record in records for link in tracing.links(tracing.context(record.headers))]
 
 
@@ -30,13 +31,13 @@ def _api() -> Any:
     try:
         from opentelemetry import trace  # noqa: PLC0415  an extra
     except ImportError as error:
-        problem = "tracing needs opentelemetry-api, which is not installed: pip install 'penstock[tracing]'"
+        problem = f"tracing needs opentelemetry-api, which is not installed: {install_command('tracing')}"
         raise ImportError(problem, name="opentelemetry") from error
     return trace
 
 
-class Tracing:
-    """Makes spans. Thread-safe."""
+class RecordTracer:
+    """The maker of OpenTelemetry spans for records that are sent and processed. Thread-safe."""
 
     def __init__(self, provider: "TracerProvider", common: Mapping[str, str | int] | None = None) -> None:
         """`common`: attributes of all spans."""
@@ -133,3 +134,7 @@ class Tracing:
 
 def _type_of(error: BaseException) -> str:
     return error.reason.name if isinstance(error, PenstockError) else type(error).__name__
+
+
+# Former names, which programs may still import.
+Tracing = RecordTracer

@@ -15,38 +15,41 @@ import grpc
 
 from penstock import __version__
 from penstock.internal.v1 import metadata_pb2
-from penstock.node.cluster.applied import OtherNodes
-from penstock.node.cluster.clock_trust import ClockTrust
+from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.controller import Controller, ControllerClient
-from penstock.node.cluster.peers import FOR_RECORDS, Peer, PeerChannels, lost_nodes
-from penstock.node.cluster.producer_ids import ProducerIds
-from penstock.node.cluster.session import Session
-from penstock.node.cluster.session.registration import registration
-from penstock.node.coordinators.internal_log.creating import create_internal_topic
-from penstock.node.guard.access.web_tokens import KeysError
-from penstock.node.guard.quotas.meter import Quotas
-from penstock.node.listeners.opening import start_listeners
-from penstock.node.network.tls.credentials import ClientSecurity, PeerSecurity
-from penstock.node.network.tls.files import CertificateError
-from penstock.node.partitions.cleanup.cleaner import Cleaner, WallClock
-from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Compactor
-from penstock.node.partitions.outcomes import Outcomes
-from penstock.node.partitions.replicas import TICK_MS, Replicas, ReplicationDependencies, ReplicationOptions
-from penstock.node.parts.access import Access
-from penstock.node.parts.groups import Groups, GroupsDependencies
-from penstock.node.parts.health import NodeHealth, Watched
-from penstock.node.parts.node_parts import NodeParts
-from penstock.node.parts.platform import Platform
-from penstock.node.parts.transactions import Transactions, TransactionsDependencies
-from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
-from penstock.node.process.ticker import Ticker
+from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
+from penstock.node.cluster.peers import FOR_RECORDS, PeerChannelPool, PeerEndpoint, lost_nodes
+from penstock.node.cluster.producer_ids import ProducerIdManager
+from penstock.node.cluster.session import BrokerLifecycleManager
+from penstock.node.cluster.session.shell import registration
+from penstock.node.coordinators.internal_log.local_coordinators import create_internal_topic
+from penstock.node.guard.access.web_tokens import JwksFileError
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.listeners.startup import start_listeners
+from penstock.node.network.tls.credentials import CertificateFileError, ClientListenerTls, InterNodeTls
+from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock
+from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
+from penstock.node.partitions.replicas import (
+    TICK_MS,
+    ReplicaManager,
+    ReplicaManagerDependencies,
+    ReplicationOptions,
+    WriteOutcomeDispatcher,
+)
+from penstock.node.parts.access import AccessControlSubsystem
+from penstock.node.parts.groups import ConsumerGroupSubsystem, GroupSubsystemDependencies
+from penstock.node.parts.health import HealthSubsystem, HealthSubsystemDependencies
+from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.parts.platform import HostPlatform
+from penstock.node.parts.transactions import TransactionSubsystem, TransactionSubsystemDependencies
+from penstock.node.process.clock import corrected_by, loop_s, machine_ms, monotonic_ms
+from penstock.node.process.scheduling import PeriodicTaskRunner
 from penstock.node.process.usage import STORE_STATES, StoreUsage
-from penstock.node.services.consumer_service import ConsumerService
-from penstock.node.services.locate import Locator
-from penstock.node.services.new_partitions import NewPartitions
-from penstock.node.services.partition_reads import PartitionReads
-from penstock.node.services.publish import Publisher
-from penstock.node.services.server import Health, ListenError
+from penstock.node.requests.locator import NewPartitionWaiter, PartitionLocator
+from penstock.node.services.records.consumer_service import ConsumerService
+from penstock.node.services.records.partition_reads import ForwardingPartitionReader
+from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.rpc.server import GrpcHealthStatus, ListenError
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.errors import PenstockError
@@ -54,57 +57,58 @@ from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig
 from penstock.raft.metadata.command import uuid_given_by
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.machine import MetadataMachine
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.machine import MetadataStateMachine
+from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import ExpireProducers, ForgetStarts, Outcome, RecordStart
-from penstock.storage.room import RoomState
+from penstock.storage.disk_space import DiskSpaceState
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.broker")
 
 EXPIRY_INTERVAL_S = 1.0
 LEAVE_TIMEOUT_S = 1.0
 ALTER_TIMEOUT_S = 5.0
 REPORT_TIMEOUT_S = 1.0
 HEARTBEAT_MAX_S = 0.25
-"""Of consensus. News does not wait for a heartbeat, and heartbeats are most of what an idle node does."""
+"""Of consensus. A new entry does not wait for a heartbeat, and heartbeats are most of what an idle node does."""
 HEARTBEATS = 3.1
 """So many fit into the shortest time after which a voter starts an election. Consensus wants more than three."""
 
 
-class StartError(Exception):
+class BrokerStartError(Exception):
     """The node cannot start. The message says why."""
 
 
 class Broker:
-    """Created from a configuration, and run once."""
+    """One node with all its components. Created from a configuration, and run once."""
 
     def __init__(
         self,
         config: NodeConfig,
-        platform: Platform | None = None,
+        platform: HostPlatform | None = None,
         before_listening: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`before_listening` is called once, before the node takes its ports."""
         self.config = config
         self._before_listening = before_listening
-        self._platform = platform or Platform()
+        self._platform = platform or HostPlatform()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._first_served_s: float | None = None  # since the start; the metadata was current at that time
         self._to_compact = False
         self._is_writing = False
-        self.clock_trust = ClockTrust()
+        self.clock_trust = ClockSkewDetector()
         self._commit = self._platform.commit()
-        self._reported_state = RoomState.OK
+        self._reported_state = DiskSpaceState.OK
 
     async def run(self) -> bool:
-        """Start, serve until SIGTERM, SIGINT or `stop`, and stop. Raises StartError, StorageError, JournalError.
+        """Start, serve until SIGTERM, SIGINT or `stop`, and stop. Raises BrokerStartError, StorageError, JournalError.
 
         Return whether the node stopped to compact its store. The caller must do that and run the node again.
         """
         self._platform.catch_signals(self.stop)
         self._read_certificates()
         async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(corrected_by(self.clock_trust.corrected))
             await self._open_store(stack)
             await self._start_metadata(stack)
             self._compose(stack)
@@ -143,10 +147,10 @@ class Broker:
     def _read_certificates(self) -> None:
         tls, peer_tls = self.config.tls, self.config.peer_tls
         try:
-            self._tls = None if tls is None else ClientSecurity(tls)
-            self._peer_tls = None if peer_tls is None else PeerSecurity(peer_tls)
-        except CertificateError as error:
-            raise StartError(str(error)) from error
+            self._tls = None if tls is None else ClientListenerTls(tls)
+            self._peer_tls = None if peer_tls is None else InterNodeTls(peer_tls)
+        except CertificateFileError as error:
+            raise BrokerStartError(str(error)) from error
 
     def _peer_credentials(self) -> grpc.ChannelCredentials | None:
         """Return what a new channel to another node needs. None: no TLS."""
@@ -164,7 +168,9 @@ class Broker:
         committer.commit([RecordStart(self._start_id)])  # rule 27: durable before it is sent
         committer.sync()
         interval_ms = config.limits.fsync_interval_ms if config.durability == "interval" else 0
-        self._writer = platform.writer(committer, Outcomes(self._on_outcomes).on_commit, self._fatal, interval_ms)
+        self._writer = platform.writer(
+            committer, WriteOutcomeDispatcher(self._on_outcomes).on_commit, self._fatal, interval_ms
+        )
         self._is_writing = True
         self._writer.start()
         stack.callback(self._close_writer)
@@ -184,8 +190,8 @@ class Broker:
 
     async def _start_metadata(self, stack: contextlib.AsyncExitStack) -> None:
         config, limits = self.config, self.config.limits
-        self._view = View()
-        machine = MetadataMachine(self._view.publish)
+        self._view = MetadataCache()
+        machine = MetadataStateMachine(self._view.publish)
         raft_config = RaftConfig(
             node_id=config.node_id,
             data_dir=config.data_dir,
@@ -206,19 +212,19 @@ class Broker:
         stack.push_async_callback(self._raft.stop)
         if self._raft.cluster_id != self._store.identity.cluster_id:
             text = f"{config.raft_dir} belongs to cluster {self._raft.cluster_id!r}, {config.store_dir} to "
-            raise StartError(f"{text}{self._store.identity.cluster_id!r}; use directories of the same node")
+            raise BrokerStartError(f"{text}{self._store.identity.cluster_id!r}; use directories of the same node")
 
     def _registered_address(self, node_id: int) -> str | None:
         node = self._view.image.nodes.get(node_id)
         return None if node is None else str(node.peer_address)
 
-    def _find_peer(self, node_id: int) -> Peer | None:
+    def _find_peer(self, node_id: int) -> PeerEndpoint | None:
         """Return where to connect to a node's peer listener."""
         override, node = self.config.peer_override.get(node_id), self._view.image.nodes.get(node_id)
         if node is not None:
-            return Peer(override or Endpoint(*node.peer_address), node.start_id)
+            return PeerEndpoint(override or Endpoint(*node.peer_address), node.start_id)
         endpoint = override or self.config.voters.get(node_id)
-        return None if endpoint is None else Peer(endpoint)
+        return None if endpoint is None else PeerEndpoint(endpoint)
 
     # ---- composition
 
@@ -234,10 +240,10 @@ class Broker:
             lambda: f"internal-{platform.unique_name()}",
         )
         self._raft.on_leadership.append(self._client.on_leadership)
-        self._session = Session(self._registration, self._client, self._view, limits)
+        self._session = BrokerLifecycleManager(self._registration, self._client, self._view, limits)
         self._session.store_state = lambda: STORE_STATES[self._store.room.state]
-        self._transactions = Transactions(config, self._view, self._peers.to)
-        self._replicas = Replicas(
+        self._transactions = TransactionSubsystem(config, self._view, self._peers.to)
+        self._replicas = ReplicaManager(
             (self._store.identity.cluster_id, config.node_id),
             self._store,
             self._writer.submit,
@@ -247,7 +253,7 @@ class Broker:
                 limits.tail_cache_bytes,
                 limits.copy_bytes_per_second,
             ),
-            ReplicationDependencies(
+            ReplicaManagerDependencies(
                 now_ms=monotonic_ms,
                 rng=platform.rng,
                 dial=self._peers.dial,
@@ -255,17 +261,17 @@ class Broker:
                 alter=lambda request: self._client.alter_partitions(request, ALTER_TIMEOUT_S),
                 connection_refused=self._report_unreachable,
                 fatal=self._fatal,
-                store_is_full=lambda: self._store.room.state is RoomState.FULL,
+                store_is_full=lambda: self._store.room.state is DiskSpaceState.FULL,
             ),
         )
         self._replicas.registrar = self._transactions.registrar
         stack.push_async_callback(self._replicas.close)
-        wall = self._wall = WallClock.judged_by(self.clock_trust, wall_ms, monotonic_ms)
-        self._cleaner = Cleaner(
+        wall = self._wall = RetentionClock.judged_by(self.clock_trust, machine_ms, monotonic_ms)
+        self._cleaner = RetentionCleaner(
             self._replicas.partitions, lambda: self._view.image, wall, lambda: self._session.serving
         )
         stack.push_async_callback(self._cleaner.close)
-        self._compactor = Compactor(
+        self._compactor = LogCompactor(
             self._replicas.partitions,
             lambda: self._view.image,
             self._writer.submit,
@@ -276,35 +282,34 @@ class Broker:
             ),
         )
         self._compactor.on_damage = self._fatal
-        self._locator = Locator(
+        self._locator = PartitionLocator(
             config.node_id, self._view, self._replicas, lambda: self._session.serving, self._raft.barrier
         )
-        self._others = OtherNodes(config.node_id, self._view, self._peers.to)
-        self._client.until_usable = NewPartitions(self._view, self._locator, self._others).until_usable
+        self._others = MetadataPropagationWaiter(config.node_id, self._view, self._peers.to)
+        self._client.until_usable = NewPartitionWaiter(self._view, self._locator, self._others).until_usable
         self._locator.counters = self._replicas.counters
         self._locator.owners = self._transactions.owners
         stack.push_async_callback(self._locator.late_schemas.close)
-        self._publisher = Publisher(config.node_id, self._locator, writing.to, limits)
+        self._publisher = PublishHandler(config.node_id, self._locator, writing.to, limits)
         stack.push_async_callback(self._publisher.close)
-        self._quotas = Quotas(lambda: self._view.image.quotas)
+        self._quotas = QuotaManager(lambda: self._view.image.quotas)
         self._consumer = ConsumerService(self._locator, limits, self._quotas)
-        self._reads = PartitionReads(config.node_id, self._locator, self._consumer.converted, reading.to)
+        self._reads = ForwardingPartitionReader(config.node_id, self._locator, self._consumer.converted, reading.to)
         self._subscriptions = SubscriptionService(config, self._locator, self._quotas, reading)
-        parts = GroupsDependencies(
+        parts = GroupSubsystemDependencies(
             config,
             self._view,
             self._replicas,
             self._locator,
-            self._consumer,
             self._client,
             wall,
             self._transactions.registrar,
         )
-        self._groups = Groups(parts, self._peers.to)
+        self._groups = ConsumerGroupSubsystem(parts, self._peers.to)
         stack.callback(self._groups.coordinators.close)
-        self._producer_ids = ProducerIds(self._client.allocate_producer_ids)
+        self._producer_ids = ProducerIdManager(self._client.allocate_producer_ids)
         self._transactions.connect(
-            TransactionsDependencies(
+            TransactionSubsystemDependencies(
                 self._replicas,
                 self._locator,
                 self._groups.coordinators,
@@ -315,13 +320,13 @@ class Broker:
         )
         stack.callback(self._transactions.close)
 
-    def _new_channels(self, stack: contextlib.AsyncExitStack, overrides: ChannelOptions) -> PeerChannels:
+    def _new_channels(self, stack: contextlib.AsyncExitStack, overrides: ChannelOptions) -> PeerChannelPool:
         """Return new connections to the other nodes.
 
         Records of clients have connections of their own: on a slow network, heartbeats would wait behind them.
         """
         open_channel = partial(self._platform.channel, overrides=overrides)
-        channels = PeerChannels(self._find_peer, self._raft.addressee, open_channel, self._peer_credentials)
+        channels = PeerChannelPool(self._find_peer, self._raft.addressee, open_channel, self._peer_credentials)
         stack.push_async_callback(channels.close)
         return channels
 
@@ -350,10 +355,10 @@ class Broker:
     # ---- listeners
 
     async def _start_listeners(self, stack: contextlib.AsyncExitStack) -> None:
-        self._health = Health()
+        self._health = GrpcHealthStatus()
         self._access = self._open_access(stack)
         self._node_health = self._watch()
-        parts = NodeParts(
+        parts = BrokerComponents(
             config=self.config,
             platform=self._platform,
             tls=self._tls,
@@ -392,10 +397,10 @@ class Broker:
         try:
             await start_listeners(parts, stack)
         except ListenError as error:
-            raise StartError(str(error)) from error
+            raise BrokerStartError(str(error)) from error
 
-    def _watch(self) -> NodeHealth:
-        watched = Watched(
+    def _watch(self) -> HealthSubsystem:
+        watched = HealthSubsystemDependencies(
             config=self.config,
             platform=self._platform,
             writer=self._writer,
@@ -407,16 +412,20 @@ class Broker:
             stuck_transactions=self._transactions.problems,
             channel_to=self._peers.to,
             has_served=lambda: self._first_served_s is not None,
+            partitions=self._replicas.partitions,
+            counted=(self._groups.counts, self._transactions.counts, self._subscriptions.counts),
         )
-        return NodeHealth(watched)
+        return HealthSubsystem(watched)
 
-    def _open_access(self, stack: contextlib.AsyncExitStack) -> Access:
+    def _open_access(self, stack: contextlib.AsyncExitStack) -> AccessControlSubsystem:
         try:
-            access = Access(self.config, self._view, self._client, self._others, wall_ms)
+            # A wrong clock of another node must not end tokens.
+            own = self._wall._replace(now_ms=machine_ms)
+            access = AccessControlSubsystem(self.config, self._view, self._client, self._others, own)
         except OSError as error:
-            raise StartError(f"cannot write the audit log {error.filename}: {error.strerror}") from error
-        except KeysError as error:
-            raise StartError(f"security.jwt.keys: {error}") from error
+            raise BrokerStartError(f"cannot write the audit log {error.filename}: {error.strerror}") from error
+        except JwksFileError as error:
+            raise BrokerStartError(f"security.jwt.keys: {error}") from error
         stack.callback(access.audit.close)
         return access
 
@@ -493,14 +502,14 @@ class Broker:
             "watch the transactions": self._transactions.tick,
             "watch the store's room": lambda _: self._check_store(),
             "look for lost nodes": lambda _: self._raft.look_for(lost_nodes(self._view.image)),
-            "watch the clock": lambda now_ms: self.clock_trust.observe(wall_ms(), now_ms),
+            "watch the clock": lambda now_ms: self.clock_trust.observe(machine_ms(), now_ms),
             "watch the node's health": self._node_health.tick,
         }
-        await Ticker(steps).run(TICK_MS, monotonic_ms)
+        await PeriodicTaskRunner(steps).run(TICK_MS, monotonic_ms)
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""
-        self._reported_state = RoomState.OK
+        self._reported_state = DiskSpaceState.OK
 
     def _check_store(self) -> None:
         state = self._store.room.state

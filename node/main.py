@@ -1,33 +1,33 @@
-"""The program `penstockd`: format a data directory, start a node, compact the store of a stopped one.
+"""The program `penstockd`: configure a machine's nodes, format a data directory, start a node, compact its store.
 
 Exit codes: 0 ok, 1 failure, 2 usage or configuration.
 """
 
-import ctypes
+# Each command imports what it needs, so that it starts fast, and so that `main` can say which libraries are missing.
+# ruff: noqa: PLC0415
+
 import faulthandler
 import gc
 import logging
 import os
+import shlex
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from penstock import __version__
+from penstock import __version__, _system
 from penstock._build import with_commit
-from penstock.node.guard.access.founding import name_administrator
-from penstock.node.process.clock import wall_ms
-from penstock.node.process.log_output import configure_logging
-from penstock.node.settings import config as configuration
-from penstock.raft.errors import RaftError
-from penstock.raft.journal import RaftJournal
-from penstock.storage import CommitFailedError, DamagedStoreError, StorageError, Store
+from penstock._extras import why_no_node
+
+if TYPE_CHECKING:
+    from penstock.node.settings.config import NodeConfig
 
 app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="The Penstock server.", pretty_exceptions_enable=False
 )
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.main")
 
 
 def _version(wanted: bool) -> None:
@@ -68,6 +68,12 @@ def format_(
 
     Use --administrator on one node of a new cluster that has access control. The token is shown once.
     """
+    from penstock.node.guard.access.first_administrator import name_administrator
+    from penstock.node.process.clock import wall_ms
+    from penstock.raft.errors import RaftError
+    from penstock.raft.journal import RaftJournal
+    from penstock.storage import StorageError, Store
+
     if administrator is not None and not (new_cluster and administrator.strip()):
         raise typer.BadParameter("--administrator needs a name, and --new-cluster")
     if new_cluster == join:
@@ -83,11 +89,62 @@ def format_(
         typer.echo(f"token of {administrator}, which is shown only here: {token}")
 
 
+@app.command("configure-machine")
+def configure_machine(  # noqa: PLR0913  the options of the command
+    *,
+    config: Annotated[Path, typer.Option("--config", "-c", help="The first node's configuration, with `machine`.")],
+    nodes: Annotated[int, typer.Option(min=1, max=256, help="Number of nodes: one for every two cores.")],
+    memory_gib: Annotated[int | None, typer.Option(min=1, help="Memory of all nodes. Default: this machine's.")] = None,
+    disk_gib: Annotated[
+        int | None, typer.Option(min=1, help="Space of all stores. Default: store_bytes, else 90 % of the file system.")
+    ] = None,
+    id_step: Annotated[int, typer.Option(min=1, max=1_000_000, help="From one node's id to the next.")] = 100,
+    port_step: Annotated[int, typer.Option(min=1, help="From one node's ports to the next.")] = 10,
+    force: Annotated[bool, typer.Option("--force", help="Replace files that have other settings.")] = False,
+) -> None:
+    """Write the configurations of several nodes on this machine, with ports, memory and disk divided.
+
+    Each node gets a file node-ID.toml beside --config, and the directory node-ID below its data_dir.
+    """
+    from penstock.node.settings.config import ConfigError
+    from penstock.node.settings.machine_configs import GIB, MachineLayout, derive, write
+
+    layout = MachineLayout(nodes, id_step, port_step, memory_gib and memory_gib * GIB, disk_gib and disk_gib * GIB)
+    try:
+        files = derive(config, layout)
+        write(files, force=force)
+    except ConfigError as error:
+        _fail(str(error), code=2)
+    except OSError as error:
+        _fail(str(error))
+    for path, _, node in files:
+        typer.echo(
+            f"wrote {path}: clients at {node.client_advertise}, store of {node.limits.store_bytes / GIB:.1f} GiB"
+        )
+    _show_next_steps([file.config for file in files])
+
+
+def _show_next_steps(nodes: "list[NodeConfig]") -> None:
+    new = [node for node in nodes if not node.store_dir.exists()]
+    if new:
+        typer.echo("Format each new node once, as the user that runs it. If the cluster exists, all take --join:")
+    for node in new:
+        options = f"--data-dir {shlex.quote(str(node.data_dir))} --node-id {node.node_id} --cluster-id CLUSTER"
+        typer.echo(f"  penstockd format {options} {'--new-cluster' if node.node_id in node.voters else '--join'}")
+    typer.echo("Start the nodes, and restart those that run:")
+    typer.echo(f"  systemctl enable --now {' '.join(f'penstock@{node.node_id}' for node in nodes)}")
+
+
 @app.command()
 def start(
     config: Annotated[Path, typer.Option("--config", "-c", help="The node's configuration file (TOML).")],
 ) -> None:
     """Start the node and serve until SIGTERM or SIGINT."""
+    from penstock.node.process.log_output import configure_logging
+    from penstock.node.settings import config as configuration
+    from penstock.raft.errors import RaftError
+    from penstock.storage import StorageError
+
     try:
         node_config = configuration.load(config)
     except configuration.ConfigError as error:
@@ -96,33 +153,32 @@ def start(
     faulthandler.enable()  # damage in a store page can end the process by a signal; leave a trace in the log
     _tune_process()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    # Imported late, so that `format` and --help start fast.
-    import uvloop  # noqa: PLC0415
+    import uvloop
 
-    from penstock.node.broker import StartError  # noqa: PLC0415
-    from penstock.node.listeners.opening import import_listeners  # noqa: PLC0415
-    from penstock.node.process.event_loop import NodeLoop  # noqa: PLC0415
+    from penstock.node.broker import BrokerStartError
+    from penstock.node.listeners.startup import import_listeners
+    from penstock.node.process.event_loop import NodeEventLoop
 
     import_listeners(node_config)
     gc.freeze()  # the code stays for good, and is 100,000 objects that each full collection would look at
     try:
-        uvloop.run(_run(node_config), loop_factory=NodeLoop)
-    except (StartError, StorageError, RaftError) as error:
+        uvloop.run(_run(node_config), loop_factory=NodeEventLoop)
+    except (BrokerStartError, StorageError, RaftError) as error:
         _log.critical("cannot start: %s", error)
         _fail(str(error))
 
 
-async def _run(config: configuration.NodeConfig) -> None:
+async def _run(config: "NodeConfig") -> None:
     """Run the node, and run it again each time it has stopped to compact its store."""
-    from penstock.node.broker import Broker  # noqa: PLC0415
-    from penstock.node.parts.platform import Platform  # noqa: PLC0415
-    from penstock.node.parts.stand_in import StandIn  # noqa: PLC0415
-    from penstock.node.parts.store_compaction import compact_now  # noqa: PLC0415
+    from penstock.node.broker import Broker
+    from penstock.node.parts.platform import HostPlatform
+    from penstock.node.parts.store_compaction import CompactionProbeResponder, compact_now
+    from penstock.storage import CommitFailedError, DamagedStoreError
 
-    platform, stand_in = Platform(), StandIn(config)
-    while await Broker(config, platform, stand_in.close).run():
+    platform, probe_responder = HostPlatform(), CompactionProbeResponder(config)
+    while await Broker(config, platform, probe_responder.close).run():
         try:
-            await compact_now(config, platform, stand_in)
+            await compact_now(config, platform, probe_responder)
         except (DamagedStoreError, CommitFailedError) as error:
             _log.critical("the node must end: %s", error)
             platform.end_process()
@@ -137,7 +193,9 @@ def compact_store(
     Rewrites the segments that have deleted records, and replaces the state store with a compact copy. For a running
     node, use `penstock broker compact-store`.
     """
-    from penstock.node.parts.store_compaction import compact_closed  # noqa: PLC0415
+    from penstock.node.parts.store_compaction import compact_closed
+    from penstock.node.settings import config as configuration
+    from penstock.storage import StorageError
 
     try:
         node_config = configuration.load(config)
@@ -155,19 +213,19 @@ def _fail(message: str, code: int = 1) -> None:
 
 
 def _tune_process() -> None:
-    """Avoid mmap/munmap for large buffers (29 % faster with batches of 64 KiB), and collect garbage rarely."""
-    if sys.platform == "linux":
-        libc = ctypes.CDLL(None)
-        if hasattr(libc, "mallopt"):  # glibc
-            m_trim_threshold, m_mmap_threshold = -1, -3
-            libc.mallopt(m_mmap_threshold, 32 * 1024 * 1024)
-            libc.mallopt(m_trim_threshold, 256 * 1024 * 1024)
+    """Fit the process to its system's limits, reuse large buffers, and collect garbage rarely."""
+    _system.raise_open_files_limit()
+    _system.enlarge_thread_stacks()
+    _system.limit_arenas()
+    _system.keep_freed_memory(32 * 1024 * 1024, 256 * 1024 * 1024)  # 29 % faster with batches of 64 KiB
     # A collection stops the event loop for about 1 ms for each 1,000 objects. Only full ones look at more than 80,000.
     gc.set_threshold(20_000, 3, 250)
 
 
 def main() -> None:
     """Entry point."""
+    if sys.argv[1:] != ["--version"] and (why := why_no_node()):
+        sys.exit(f"penstockd: {why}")
     app()
 
 

@@ -42,7 +42,7 @@ SHOWN_CHARACTERS = 255
 Metadata = tuple[tuple[str, bytes], ...]
 
 
-class Addressee(NamedTuple):
+class NodeAddressee(NamedTuple):
     """A node of a cluster, as it knows itself, or as a caller names it."""
 
     cluster_id: str
@@ -56,8 +56,8 @@ class Addressee(NamedTuple):
         return f"node {self.node_id} of cluster {self.cluster_id[:SHOWN_CHARACTERS]!r}{known}"
 
 
-class Refusal(NamedTuple):
-    """Why a call is refused."""
+class AddresseeMismatch(NamedTuple):
+    """The reason why a node refuses a call that is not meant for it."""
 
     text: str
     is_stranger: bool = True
@@ -65,7 +65,7 @@ class Refusal(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def metadata_for(addressee: Addressee) -> Metadata:
+def metadata_for(addressee: NodeAddressee) -> Metadata:
     """Return the metadata of a call to this node."""
     cluster_id, cluster_uuid, node_id, journal_ids = addressee
     shown = shown_journals(journal_ids) if cluster_uuid == UPGRADED else []
@@ -73,7 +73,7 @@ def metadata_for(addressee: Addressee) -> Metadata:
     return ((HEADER, named.SerializeToString()),)
 
 
-def path_for(addressee: Addressee, method: str) -> str:
+def path_for(addressee: NodeAddressee, method: str) -> str:
     """Return the path at which to call a method of this node."""
     return PATH_PREFIX + method[1:] if is_complete(addressee.cluster_uuid) else method
 
@@ -83,42 +83,46 @@ def method_of(path: str) -> str:
     return "/" + path.removeprefix(PATH_PREFIX) if path.startswith(PATH_PREFIX) else path
 
 
-def refusal(own: Addressee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> Refusal | None:
+def refusal(own: NodeAddressee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> AddresseeMismatch | None:
     """Return why the node `own` must refuse a call. None: it is for this node."""
     header = next((value for key, value in metadata if key == HEADER), None)
     if header == metadata_for(own)[0][1]:
         return None
     if not isinstance(header, bytes):
         if is_complete(own.cluster_uuid):
-            return Refusal(f"this is {own}, which needs Penstock 0.8 or newer, but the caller has an older version")
+            return AddresseeMismatch(
+                f"this is {own}, which needs Penstock 0.8 or newer, but the caller has an older version"
+            )
         named = own._replace(cluster_uuid=UPGRADED)
     else:
         try:
             message = raft_pb2.Addressee.FromString(header)
         except DecodeError:
-            return Refusal(f"this is {own}, and it cannot read whom the call is for")
-        named = Addressee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
+            return AddresseeMismatch(f"this is {own}, and it cannot read whom the call is for")
+        named = NodeAddressee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
     return _mismatch(own, named, method)
 
 
-def _mismatch(own: Addressee, named: Addressee, method: str) -> Refusal | None:
+def _mismatch(own: NodeAddressee, named: NodeAddressee, method: str) -> AddresseeMismatch | None:
     if (named.cluster_id, named.node_id) != (own.cluster_id, own.node_id):
-        return Refusal(f"this is {own}, but the call is for {named}")
+        return AddresseeMismatch(f"this is {own}, but the call is for {named}")
     if _is_namesake(own, named, method):
-        return Refusal(f"this is {own}, but the call is for {named}, another cluster of the same name")
+        return AddresseeMismatch(f"this is {own}, but the call is for {named}, another cluster of the same name")
     if named.cluster_uuid != own.cluster_uuid and not _is_catching_up(named, method):
-        return Refusal(f"this is {own}, and it or the caller does not know the cluster's UUID yet", is_stranger=False)
+        return AddresseeMismatch(
+            f"this is {own}, and it or the caller does not know the cluster's UUID yet", is_stranger=False
+        )
     return None
 
 
-def _is_namesake(own: Addressee, named: Addressee, method: str) -> bool:
+def _is_namesake(own: NodeAddressee, named: NodeAddressee, method: str) -> bool:
     """Consensus compares the journals in its greetings, because it must do that in both directions."""
     if is_late(own.cluster_uuid) and named.cluster_uuid == UPGRADED and method != CONSENSUS_PATH:
         return own.journal_ids.isdisjoint(named.journal_ids)
     return not may_be_same(named.cluster_uuid, own.cluster_uuid)
 
 
-def _is_catching_up(named: Addressee, method: str) -> bool:
+def _is_catching_up(named: NodeAddressee, method: str) -> bool:
     """A controller has applied all that is committed. If it lacks the caller's UUID, it is deposed or a namesake's."""
     return method == CONSENSUS_PATH or (method in CATCHING_UP_PATHS and not is_complete(named.cluster_uuid))
 
@@ -139,7 +143,7 @@ def _is_refused(trailing: grpc.aio.Metadata | None) -> bool:
     return isinstance(details, bytes) and WRONG_ADDRESSEE in from_status(Status.FromString(details)).metadata
 
 
-class _UnaryCall:
+class _ErrorReportingUnaryCall:
     """A unary call of gRPC, whose errors pass `on_error` on their way to the caller."""
 
     def __init__(self, call: Any, on_error: Callable[[grpc.aio.AioRpcError], None]) -> None:
@@ -157,13 +161,13 @@ class _UnaryCall:
             raise
 
 
-class AddressedChannel:
+class IdentityCheckedPeerChannel:
     """A gRPC channel whose calls name whom `addressee` returns at their time. Has what nodes use of grpc.aio.Channel.
 
     Who does not serve a path with PATH_PREFIX is a stranger, not a node that lacks a method.
     """
 
-    def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> None:
+    def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> None:
         self.has_met_stranger = False
         """It is connected to somebody else. gRPC stays there: it looks a name up only when it cannot connect."""
         self._channel = channel
@@ -183,21 +187,21 @@ class AddressedChannel:
             invoke = getattr(self._channel, kind)(path_for(addressee, method), *codec, **named_codec)
             made = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
             if kind == "unary_unary":
-                return _UnaryCall(made, partial(self._on_error, addressee))
+                return _ErrorReportingUnaryCall(made, partial(self._on_error, addressee))
             self._streams[made] = None
             made.add_done_callback(partial(self._on_stream_end, addressee))
             return made
 
         return call
 
-    def _on_error(self, addressee: Addressee, error: grpc.aio.AioRpcError) -> None:
+    def _on_error(self, addressee: NodeAddressee, error: grpc.aio.AioRpcError) -> None:
         self._note_end(addressee, error.code(), error.trailing_metadata())
         if is_complete(addressee.cluster_uuid) and _is_unserved(error.code(), error.trailing_metadata()):
             text = f"another program has the address of {addressee}"
             details = grpc.aio.Metadata((DETAILS_KEY, to_status(wrong_addressee(text)).SerializeToString()))
             raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), details, text) from error
 
-    def _on_stream_end(self, addressee: Addressee, stream: Any) -> None:
+    def _on_stream_end(self, addressee: NodeAddressee, stream: Any) -> None:
         async def read_end() -> None:
             self._note_end(addressee, await stream.code(), await stream.trailing_metadata())
 
@@ -207,7 +211,7 @@ class AddressedChannel:
             self._reading_ends.add(task)
             task.add_done_callback(self._reading_ends.discard)
 
-    def _note_end(self, addressee: Addressee, code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> None:
+    def _note_end(self, addressee: NodeAddressee, code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> None:
         if _is_refused(trailing) or (is_complete(addressee.cluster_uuid) and _is_unserved(code, trailing)):
             self.has_met_stranger = True
 
@@ -227,6 +231,6 @@ class AddressedChannel:
         await self.close()
 
 
-def addressed(channel: grpc.aio.Channel, addressee: Callable[[], Addressee]) -> grpc.aio.Channel:
-    """Return an AddressedChannel, as the type that stubs take. Closing it closes `channel`."""
-    return cast("grpc.aio.Channel", AddressedChannel(channel, addressee))
+def addressed(channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> grpc.aio.Channel:
+    """Return an AddressedPeerChannel, as the type that stubs take. Closing it closes `channel`."""
+    return cast("grpc.aio.Channel", IdentityCheckedPeerChannel(channel, addressee))

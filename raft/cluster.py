@@ -23,18 +23,29 @@ from typing import NamedTuple
 
 from pysyncobj import FAIL_REASON
 
-from penstock.raft.addressee import Addressee
+from penstock.raft.addressee import NodeAddressee
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
-from penstock.raft.core import COMMAND, MAX_COMMAND_BYTES, MEMBERSHIP, Settings, StateMachine
 from penstock.raft.errors import OutcomeUnknown, RaftError, SubmitRefused
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import NO_OP
-from penstock.raft.machine import DEFINITE, Event, RaftMachine, Received, Submission, Transfer
-from penstock.raft.membership import Change, Membership, Voter
-from penstock.raft.outbox import Outbox
-from penstock.raft.transport import Credentials, Inbox, PeerTransport, RaftServicer
+from penstock.raft.machine import (
+    COMMAND,
+    DEFINITE,
+    MAX_COMMAND_BYTES,
+    MEMBERSHIP,
+    CommandSubmission,
+    Event,
+    LeadershipTransfer,
+    RaftMachine,
+    RaftMachineSettings,
+    ReceivedRaftMessage,
+    ReplicatedStateMachine,
+)
+from penstock.raft.membership import Voter, VoterSet, VoterSetChange
+from penstock.raft.outbox import RaftOutbox
+from penstock.raft.transport import Credentials, RaftInbox, RaftServicer, RaftTransport
 
-__all__ = ["Applied", "OutcomeUnknown", "RaftConfig", "RaftNode", "StateMachine", "SubmitRefused"]
+__all__ = ["AppliedRaftEntry", "OutcomeUnknown", "RaftConfig", "RaftNode", "ReplicatedStateMachine", "SubmitRefused"]
 
 MAX_WAITING = 50_000  # commands submitted on this node and not answered yet
 INBOX_MESSAGES = 10_000  # reading from peers pauses when so many messages wait for the consensus thread
@@ -44,11 +55,11 @@ RETRY_S = 0.02  # pause before a command is tried again that was refused because
 _WORTH_RETRYING = frozenset({FAIL_REASON.MISSING_LEADER, FAIL_REASON.NOT_LEADER, FAIL_REASON.DISCARDED})
 _NAMES = {value: name for name, value in vars(FAIL_REASON).items() if isinstance(value, int)}
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("penstock.raft.cluster")
 
 
 @dataclass(frozen=True, slots=True)
-class Applied:
+class AppliedRaftEntry:
     """A command that was applied. It is in the log at `index`, and this node's state machine returned `result`."""
 
     index: int
@@ -83,14 +94,14 @@ class RaftConfig:
     """Returns the UUID that a command gives to a cluster without one, if any. Called on the consensus thread."""
 
 
-class _Status(NamedTuple):
-    """What the event loop may read. Replaced as a whole after each round."""
+class _RaftStatus(NamedTuple):
+    """The state of Raft that the event loop may read. Replaced as a whole after each round."""
 
     leader: int | None = None
     is_leader: bool = False
     term: int = 0
     applied_index: int = 0
-    membership: Membership = Membership(())
+    membership: VoterSet = VoterSet(())
     may_vote: bool = False
 
 
@@ -103,13 +114,13 @@ class RaftNode:
     on_gone: list[Callable[[int], None]]  # called on the event loop when the last stream with a node has ended
     on_fatal: list[Callable[[BaseException], None]]  # called once, on the event loop: consensus has stopped for good
 
-    def __init__(self, config: RaftConfig, machine: StateMachine) -> None:
+    def __init__(self, config: RaftConfig, machine: ReplicatedStateMachine) -> None:
         self.config = config
         self.machine = machine
         self.on_leadership = []
         self.on_gone = []
         self.on_fatal = []
-        self._status = _Status()
+        self._status = _RaftStatus()
         self._cluster_uuid = UNKNOWN
         self._logged_uuid = UNKNOWN  # what the log says of it, applied or not; may be truncated
         self._announced: tuple[int | None, int] = (None, 0)
@@ -120,7 +131,7 @@ class RaftNode:
         self._stopping = False
         self._running = False
         self._thread: threading.Thread | None = None
-        self._waiting: dict[asyncio.Future[tuple[object, int]], Submission] = {}
+        self._waiting: dict[asyncio.Future[tuple[object, int]], CommandSubmission] = {}
         self._answers: list[tuple[asyncio.Future[tuple[object, int]], object, int]] = []
 
     # --- status that may be read at any time ------------------------------------------------------------------------
@@ -155,9 +166,9 @@ class RaftNode:
         """What this node knows of its cluster's UUID, durably: see `raft.cluster_uuid`. Known after the start."""
         return self._cluster_uuid
 
-    def addressee(self, node_id: int) -> Addressee:
+    def addressee(self, node_id: int) -> NodeAddressee:
         """Return how calls name a node of this cluster. Known after the start."""
-        return Addressee(self.cluster_id, self._cluster_uuid, node_id, self._journal_ids())
+        return NodeAddressee(self.cluster_id, self._cluster_uuid, node_id, self._journal_ids())
 
     def _journal_ids(self) -> frozenset[bytes]:
         """Return the ids of this node's journal and the registered ones, if the cluster was founded without a UUID."""
@@ -217,8 +228,8 @@ class RaftNode:
         self._loop = asyncio.get_running_loop()
         path = self.config.data_dir / "raft"
         journal = await asyncio.to_thread(RaftJournal.open, path, self.config.node_id)
-        self._inbox = Inbox(self._deliver)
-        self._transport = PeerTransport(
+        self._inbox = RaftInbox(self._deliver)
+        self._transport = RaftTransport(
             journal.identity, self.config.dial_overrides, self.config.credentials, self._inbox, self._rng
         )
         self._transport.on_gone = self._tell_gone
@@ -279,9 +290,9 @@ class RaftNode:
     def _build(self, journal: RaftJournal) -> RaftMachine:
         config = self.config
         self._cluster_uuid = journal.cluster_uuid  # before the machine names the voters, which are then greeted
-        settings = Settings(
+        settings = RaftMachineSettings(
             config.node_id,
-            Membership.of(config.voters),
+            VoterSet.of(config.voters),
             config.election_timeout_s,
             config.heartbeat_s,
             config.snapshot_entries,
@@ -289,7 +300,7 @@ class RaftNode:
         )
         if config.observer != (settings.voters.voter(config.node_id) is None) and journal.membership is None:
             raise RaftError(f"node {config.node_id} must either be one of the voters, or an observer")
-        return RaftMachine(settings, journal, Outbox(self._transport), self.machine, self._rng)
+        return RaftMachine(settings, journal, RaftOutbox(self._transport), self.machine, self._rng)
 
     def _round(self, machine: RaftMachine, journal: RaftJournal) -> None:
         if not machine.busy:
@@ -311,7 +322,7 @@ class RaftNode:
         pending = machine.unapplied_commands() if journal.cluster_uuid == UPGRADED else ()
         self._logged_uuid = next(filter(None, map(self.config.uuid_given_by, pending)), journal.cluster_uuid)
         leading = machine._isLeader()  # noqa: SLF001  the library's public name for it
-        status = _Status(
+        status = _RaftStatus(
             machine.leader,
             leading,
             machine.raftCurrentTerm,
@@ -335,7 +346,7 @@ class RaftNode:
 
     def _deliver(self, events: list[Event]) -> None:
         self._events.extend(events)
-        if len(self._events) >= INBOX_MESSAGES and isinstance(events[-1], Received):
+        if len(self._events) >= INBOX_MESSAGES and isinstance(events[-1], ReceivedRaftMessage):
             self._inbox.room.clear()
         self._wake.set()
 
@@ -363,7 +374,7 @@ class RaftNode:
 
     # --- commands ----------------------------------------------------------------------------------------------------
 
-    async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> Applied:
+    async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> AppliedRaftEntry:
         """Replicate a command, and wait until this node has applied it. Other nodes forward it to the leader.
 
         `term`: refuse the command unless this node leads in this term, and never forward it. Raises SubmitRefused or
@@ -395,7 +406,7 @@ class RaftNode:
 
     async def _ask_for_handover(self, to: int | None) -> int:
         future: asyncio.Future[tuple[object, int]] = self._loop.create_future()
-        self._enqueue(Transfer(to, lambda result, reason: self._answers.append((future, result, reason))))
+        self._enqueue(LeadershipTransfer(to, lambda result, reason: self._answers.append((future, result, reason))))
         try:
             async with asyncio.timeout(1.0):
                 return (await future)[1]
@@ -409,7 +420,7 @@ class RaftNode:
 
         Raises SubmitRefused or OutcomeUnknown.
         """
-        change = Change(adding=True, voter=Voter(node_id, address, journal_id))
+        change = VoterSetChange(adding=True, voter=Voter(node_id, address, journal_id))
         return (await self._submit(MEMBERSHIP + change.encode(), timeout_s, term)).index
 
     async def remove_voter(self, node_id: int, timeout_s: float, term: int | None = None) -> int:
@@ -417,7 +428,7 @@ class RaftNode:
 
         Return the index of the change. To remove the leader, transfer its leadership first.
         """
-        change = Change(adding=False, voter=Voter(node_id, ""))
+        change = VoterSetChange(adding=False, voter=Voter(node_id, ""))
         return (await self._submit(MEMBERSHIP + change.encode(), timeout_s, term)).index
 
     def _enqueue(self, event: Event) -> None:
@@ -427,13 +438,13 @@ class RaftNode:
         if not self._wake.is_set():
             self._wake.set()
 
-    async def _submit(self, entry: bytes, timeout_s: float, term: int | None = None) -> Applied:
+    async def _submit(self, entry: bytes, timeout_s: float, term: int | None = None) -> AppliedRaftEntry:
         deadline = self._loop.time() + timeout_s
         worth_retrying = _WORTH_RETRYING if term is None else frozenset()
         while True:
             result, reason = await self._attempt(entry, term, deadline)
             if reason == FAIL_REASON.SUCCESS and isinstance(result, tuple):
-                return Applied(*result)
+                return AppliedRaftEntry(*result)
             if reason not in DEFINITE:
                 raise OutcomeUnknown(f"it is unknown whether the command was applied: {_NAMES[reason]}")
             if reason not in worth_retrying or self._loop.time() + RETRY_S >= deadline:
@@ -444,7 +455,9 @@ class RaftNode:
         if len(self._waiting) >= MAX_WAITING:
             raise SubmitRefused(f"{MAX_WAITING} commands are already waiting on this node")
         future: asyncio.Future[tuple[object, int]] = self._loop.create_future()
-        submission = Submission(entry, lambda result, reason: self._answers.append((future, result, reason)), term)
+        submission = CommandSubmission(
+            entry, lambda result, reason: self._answers.append((future, result, reason)), term
+        )
         self._enqueue(submission)
         self._waiting[future] = submission
         try:

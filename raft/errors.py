@@ -25,11 +25,11 @@ class JournalError(RaftError):
     """The journal cannot be used."""
 
 
-class NotFormattedError(JournalError):
+class JournalNotFormattedError(JournalError):
     """The directory does not contain a journal."""
 
 
-class AlreadyFormattedError(JournalError):
+class JournalAlreadyFormattedError(JournalError):
     """A journal cannot be created here, because the directory is not empty."""
 
 
@@ -37,7 +37,7 @@ class ForeignJournalError(JournalError):
     """The journal belongs to another cluster or node."""
 
 
-class NewerFormatError(JournalError):
+class NewerJournalFormatError(JournalError):
     """The journal was written by a newer version."""
 
 

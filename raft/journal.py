@@ -15,21 +15,21 @@ from typing import overload
 
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_complete
 from penstock.raft.errors import InvariantViolation, damaged
-from penstock.raft.journal_disk import LmdbDisk
+from penstock.raft.journal_disk import LmdbJournalDisk
 from penstock.raft.journal_records import (
     FIRST_INDEX,
     NO_OP,
-    Entry,
-    Identity,
-    JournalBatch,
+    JournalContents,
     JournalDisk,
-    JournalImage,
-    JournalState,
+    JournalIdentity,
+    JournalWriteBatch,
+    RaftHardState,
+    RaftLogEntry,
     StoredSnapshot,
 )
 
 
-def _known_uuid(image: JournalImage) -> str:
+def _known_uuid(image: JournalContents) -> str:
     if image.cluster_uuid is not None:
         return image.cluster_uuid
     return UPGRADED if image.entries and image.entries[-1].index > FIRST_INDEX else UNKNOWN
@@ -57,24 +57,24 @@ class RaftJournal:
             self.add(NO_OP, FIRST_INDEX, 0)
 
     @staticmethod
-    def format(path: Path, cluster_id: str, node_id: int, founding: bool) -> Identity:
+    def format(path: Path, cluster_id: str, node_id: int, founding: bool) -> JournalIdentity:
         """Create an empty journal in LMDB.
 
         With `founding` it may vote at once, otherwise once the cluster admits it.
         """
-        return LmdbDisk.format(path, cluster_id, node_id, founding=founding)
+        return LmdbJournalDisk.format(path, cluster_id, node_id, founding=founding)
 
     @staticmethod
     def open(path: Path, node_id: int | None = None, cluster_id: str | None = None) -> "RaftJournal":
         """Open the journal in LMDB at `path`. Raises a JournalError that says what is wrong and what to do."""
-        disk = LmdbDisk.open(path, node_id, cluster_id)
+        disk = LmdbJournalDisk.open(path, node_id, cluster_id)
         try:
             return RaftJournal(disk)
         except BaseException:
             disk.close()
             raise
 
-    def _clamped(self, state: JournalState) -> JournalState:
+    def _clamped(self, state: RaftHardState) -> RaftHardState:
         low = self.snapshot.index if self.snapshot else FIRST_INDEX
         commit_index = max(low, min(state.commit_index, self.last_index))
         return state if commit_index == state.commit_index else state._replace(commit_index=commit_index)
@@ -101,7 +101,7 @@ class RaftJournal:
         """Append an entry."""
         if self._entries and idx != self._entries[-1].index + 1:
             raise InvariantViolation(f"entry {idx} does not follow the log's last entry, {self._entries[-1].index}")
-        self._entries.append(Entry(command, idx, term))
+        self._entries.append(RaftLogEntry(command, idx, term))
         self._dirty = True
 
     def clear(self) -> None:
@@ -122,10 +122,10 @@ class RaftJournal:
         self._dirty = True
 
     @overload
-    def __getitem__(self, item: int) -> Entry: ...
+    def __getitem__(self, item: int) -> RaftLogEntry: ...
     @overload
-    def __getitem__(self, item: slice) -> list[Entry]: ...
-    def __getitem__(self, item: int | slice) -> Entry | list[Entry]:
+    def __getitem__(self, item: slice) -> list[RaftLogEntry]: ...
+    def __getitem__(self, item: int | slice) -> RaftLogEntry | list[RaftLogEntry]:
         return self._entries[item]
 
     def __len__(self) -> int:
@@ -135,7 +135,7 @@ class RaftJournal:
         """Store the commit index. It becomes durable with the next change."""
         term, voted_for, commit_index, may_vote = self._state
         if index != commit_index:
-            self._state = JournalState(term, voted_for, index, may_vote)
+            self._state = RaftHardState(term, voted_for, index, may_vote)
             self._soft = True
 
     def getRaftCommitIndex(self) -> int:
@@ -234,7 +234,7 @@ class RaftJournal:
         fresh = self._entries[start - first :]
         state = self._clamped(self._state)
         self._disk.commit(
-            JournalBatch(state, first, start, fresh, self._new_snapshot, self.membership, self.cluster_uuid)
+            JournalWriteBatch(state, first, start, fresh, self._new_snapshot, self.membership, self.cluster_uuid)
         )
         self._clean_to = self.last_index
         self._dirty = self._soft = self._urgent = False

@@ -11,7 +11,7 @@ NO_OP = b"\x01"  # pysyncobj's command type for an entry without effect
 FIRST_INDEX = 1  # every log begins with the same entry: a no-op of term 0
 
 
-class Entry(NamedTuple):
+class RaftLogEntry(NamedTuple):
     """A log entry. The fields are in pysyncobj's order."""
 
     command: bytes
@@ -19,7 +19,7 @@ class Entry(NamedTuple):
     term: int
 
 
-class Identity(NamedTuple):
+class JournalIdentity(NamedTuple):
     """The journal's owner. Set when the journal is formatted, and never changed."""
 
     cluster_id: str
@@ -27,8 +27,8 @@ class Identity(NamedTuple):
     journal_id: bytes
 
 
-class JournalState(NamedTuple):
-    """The part of the journal that is always replaced as a whole."""
+class RaftHardState(NamedTuple):
+    """Term, vote and commit index: the part of the journal that is always replaced as a whole."""
 
     term: int = 0
     voted_for: int | None = None
@@ -45,24 +45,24 @@ class StoredSnapshot:
     frame: bytes
 
 
-class JournalImage(NamedTuple):
+class JournalContents(NamedTuple):
     """The durable content, as read at the start."""
 
-    identity: Identity
-    state: JournalState
+    identity: JournalIdentity
+    state: RaftHardState
     membership: bytes | None  # the founding configuration, which is needed until the first snapshot
     snapshot: StoredSnapshot | None
-    entries: list[Entry]
+    entries: list[RaftLogEntry]
     cluster_uuid: str | None  # None: only versions that keep none have written to the journal
 
 
-class JournalBatch(NamedTuple):
+class JournalWriteBatch(NamedTuple):
     """The changes of one transaction. Deletions are performed first."""
 
-    state: JournalState
+    state: RaftHardState
     delete_below: int  # entries with a lower index are deleted
     delete_from: int  # entries with this or a higher index are deleted
-    entries: Sequence[Entry]
+    entries: Sequence[RaftLogEntry]
     snapshot: StoredSnapshot | None
     membership: bytes | None
     cluster_uuid: str
@@ -71,11 +71,11 @@ class JournalBatch(NamedTuple):
 class JournalDisk(Protocol):
     """Durable storage for a journal."""
 
-    def load(self) -> JournalImage:
+    def load(self) -> JournalContents:
         """Read everything. Raises DamagedJournalError if it is not what was written."""
         ...
 
-    def commit(self, batch: JournalBatch) -> None:
+    def commit(self, batch: JournalWriteBatch) -> None:
         """Make the whole batch durable, or nothing of it. Any error is final."""
         ...
 

@@ -19,18 +19,18 @@ class Voter(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Membership:
-    """The voters, sorted by node id."""
+class VoterSet:
+    """A Raft configuration: the voters, sorted by node id."""
 
     voters: tuple[Voter, ...]
 
     @classmethod
-    def of(cls, addresses: Mapping[int, str]) -> "Membership":
+    def of(cls, addresses: Mapping[int, str]) -> "VoterSet":
         """Return the configuration of the founding voters."""
         return cls(tuple(Voter(node_id, addresses[node_id]) for node_id in sorted(addresses)))
 
     @classmethod
-    def decode(cls, record: raft_pb2.RaftMembership) -> "Membership":
+    def decode(cls, record: raft_pb2.RaftMembership) -> "VoterSet":
         """Decode a configuration."""
         return cls(tuple(Voter(voter.node_id, voter.address, voter.journal_id) for voter in record.voters))
 
@@ -47,15 +47,15 @@ class Membership:
         """Return the voter with this id, if there is one."""
         return next((voter for voter in self.voters if voter.node_id == node_id), None)
 
-    def after(self, change: "Change") -> "Membership":
+    def after(self, change: "VoterSetChange") -> "VoterSet":
         """Return the changed configuration. Adding an existing voter or removing a missing one is not an error."""
         others = [voter for voter in self.voters if voter.node_id != change.voter.node_id]
         added = [change.voter] if change.adding else []
-        return Membership(tuple(sorted(others + added)))
+        return VoterSet(tuple(sorted(others + added)))
 
 
-class Change(NamedTuple):
-    """Adds or removes one voter."""
+class VoterSetChange(NamedTuple):
+    """A log entry that adds or removes one voter."""
 
     adding: bool
     voter: Voter
@@ -67,7 +67,7 @@ class Change(NamedTuple):
         return raft_pb2.RaftMembershipChange(kind=kind, voter=voter).SerializeToString(deterministic=True)
 
     @classmethod
-    def decode(cls, data: bytes) -> "Change":
+    def decode(cls, data: bytes) -> "VoterSetChange":
         """Decode a log entry. Raises ValueError if it is not a membership change."""
         record = raft_pb2.RaftMembershipChange()
         try:

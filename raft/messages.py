@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 from penstock.internal.v1 import raft_pb2
-from penstock.raft.journal_records import Entry
+from penstock.raft.journal_records import RaftLogEntry
 from penstock.raft.outbox import Message
-from penstock.raft.snapshot import Chunk
+from penstock.raft.snapshot import SnapshotChunk
 
 
 class MalformedMessageError(Exception):
@@ -37,7 +37,7 @@ def _encode_append(message: Message) -> dict[str, Any]:
 
 
 def _encode_chunk(message: Message) -> dict[str, Any]:
-    chunk: Chunk = message["chunk"]
+    chunk: SnapshotChunk = message["chunk"]
     record = raft_pb2.SnapshotChunk(
         snapshot_index=chunk.index,
         snapshot_term=chunk.term,
@@ -104,14 +104,14 @@ def encode(message: Message) -> raft_pb2.RaftMessage:
 
 def _decode_append(record: Any) -> Message:
     start = record.previous_index + 1
-    entries = [Entry(entry.command, start + at, entry.term) for at, entry in enumerate(record.entries)]
+    entries = [RaftLogEntry(entry.command, start + at, entry.term) for at, entry in enumerate(record.entries)]
     place = {"prevLogIdx": record.previous_index, "prevLogTerm": record.previous_term}
     return {"type": "append_entries", "commit_index": record.commit_index, "entries": entries, **place}
 
 
 def _decode_chunk(record: Any) -> Message:
     place = (record.snapshot_index, record.snapshot_term, record.size, record.crc, record.position)
-    return {"type": "snapshot_chunk", "chunk": Chunk(*place, record.data, record.data_crc, record.sequence)}
+    return {"type": "snapshot_chunk", "chunk": SnapshotChunk(*place, record.data, record.data_crc, record.sequence)}
 
 
 def _decode_append_answer(record: Any) -> Message:

@@ -9,20 +9,32 @@ a peer that is not connected.
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from penstock.raft.journal import RaftJournal
-from penstock.raft.peer import PeerNode
 
 Message = dict[str, Any]
 """A consensus message in pysyncobj's form. `raft.messages` knows all kinds."""
-
 _ASKS_FOR_VOTE = frozenset({"request_vote", "request_pre_vote"})
 _NEEDS_JOURNAL = frozenset({"request_vote", "response_vote", "next_node_idx"})
 
 
-class Wire(Protocol):
-    """Carries messages to other nodes."""
+class PeerNode(int, Node):  # type: ignore[misc]  # the library has no types
+    """A node id that is also pysyncobj's Node. The library uses it as a key in dictionaries and sets.
+
+    The library's own class compares and hashes in Python, which took a tenth of the CPU time of consensus.
+    """
+
+    id = int.real  # an attribute of Node
+    __str__ = int.__repr__  # Node's method returns the id itself
+
+    def __init__(self, _node_id: int) -> None:
+        """Skip Node's constructor, which would store the id a second time."""
+
+
+class RaftMessageSender(Protocol):
+    """The interface of the network, which carries messages to other nodes."""
 
     def post(self, messages: Sequence[tuple[int, Message]]) -> None:
         """Send (receiver, message) pairs. Never blocks. Messages are lost if the connection to the receiver breaks."""
@@ -37,10 +49,10 @@ class Wire(Protocol):
         ...
 
 
-class Outbox(Transport):  # type: ignore[misc]  # the library has no types
+class RaftOutbox(Transport):  # type: ignore[misc]  # the library has no types
     """pysyncobj's transport. Collects messages until the end of a round."""
 
-    def __init__(self, wire: Wire) -> None:
+    def __init__(self, wire: RaftMessageSender) -> None:
         super().__init__(None, None, ())
         self._wire = wire
         # Returns the journal id of a voter in the candidate's configuration. Set by the machine.

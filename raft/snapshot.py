@@ -13,19 +13,19 @@ from dataclasses import dataclass
 from penstock.internal.v1 import raft_pb2
 from penstock.raft.errors import DamagedJournalError
 from penstock.raft.journal_records import StoredSnapshot
-from penstock.raft.membership import Membership
+from penstock.raft.membership import VoterSet
 
 FORMAT = 1
 CHUNK_BYTES = 512 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class SnapshotFrame:
     """The content of a snapshot."""
 
     index: int
     term: int
-    membership: Membership
+    membership: VoterSet
     state: bytes
 
     def encode(self) -> StoredSnapshot:
@@ -36,7 +36,7 @@ class Frame:
         return StoredSnapshot(self.index, self.term, record.SerializeToString(deterministic=True))
 
     @classmethod
-    def decode(cls, stored: StoredSnapshot) -> "Frame":
+    def decode(cls, stored: StoredSnapshot) -> "SnapshotFrame":
         """Decode a snapshot. Raises DamagedJournalError if this version did not write it and cannot read it."""
         record = raft_pb2.SnapshotFrame()
         try:
@@ -48,11 +48,11 @@ class Frame:
         if (record.index, record.term) != (stored.index, stored.term):
             text = f"the snapshot of entry {stored.index} contains the state at entry {record.index}"
             raise DamagedJournalError(text)
-        return cls(record.index, record.term, Membership.decode(record.membership), record.state)
+        return cls(record.index, record.term, VoterSet.decode(record.membership), record.state)
 
 
 @dataclass(frozen=True, slots=True)
-class Chunk:
+class SnapshotChunk:
     """A part of a frame. Without data, it asks the receiver how much it has."""
 
     index: int
@@ -65,7 +65,7 @@ class Chunk:
     sequence: int
 
 
-class Sending:
+class SnapshotSender:
     """The transfer of a frame to one follower.
 
     `sequences` numbers the messages of all transfers of a leader. So an answer to an earlier transfer on the same
@@ -83,14 +83,14 @@ class Sending:
         self._asked_at = 0.0
         self._awaiting = False
 
-    def next(self, position: int | None, now: float) -> Chunk:
+    def next(self, position: int | None, now: float) -> SnapshotChunk:
         """Return the chunk at this position. None: return the question for the position."""
         self._sequence = next(self._sequences)
         self._asked_at, self._awaiting = now, True
         frame = self.snapshot.frame
         data = b"" if position is None else frame[position : position + self._chunk_bytes]
         place = (self.snapshot.index, self.snapshot.term, len(frame), self._crc)
-        return Chunk(*place, position or 0, data, zlib.crc32(data), self._sequence)
+        return SnapshotChunk(*place, position or 0, data, zlib.crc32(data), self._sequence)
 
     def is_due(self, now: float, patience: float) -> bool:
         """Whether to send a question: nothing was sent yet, or the answer is late."""
@@ -104,21 +104,21 @@ class Sending:
         return True
 
 
-class Receiving:
-    """A frame that is being received.
+class SnapshotReceiver:
+    """The follower's side of a transfer, which collects the chunks of one frame.
 
     Chunks that do not follow the last one are dropped; the answer says what is next.
     """
 
-    def __init__(self, sender: int, first: Chunk) -> None:
+    def __init__(self, sender: int, first: SnapshotChunk) -> None:
         self._key = (sender, first.index, first.term, first.size, first.crc)
         self._data = bytearray()
 
-    def is_of(self, sender: int, chunk: Chunk) -> bool:
+    def is_of(self, sender: int, chunk: SnapshotChunk) -> bool:
         """Whether the chunk belongs to this frame."""
         return self._key == (sender, chunk.index, chunk.term, chunk.size, chunk.crc)
 
-    def add_chunk(self, chunk: Chunk) -> int:
+    def add_chunk(self, chunk: SnapshotChunk) -> int:
         """Add the chunk if it is the next one and intact. Return how many bytes have been received."""
         if chunk.position == len(self._data) and zlib.crc32(chunk.data) == chunk.data_crc:
             self._data += chunk.data

@@ -1,11 +1,11 @@
 """Consensus messages over gRPC. There is a stream for each pair of nodes and direction, on the peer listener.
 
 Runs on the event loop. Invariants: messages to a peer are sent in order, each at most once. Messages that are queued
-when a stream ends are lost, and the machine is told: it gets Disconnected before the next Connected. A new stream of a
-peer ends its previous one before any message of the new one is processed. Both sides first name cluster, node and
-journal; a wrong name ends the stream, and so does a greeting that does not fit the UUID that a node learns later.
-Idle streams send keepalives, so that the first request for votes finds a working
-one. All queues have limits: a full send queue refuses the message, and a full inbox pauses reading.
+when a stream ends are lost, and the machine is told: it gets PeerDisconnected before the next PeerConnected. A new
+stream of a peer ends its previous one before any message of the new one is processed. Both sides first name cluster,
+node and journal; a wrong name ends the stream, and so does a greeting that does not fit the UUID that a node learns
+later. Idle streams send keepalives, so that the first request for votes finds a working one. All queues have limits: a
+full send queue refuses the message, and a full inbox pauses reading.
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
 the stream that it opened itself. The same holds for a voter that has moved, as long as nobody knows its new address.
@@ -28,12 +28,13 @@ import grpc
 import grpc.aio
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
+from penstock.protocol.address import canonical
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.raft import messages
-from penstock.raft.addressee import Addressee, addressed
+from penstock.raft.addressee import NodeAddressee, addressed
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
-from penstock.raft.journal_records import Identity
-from penstock.raft.machine import Connected, Disconnected, Event, Received
+from penstock.raft.journal_records import JournalIdentity
+from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
 from penstock.raft.outbox import Message
 
 PROTOCOL = 1
@@ -57,14 +58,14 @@ Credentials = Callable[[], grpc.ChannelCredentials | None] | None
 """Asked for each new channel, because certificates are renewed. None, or None as an answer: no TLS."""
 Batch = raft_pb2.ExchangeRequest | raft_pb2.ExchangeResponse
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("penstock.raft.transport")
 
 
 class HandshakeError(Exception):
     """The other side is not the expected node."""
 
 
-class SendQueue:
+class PeerSendQueue:
     """Messages to be sent on one stream. `count` runs on the consensus thread, everything else on the event loop."""
 
     def __init__(self) -> None:
@@ -126,8 +127,8 @@ class SendQueue:
         self._written += size
 
 
-class Silence:
-    """Ends a stream on which nothing was received for DEAD_S. One timer for many messages costs less than one each."""
+class StreamIdleTimer:
+    """A timer that ends a stream after DEAD_S of silence. One for many messages costs less than one each."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -148,8 +149,8 @@ class Silence:
         raise TimeoutError(f"nothing was received for {DEAD_S:g} s")
 
 
-class Inbox:
-    """Passes received events to the consensus thread. `room` is cleared while reading should pause."""
+class RaftInbox:
+    """The way of received events to the consensus thread. `room` is cleared while reading should pause."""
 
     def __init__(self, deliver: Callable[[list[Event]], None]) -> None:
         self.deliver = deliver
@@ -158,8 +159,8 @@ class Inbox:
 
 
 @dataclass(eq=False)
-class Greeting:
-    """What was said at the beginning of a stream."""
+class PeerHandshake:
+    """The identities that were exchanged at the beginning of a stream."""
 
     hello: raft_pb2.RaftHello  # the peer's
     own_uuid: str  # as far as this node knew it when the stream was opened
@@ -167,12 +168,12 @@ class Greeting:
 
 
 @dataclass(eq=False)
-class Inbound:
+class InboundPeerStream:
     """A stream that a peer opened."""
 
     peer: int
-    greeting: Greeting
-    queue: SendQueue = field(default_factory=SendQueue)
+    greeting: PeerHandshake
+    queue: PeerSendQueue = field(default_factory=PeerSendQueue)
     ending: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the stream
     ended: asyncio.Event = field(default_factory=asyncio.Event)  # set when no more messages of it are processed
 
@@ -182,13 +183,13 @@ class Inbound:
         await self.ended.wait()
 
 
-class Link:
-    """Keeps a stream to one peer open: connects, greets, sends, receives, and connects again.
+class OutboundPeerStream:
+    """The stream that this node keeps open to one peer: it connects, greets, sends, receives, and connects again.
 
     `address` is the one that consensus remembers, or the one that replaces all others.
     """
 
-    def __init__(self, transport: "PeerTransport", peer: int, address: str) -> None:
+    def __init__(self, transport: "RaftTransport", peer: int, address: str) -> None:
         self.peer = peer
         self.address = address
         self._misses = 0  # attempts since the last greeting
@@ -242,7 +243,7 @@ class Link:
             own_uuid = self._transport.cluster_uuid()
             call = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
             try:
-                greeting = Greeting(await self._greet(call), own_uuid)
+                greeting = PeerHandshake(await self._greet(call), own_uuid)
                 self._transport.check_greeting(greeting, self.peer)
                 self._misses = 0
                 if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
@@ -262,7 +263,7 @@ class Link:
                 raise HandshakeError(await call.details() or "the peer closed the stream")
         return cast("raft_pb2.RaftHello", answer.hello)
 
-    async def _exchange(self, call: Any, greeting: Greeting) -> None:
+    async def _exchange(self, call: Any, greeting: PeerHandshake) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
             await call.write(raft_pb2.ExchangeRequest(messages=batch, logged_uuid=self._transport.shown_uuid(greeting)))
 
@@ -275,7 +276,7 @@ class Link:
                     return
                 await self._transport.take(self.peer, greeting, answer)
 
-        queue, silence = SendQueue(), Silence()
+        queue, silence = PeerSendQueue(), StreamIdleTimer()
         self._transport.opened(self.peer, queue)
         try:
             await _first_of(queue.run(write, KEEPALIVE_S), read(), silence.watch())
@@ -283,18 +284,18 @@ class Link:
             self._transport.closed(self.peer, queue)
 
 
-class PeerTransport:
-    """All streams of this node.
+class RaftTransport:
+    """All Raft streams of this node, inbound and outbound.
 
-    Implements Wire: the machine calls `post`, `has_room`, `set_voters` on its own thread.
+    Implements RaftMessageSender: the machine calls `post`, `has_room`, `set_voters` on its own thread.
     """
 
     def __init__(
         self,
-        identity: Identity,
+        identity: JournalIdentity,
         overrides: Mapping[int, str],
         credentials: Credentials,
-        inbox: Inbox,
+        inbox: RaftInbox,
         rng: random.Random,
     ) -> None:
         self.identity = identity
@@ -305,9 +306,9 @@ class PeerTransport:
         self._loop = asyncio.get_running_loop()
         self._voters: dict[int, str] = {}
         self._lost: dict[int, str] = {}  # looked for, whether or not they vote
-        self._links: dict[int, Link] = {}
-        self._inbound: dict[int, Inbound] = {}
-        self._queues: dict[int, SendQueue] = {}  # by peer, for messages that are sent from now on
+        self._links: dict[int, OutboundPeerStream] = {}
+        self._inbound: dict[int, InboundPeerStream] = {}
+        self._queues: dict[int, PeerSendQueue] = {}  # by peer, for messages that are sent from now on
         self._closing: set[asyncio.Task[None]] = set()
         self._stopped = False
         self._refused = ""  # why a stream was refused last
@@ -349,7 +350,7 @@ class PeerTransport:
     # --- the event loop ---------------------------------------------------------------------------------------------
 
     @staticmethod
-    def _put(batch: list[tuple[SendQueue, raft_pb2.RaftMessage, int]]) -> None:
+    def _put(batch: list[tuple[PeerSendQueue, raft_pb2.RaftMessage, int]]) -> None:
         for queue, record, size in batch:
             queue.put(record, size)
 
@@ -375,7 +376,7 @@ class PeerTransport:
                     self.opened(peer, self._inbound[peer].queue)
         for peer, address in wanted.items():
             if peer not in self._links:
-                self._links[peer] = Link(self, peer, address)
+                self._links[peer] = OutboundPeerStream(self, peer, address)
 
     def addresses(self, peer: int, remembered: str) -> Sequence[str]:
         """Return where a peer may be, without repetitions, the best address first."""
@@ -387,11 +388,11 @@ class PeerTransport:
         credentials = None if self._credentials is None else self._credentials()
         if credentials is None:
             return grpc.aio.insecure_channel(address, options=_OPTIONS)
-        return grpc.aio.secure_channel(address, credentials, options=_OPTIONS)
+        return grpc.aio.secure_channel(canonical(address), credentials, options=_OPTIONS)
 
-    def addressee(self, peer: int) -> Addressee:
+    def addressee(self, peer: int) -> NodeAddressee:
         """Return how a call names a peer."""
-        return Addressee(self.identity.cluster_id, self.cluster_uuid(), peer)
+        return NodeAddressee(self.identity.cluster_id, self.cluster_uuid(), peer)
 
     def hello(self, peer: int) -> raft_pb2.RaftHello:
         """Return this node's greeting."""
@@ -406,7 +407,7 @@ class PeerTransport:
             journal_ids=shown_journals(self.journal_ids()),
         )
 
-    def check_greeting(self, greeting: Greeting, peer: int | None) -> None:
+    def check_greeting(self, greeting: PeerHandshake, peer: int | None) -> None:
         """Raise HandshakeError unless the other side is the expected node, of this cluster, and wants to reach this
         node."""
         hello, (cluster, node, _) = greeting.hello, self.identity
@@ -421,7 +422,7 @@ class PeerTransport:
             raise HandshakeError(f"the peer is node {hello.from_node}, which is not expected here")
         self._check_cluster(greeting)
 
-    def _check_cluster(self, greeting: Greeting) -> None:
+    def _check_cluster(self, greeting: PeerHandshake) -> None:
         """Raise HandshakeError if the peer may be a namesake's node, by what this node knows now.
 
         If the UUID came late and only one of the two knows it, they must know a journal in common, unless the other has
@@ -440,7 +441,7 @@ class PeerTransport:
         elif greeting.own_uuid != own:
             raise HandshakeError("the cluster has got its UUID, so the peer must greet again")
 
-    def _check_right_to_lead(self, greeting: Greeting, batch: Batch) -> None:
+    def _check_right_to_lead(self, greeting: PeerHandshake, batch: Batch) -> None:
         """Raise HandshakeError if the peer leads or stands without the UUID in its log.
 
         That entry is committed, so every later leader has it (Raft's election restriction). A log without it is
@@ -452,23 +453,23 @@ class PeerTransport:
         if any(record.WhichOneof("kind") in _OF_LEADERS_AND_CANDIDATES for record in batch.messages):
             raise HandshakeError("the peer wants to lead, but its log lacks the cluster's UUID")
 
-    def shown_uuid(self, greeting: Greeting) -> str:
+    def shown_uuid(self, greeting: PeerHandshake) -> str:
         """Return the `logged_uuid` to send on a stream now."""
         logged = self.logged_uuid()
         return logged if logged != greeting.own_uuid and is_late(logged) else UNKNOWN
 
-    def opened(self, peer: int, queue: SendQueue) -> None:
+    def opened(self, peer: int, queue: PeerSendQueue) -> None:
         """Send messages to the peer through this queue from now on."""
         if peer in self._queues:
-            self._inbox.deliver([Disconnected(peer)])
+            self._inbox.deliver([PeerDisconnected(peer)])
         self._queues[peer] = queue
-        self._inbox.deliver([Connected(peer)])
+        self._inbox.deliver([PeerConnected(peer)])
 
-    def closed(self, peer: int, queue: SendQueue) -> None:
+    def closed(self, peer: int, queue: PeerSendQueue) -> None:
         """The stream with this queue has ended."""
         if self._queues.get(peer) is queue:
             del self._queues[peer]
-            self._inbox.deliver([Disconnected(peer)])
+            self._inbox.deliver([PeerDisconnected(peer)])
         if not self.is_connected(peer):
             self.on_gone(peer)
 
@@ -483,7 +484,7 @@ class PeerTransport:
         """Whether there is a stream with the peer, whoever opened it."""
         return peer in self._queues or peer in self._inbound
 
-    async def take(self, peer: int, greeting: Greeting, batch: Batch) -> None:
+    async def take(self, peer: int, greeting: PeerHandshake, batch: Batch) -> None:
         """Pass a peer's messages to the machine. Returns when there is room for more.
 
         Raises HandshakeError if what the peer shows is not enough for them, by what this node knows now.
@@ -491,7 +492,7 @@ class PeerTransport:
         self._check_cluster(greeting)
         self._check_right_to_lead(greeting, batch)
         if records := batch.messages:
-            self._inbox.deliver([Received(peer, messages.decode(record)) for record in records])
+            self._inbox.deliver([ReceivedRaftMessage(peer, messages.decode(record)) for record in records])
             await self._inbox.room.wait()
 
     async def serve(self, context: Any) -> None:
@@ -501,7 +502,7 @@ class PeerTransport:
             first = await context.read()
         if first is grpc.aio.EOF:
             return
-        greeting = Greeting(first.hello, own_uuid)
+        greeting = PeerHandshake(first.hello, own_uuid)
         try:
             self.check_greeting(greeting, None)
         except HandshakeError as error:
@@ -509,7 +510,7 @@ class PeerTransport:
                 log.warning("refused a consensus stream: %s", error)
                 self._refused = str(error)
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
-        inbound = Inbound(first.hello.from_node, greeting)
+        inbound = InboundPeerStream(first.hello.from_node, greeting)
         former = self._inbound.get(inbound.peer)
         self._inbound[inbound.peer] = inbound
         try:
@@ -527,7 +528,7 @@ class PeerTransport:
             self.closed(inbound.peer, inbound.queue)
             inbound.ended.set()
 
-    async def _serve_messages(self, inbound: Inbound, context: Any) -> None:
+    async def _serve_messages(self, inbound: InboundPeerStream, context: Any) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
             shown = self.shown_uuid(inbound.greeting)
             await context.write(raft_pb2.ExchangeResponse(messages=batch, logged_uuid=shown))
@@ -541,7 +542,7 @@ class PeerTransport:
                     return
                 await self.take(inbound.peer, inbound.greeting, request)
 
-        silence = Silence()
+        silence = StreamIdleTimer()
         await _first_of(inbound.queue.run(write, KEEPALIVE_S), read(), silence.watch(), inbound.ending.wait())
 
     async def stop(self) -> None:
@@ -574,7 +575,7 @@ class RaftServicer(raft_pb2_grpc.RaftServiceServicer):
     """RaftService on the peer listener. Refuses calls until the node's transport is running."""
 
     def __init__(self) -> None:
-        self.transport: PeerTransport | None = None
+        self.transport: RaftTransport | None = None
 
     async def Exchange(  # type: ignore[override]  # noqa: N802  # gRPC's name; the stub knows only async generators
         self, _: Any, context: Any

@@ -29,8 +29,8 @@ LITTLE_BYTES = 64 * 1024
 """A log that has no more than this to write does not wait for its turn."""
 
 
-class _Lane:
-    """What waits for one log."""
+class _LogWriteQueue:
+    """The writes that wait for one log."""
 
     __slots__ = ("bytes", "writes")
 
@@ -39,11 +39,11 @@ class _Lane:
         self.bytes = 0
 
 
-class Backlog:
-    """Add writes, then take groups until it is empty."""
+class WriteBacklog:
+    """The queue of writes that wait for a commit. Add writes, then take groups until it is empty."""
 
     def __init__(self) -> None:
-        self._lanes: dict[PartitionKey | None, _Lane] = {}
+        self._lanes: dict[PartitionKey | None, _LogWriteQueue] = {}
         """In the order of their turns. None: writes that concern no log."""
         self._gave_way = False
         """The last commit had only logs with little to write, so the others come next."""
@@ -63,7 +63,7 @@ class Backlog:
     def _add(self, writes: Iterable[Write]) -> None:
         for write in writes:
             size = appended_bytes((write,))
-            lane = self._lanes.setdefault(_key(write), _Lane())
+            lane = self._lanes.setdefault(_key(write), _LogWriteQueue())
             lane.writes.append((write, size))
             lane.bytes += size
 

@@ -17,8 +17,8 @@ from penstock.storage.types import APPEND_TIME, LogBatch
 from penstock.v1 import common_pb2, record_pb2
 
 
-class KafkaRecord(NamedTuple):
-    """A record of a Kafka batch, without its place."""
+class KafkaRecordContent(NamedTuple):
+    """A record of a Kafka batch, without offset and time."""
 
     key: bytes | None
     value: bytes | None
@@ -26,24 +26,24 @@ class KafkaRecord(NamedTuple):
     """As they are encoded. None: it has none."""
 
 
-class Survivor(NamedTuple):
+class RetainedRecord(NamedTuple):
     """A record that stays in the log, or may stay."""
 
     offset: int
     time_ms: int
     key: bytes | None
     is_tombstone: bool
-    record: record_pb2.Record | KafkaRecord
+    record: record_pb2.Record | KafkaRecordContent
 
     @property
     def size(self) -> int:
         """Its size in the batch, or about that."""
-        if isinstance(self.record, KafkaRecord):
+        if isinstance(self.record, KafkaRecordContent):
             return 8 + sum(len(part) for part in self.record if part is not None)
         return self.record.ByteSize()
 
 
-class Contents:
+class BatchRecords:
     """The records of a batch. Columns if every offset in it has a record with a value; otherwise only one by one."""
 
     def __init__(self, batch: LogBatch, keys: list[bytes] | None, records: "bytes | KafkaRecords") -> None:
@@ -51,9 +51,9 @@ class Contents:
         self.keys = keys
         self._batch = batch
         self._records = records
-        self._survivors: list[Survivor] | None = None
+        self._survivors: list[RetainedRecord] | None = None
 
-    def survivors(self) -> list[Survivor]:
+    def survivors(self) -> list[RetainedRecord]:
         """Return all records with their offsets and timestamps."""
         if self._survivors is None:
             records = self._records
@@ -61,17 +61,19 @@ class Contents:
             self._survivors = list(found)
         return self._survivors
 
-    def _of_record_set(self, data: bytes) -> Iterable[Survivor]:
+    def _of_record_set(self, data: bytes) -> Iterable[RetainedRecord]:
         for record in record_pb2.RecordSet.FromString(data).records:
             key = record.key if record.HasField("key") else None
             is_tombstone = key is not None and not record.HasField("value")
-            yield Survivor(*self._place(record.offset_delta, record.timestamp_delta_ms), key, is_tombstone, record)
+            yield RetainedRecord(
+                *self._place(record.offset_delta, record.timestamp_delta_ms), key, is_tombstone, record
+            )
 
-    def _of_kafka(self, records: KafkaRecords) -> Iterable[Survivor]:
+    def _of_kafka(self, records: KafkaRecords) -> Iterable[RetainedRecord]:
         columns = zip(records.offset_deltas, records.timestamp_deltas, records.keys, records.values, strict=True)
         for number, (delta, delta_ms, key, value) in enumerate(columns):
-            record = KafkaRecord(key, value, records.headers.get(number))
-            yield Survivor(*self._place(delta, delta_ms), key, key is not None and value is None, record)
+            record = KafkaRecordContent(key, value, records.headers.get(number))
+            yield RetainedRecord(*self._place(delta, delta_ms), key, key is not None and value is None, record)
 
     def _place(self, delta: int, delta_ms: int) -> tuple[int, int]:
         batch = self._batch
@@ -81,7 +83,7 @@ class Contents:
         return batch.base_offset + delta, time_ms
 
 
-def contents_of(batch: LogBatch) -> Contents | None:
+def contents_of(batch: LogBatch) -> BatchRecords | None:
     """Return the records of a batch. None: it must stay as it is, because it is a marker or is not readable.
 
     A node does not look into the batches that it stores. So a client may have sent invalid records, or records out of
@@ -90,7 +92,7 @@ def contents_of(batch: LogBatch) -> Contents | None:
     if batch.header.control:
         return None
     if not batch.header.record_count:
-        return Contents(batch, None, b"")
+        return BatchRecords(batch, None, b"")
     try:
         contents = _kafka_contents(batch) if is_kafka(batch.payload) else _record_set_contents(batch)
         if contents.keys is not None:
@@ -102,32 +104,32 @@ def contents_of(batch: LogBatch) -> Contents | None:
     return contents if in_order and len(offsets) == batch.header.record_count else None
 
 
-def _record_set_contents(batch: LogBatch) -> Contents:
+def _record_set_contents(batch: LogBatch) -> BatchRecords:
     header = batch.header
     message = record_batch_of(batch.payload)
     data = decompress(message.records, message.compression, message.records_size)
     if _is_dense(batch):
         columns = columns_of(data, header.record_count, header.base_timestamp_ms)
         if columns is not None:
-            return Contents(batch, columns.keys or [], data)
-    return Contents(batch, None, data)
+            return BatchRecords(batch, columns.keys or [], data)
+    return BatchRecords(batch, None, data)
 
 
-def _kafka_contents(batch: LogBatch) -> Contents:
+def _kafka_contents(batch: LogBatch) -> BatchRecords:
     records = kafka_records(batch.payload)
     keys = [key for key in records.keys if key is not None]
     count = batch.header.record_count
     is_plain = len(keys) in {0, count} and None not in records.values and _is_dense(batch)
     if is_plain and records.offset_deltas == list(range(count)):
-        return Contents(batch, keys, records)
-    return Contents(batch, None, records)
+        return BatchRecords(batch, keys, records)
+    return BatchRecords(batch, None, records)
 
 
 def _is_dense(batch: LogBatch) -> bool:
     return batch.header.record_count == batch.last_offset - batch.base_offset + 1
 
 
-def sealed(batch: LogBatch, base: int, survivors: list[Survivor], header: BatchHeader) -> LogBatch:
+def sealed(batch: LogBatch, base: int, survivors: list[RetainedRecord], header: BatchHeader) -> LogBatch:
     """Build a batch of these records, which are of one form, in place of `batch`. It begins at `base`.
 
     From now on their timestamps are in the records, whatever the timestamp type was.
@@ -139,7 +141,7 @@ def sealed(batch: LogBatch, base: int, survivors: list[Survivor], header: BatchH
         max_timestamp_ms=max((survivor.time_ms for survivor in survivors), default=NO_TIMESTAMP),
         compression=header.compression if survivors else record_pb2.COMPRESSION_NONE,
     )
-    if is_kafka(batch.payload) if not survivors else isinstance(survivors[0].record, KafkaRecord):
+    if is_kafka(batch.payload) if not survivors else isinstance(survivors[0].record, KafkaRecordContent):
         payload = _kafka_payload(batch.last_offset - base, base, survivors, header)
         header = header_of_kafka(payload)
     else:
@@ -149,7 +151,7 @@ def sealed(batch: LogBatch, base: int, survivors: list[Survivor], header: BatchH
     return batch._replace(base_offset=base, header=header, payload=payload, timestamp_type=created)
 
 
-def _record_set(base: int, survivors: list[Survivor], base_time: int) -> bytes:
+def _record_set(base: int, survivors: list[RetainedRecord], base_time: int) -> bytes:
     record_set = record_pb2.RecordSet()
     for survivor in survivors:
         added = record_set.records.add()
@@ -159,8 +161,8 @@ def _record_set(base: int, survivors: list[Survivor], base_time: int) -> bytes:
     return record_set.SerializeToString()
 
 
-def _kafka_payload(last_delta: int, base: int, survivors: list[Survivor], header: BatchHeader) -> bytes:
-    records: list[KafkaRecord] = [survivor.record for survivor in survivors]  # type: ignore[misc]  # as above
+def _kafka_payload(last_delta: int, base: int, survivors: list[RetainedRecord], header: BatchHeader) -> bytes:
+    records: list[KafkaRecordContent] = [survivor.record for survivor in survivors]  # type: ignore[misc]  # as above
     encoded = encode_records(
         KafkaRecords(
             [survivor.offset - base for survivor in survivors],

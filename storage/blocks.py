@@ -6,8 +6,8 @@ A block has two parts, so that heads can be read without payloads:
                head ends and where each payload ends (u32), and the heads with their undo data, as in `layout`
     payloads   one after the other
 
-Its row in the index (`Block`) has the CRC of the first part, and each head that of its payload. So a block that is
-damaged, or another one in its place, is noticed. A block is never changed.
+Its row in the index (`BlockIndexEntry`) has the CRC of the first part, and each head that of its payload. So a block
+that is damaged, or another one in its place, is noticed. A block is never changed.
 """
 
 import struct
@@ -40,7 +40,7 @@ _COUNT = struct.Struct(">I")
 _BLOCK = struct.Struct(">QQIIIIQQqqq")
 
 
-class Block(NamedTuple):
+class BlockIndexEntry(NamedTuple):
     """A row of `blocks`: where the batches of [base, end) are, and their sums."""
 
     base: int
@@ -62,38 +62,40 @@ class Block(NamedTuple):
         return self.end - self.base if self.segment == LEGACY else self.heads_bytes + self.payload_bytes
 
 
-class Encoded(NamedTuple):
+class EncodedBlock(NamedTuple):
     """A block that is yet to be stored."""
 
-    block: Block
+    block: BlockIndexEntry
     heads: bytes
     payloads: bytes
 
 
-def pack_block(block: Block) -> bytes:
+def pack_block(block: BlockIndexEntry) -> bytes:
     """Return the content of a row of `blocks`."""
     return _BLOCK.pack(*block[1:])
 
 
-def unpack_block(key: bytes, body: bytes) -> Block:
+def unpack_block(key: bytes, body: bytes) -> BlockIndexEntry:
     """Read a row of `blocks`."""
-    return Block._make((OFFSET_KEY.unpack(key)[1], *_BLOCK.unpack(body)))
+    return BlockIndexEntry._make((OFFSET_KEY.unpack(key)[1], *_BLOCK.unpack(body)))
 
 
-def encode(rows: Iterable[BatchRow]) -> list[Encoded]:
+def encode(rows: Iterable[BatchRow]) -> list[EncodedBlock]:
     """Return blocks with these batches, in order. Where offsets leave a gap, a new block begins."""
-    encoded: list[Encoded] = []
-    builder = _Builder()
+    encoded: list[EncodedBlock] = []
+    builder = _BlockBuilder()
     for key, head, payload in rows:
         base = OFFSET_KEY.unpack(key)[1]
         if builder.bases and (base != builder.end or builder.is_full() or len(payload) >= BLOCK_BYTES):
             encoded.append(builder.build())
-            builder = _Builder()
+            builder = _BlockBuilder()
         builder.add(base, head, payload)
     return [*encoded, builder.build()] if builder.bases else encoded
 
 
-class _Builder:
+class _BlockBuilder:
+    """The batches of the block that is being filled."""
+
     def __init__(self) -> None:
         self.bases: list[int] = []
         self.end = 0
@@ -120,7 +122,7 @@ class _Builder:
         if since_ms != NO_TIME and (self._since_ms == NO_TIME or since_ms < self._since_ms):
             self._since_ms = since_ms
 
-    def build(self) -> Encoded:
+    def build(self) -> EncodedBlock:
         count = len(self.bases)
         ends = (*accumulate(map(len, self._heads)), *accumulate(map(len, self._payloads)))
         plain = b"".join([struct.pack(f">I{count}Q{2 * count}I", count, *self.bases, *ends), *self._heads])
@@ -128,13 +130,13 @@ class _Builder:
         payloads = b"".join(self._payloads)
         place = (self.bases[0], self.end, INLINE, 0, len(heads), len(payloads), google_crc32c.value(heads))
         sums = (self._size, self._records, self._max_time_ms, self._max_time_ms, self._since_ms)
-        return Encoded(Block(*place, *sums), heads, payloads)
+        return EncodedBlock(BlockIndexEntry(*place, *sums), heads, payloads)
 
 
-class Decoded:
+class DecodedBlock:
     """A block that was read. Each method yields the batches from the one that contains `start` on, below `end`."""
 
-    def __init__(self, data: int, block: Block, heads: bytes, payloads: bytes = b"") -> None:
+    def __init__(self, data: int, block: BlockIndexEntry, heads: bytes, payloads: bytes = b"") -> None:
         """Without `payloads`, only `heads` may be called. Raises DamagedStoreError."""
         if len(heads) != block.heads_bytes or google_crc32c.value(heads) != block.heads_crc:
             text = f"the checksum of the block at offset {block.base} of local partition {data} is wrong"

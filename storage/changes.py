@@ -7,22 +7,29 @@ there can append what it gets; the log start lies in that batch. Sizes and recor
 calculated from positions and offsets.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from itertools import pairwise
+from typing import Any
+
+import google_crc32c
 
 from penstock.protocol.batch import NO_PRODUCER
+from penstock.protocol.compiled import check_wanted
 from penstock.storage import layout
-from penstock.storage.batches import Batches
-from penstock.storage.errors import AppendFailedError
+from penstock.storage.compaction import begin_at
+from penstock.storage.errors import AppendFailedError, StaleCompactionError
 from penstock.storage.layout import BatchHead, BatchRow, LogRow
 from penstock.storage.memtable import Memtable
-from penstock.storage.producer_rows import ProducerRows, state_before
-from penstock.storage.producers import advance
+from penstock.storage.producer_rows import ProducerStateTable, state_before, write_producer
+from penstock.storage.producers import ProducerBatch, ProducerState, advance
 from penstock.storage.refusals import between_batches, check_cut
-from penstock.storage.rows import Rows
-from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.rows import ChecksummedRows
+from penstock.storage.snapshots import LogBatchReader
+from penstock.storage.state_transaction import StateStoreTransaction
 from penstock.storage.transactions import Open, follow, forget_aborted, is_marker_of_abort, unfollow
-from penstock.storage.types import NO_EPOCH, LogBatch, LogState, ReplicaSeed
-from penstock.storage.writes import Append, ResetLog
+from penstock.storage.types import NO_EPOCH, LogBatch, LogState, ReplicaSeed, StagedReplicaSeed, StagedSeeds
+from penstock.storage.writes import Append, Compact, ResetLog, StageSeed
 
 
 def check_append(write: Append, state: LogState) -> None:
@@ -41,7 +48,7 @@ def check_append(write: Append, state: LogState) -> None:
 
 
 def append_batches(
-    added: Memtable, producers: ProducerRows, row: LogRow, batches: tuple[LogBatch, ...]
+    added: Memtable, producers: ProducerStateTable, row: LogRow, batches: tuple[LogBatch, ...]
 ) -> tuple[LogRow, list[BatchRow]]:
     """Append batches that `check_append` has accepted, and return their rows too. `added` gets epochs and aborts."""
     data, state = row.data, row.state
@@ -74,7 +81,7 @@ def append_batches(
     return LogRow(row.key, data, state, position, rewritten_end, row.cuts, transactions), rows
 
 
-def _advance_producer(producers: ProducerRows, data: int, batch: LogBatch) -> bytes:
+def _advance_producer(producers: ProducerStateTable, data: int, batch: LogBatch) -> bytes:
     """Add the batch to its producer's state. Return the undo data."""
     producer_id = batch.header.producer_id
     replaced = producers.get(data, producer_id)
@@ -84,7 +91,7 @@ def _advance_producer(producers: ProducerRows, data: int, batch: LogBatch) -> by
 
 
 def _advance_transaction(
-    added: Memtable, producers: ProducerRows, data: int, transactions: Open, batch: LogBatch
+    added: Memtable, producers: ProducerStateTable, data: int, transactions: Open, batch: LogBatch
 ) -> tuple[Open, bytes]:
     """Add a transactional batch or a marker. Return the open transactions and the undo data."""
     transactions, first_offset = follow(added, transactions, batch)
@@ -95,7 +102,7 @@ def _advance_transaction(
     return transactions, layout.pack_marker_undo(replaced, first_offset)
 
 
-def truncate(stored: StateTransaction, producers: ProducerRows, row: LogRow, end: int) -> LogRow:
+def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: LogRow, end: int) -> LogRow:
     """Drop everything from `end` on, and undo its effects (rule 13). The log's memtable must be stored.
 
     If `end` lies in a batch that compaction has merged from several, the whole batch is dropped. The follower fetches
@@ -141,7 +148,7 @@ def truncate(stored: StateTransaction, producers: ProducerRows, row: LogRow, end
     return LogRow(row.key, data, state, head.position, rewritten_end, cuts, transactions)
 
 
-def _undo(producers: ProducerRows, row: LogRow, base_offset: int, head: BatchHead) -> None:
+def _undo(producers: ProducerStateTable, row: LogRow, base_offset: int, head: BatchHead) -> None:
     """Restore the producer's state before its newest batch."""
     if base_offset < row.state.high_watermark:
         return
@@ -151,7 +158,7 @@ def _undo(producers: ProducerRows, row: LogRow, base_offset: int, head: BatchHea
         producers.set(row.data, head.header.producer_id, before)
 
 
-def _cut_epochs(rows: Rows, data: int, end: int) -> int:
+def _cut_epochs(rows: ChecksummedRows, data: int, end: int) -> int:
     """Drop the epochs that begin at or after `end`. Return the last one that remains."""
     last = NO_EPOCH
     found = [(key, layout.unseal(key, row)) for key, row in rows.scan("epochs", layout.LOCAL.pack(data))]
@@ -176,7 +183,7 @@ def check_seed(write: ResetLog) -> None:
         raise AppendFailedError(f"partition {write.log.key}: the leader sent an invalid seed: {text}")
 
 
-def reset(rows: Rows, producers: ProducerRows, row: LogRow, data: int, seed: ReplicaSeed) -> LogRow:
+def reset(rows: ChecksummedRows, producers: ProducerStateTable, row: LogRow, data: int, seed: ReplicaSeed) -> LogRow:
     """Start the log again under a new data id, with what the seed says about earlier records (rule 14)."""
     former = NO_EPOCH
     for epoch in seed.epochs:
@@ -199,7 +206,7 @@ def reset(rows: Rows, producers: ProducerRows, row: LogRow, data: int, seed: Rep
     return LogRow(row.key, data, state, 0, start)
 
 
-def move_start(batches: Batches, row: LogRow, asked: int) -> LogRow:
+def move_start(batches: LogBatchReader, row: LogRow, asked: int) -> LogRow:
     """Move the log start to `asked`, but at most to the log end. Batches that are wholly below it are deleted later."""
     state = row.state
     start = min(asked, state.log_end_offset)
@@ -232,3 +239,222 @@ def checkpoint(row: LogRow, asked: int) -> LogRow:
     if high_watermark <= row.state.high_watermark:
         return row
     return row._replace(state=row.state._replace(high_watermark=high_watermark))
+
+
+# ---- the fast path
+#
+# Appends that continue a log in its epoch, by known producers: nearly all writes. Compiled code makes their rows.
+#
+# It declines all others, and all where nothing is compiled (setup.py). `append_batches` does the same for every append,
+# and is what counts: tests/storage/test_usual_appends.py compares the stores that both leave.
+
+_TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
+
+
+def decline(row: object, leader_epoch: int, batches: object, changed: object, cache: object, tools: object, /) -> Any:
+    """Return the log's new row, keys and rows of the batches, and the producers that change. Or None."""
+    del row, leader_epoch, batches, changed, cache, tools
+
+
+try:
+    check_wanted()
+    from penstock.storage.compiled_appends import prepare_append
+except ImportError:
+    prepare_append = decline
+
+
+def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> tuple[LogRow, list[BatchRow]] | None:
+    """Return the log's new row and the rows of the batches. None: the append is not usual, and nothing has changed."""
+    prepared = prepare_append(row, write.leader_epoch, write.batches, producers.changed, producers.cache, _TOOLS)
+    if prepared is None:
+        return None
+    producers.changed |= prepared[2]
+    return prepared[0], prepared[1]
+
+
+# ---- staged seeds
+#
+# Seeds whose producers arrive in portions. They wait beside their log until a reset takes them all at once (rule 14).
+#
+# Invariant: until then, their data id is garbage on disk, but not in memory. So no sweep touches them, nothing reads
+# them, and the next start deletes them. A reset takes them only if each portion of this very seed was stored.
+
+
+def check_staged(found: StagedReplicaSeed | None, write: StageSeed | ResetLog) -> None:
+    """Raise AppendFailedError unless exactly the portions are there that the write follows."""
+    if write.portions and (found is None or (found.seed_id, found.portions) != (write.seed_id, write.portions)):
+        raise AppendFailedError(f"partition {write.log.key}: an earlier portion of the seed is missing")
+
+
+def stage_seed(
+    state: StateStoreTransaction, staged: StagedSeeds, write: StageSeed, new_id: Callable[[], int]
+) -> StagedSeeds:
+    """Store a portion."""
+    local = write.log.local
+    check_staged(staged.get(local), write)
+    if write.portions:
+        data = staged[local].data
+    else:
+        staged, data = discard_seed(state, staged, local), new_id()
+        state.rows.put("garbage", layout.LOCAL.pack(data), layout.U64.pack(layout.GARBAGE_ALL))
+    for producer_id, producer in write.producers:
+        write_producer(state.rows, data, producer_id, producer)
+    return {**staged, local: StagedReplicaSeed(write.seed_id, write.portions + 1, data)}
+
+
+def adopt_seed(state: StateStoreTransaction, staged: StagedSeeds, local: int) -> tuple[StagedSeeds, int]:
+    """Keep what was staged for a log. Return its data id too, which the log must get in this transaction."""
+    data = staged[local].data
+    state.rows.delete("garbage", layout.LOCAL.pack(data))
+    return _without(staged, local), data
+
+
+def discard_seed(state: StateStoreTransaction, staged: StagedSeeds, local: int) -> StagedSeeds:
+    """Let sweeps delete what was staged for a log, if anything was."""
+    if local not in staged:
+        return staged
+    state.put_garbage(staged[local].data, layout.GARBAGE_ALL)
+    return _without(staged, local)
+
+
+def _without(staged: StagedSeeds, local: int) -> StagedSeeds:
+    return {other: seed for other, seed in staged.items() if other != local}
+
+
+# ---- compaction
+#
+# Replaces batches with compacted ones, inside the group's transaction.
+#
+# The replacement was planned while other writes went on, from what was committed then. So everything it relies on is
+# checked again: the log's content, each batch that is replaced, and that the new batches cover the same offsets in
+# the same leader epochs.
+
+Heads = list[tuple[int, BatchHead]]
+
+
+def rewrite(stored: StateStoreTransaction, row: LogRow, write: Compact) -> LogRow:
+    """Perform the write on a log whose memtable is stored. Raises StaleCompactionError before anything is changed."""
+    state, steps = row.state, write.steps
+    check_order(write)
+    found: Heads = []
+    new: Heads = []
+    for step in steps:
+        replaced, replacing = _checked(stored, row, step)
+        found += replaced
+        new += replacing
+    staying = dict(new)
+    for base, head in found:
+        if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
+            forget_aborted(stored.rows, row.data, head.header.producer_id, base)
+    rows = [layout.split_row(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
+    stored.replace(row, [(step.start, step.end) for step in steps if step.rows], rows)
+    return row._replace(
+        state=state._replace(
+            size_bytes=state.size_bytes + _sizes(new) - _sizes(found),
+            record_count=state.record_count + _counts(new) - _counts(found),
+            cleaned_offset=max(state.cleaned_offset, write.cleaned_offset),
+            tombstones_below=max(state.tombstones_below, write.tombstones_below),
+        ),
+        rewritten_end=max(row.rewritten_end, write.end if write.rows else 0),
+    )
+
+
+def from_offset(steps: Sequence[Compact], first_offset: int) -> list[Compact]:
+    """Return what is left to do of these steps in a log whose first batch now begins at `first_offset`. Pure.
+
+    From there on, the log gets the records that it would have if the steps had come before the move of its start. So no
+    value stays whose tombstone a later step removes. May parse one batch.
+    """
+    left = (step for step in steps if step.end > first_offset or not step.rows)
+    return [_rest_of(step, first_offset) if step.rows and step.start < first_offset else step for step in left]
+
+
+def _rest_of(step: Compact, start: int) -> Compact:
+    """`start` lies inside the step. If it lies inside a new batch, that is merged of several, and has no producer."""
+    data, rows = step.content[0], []
+    for base, packed in step.rows:
+        if base >= start:
+            rows.append((base, packed))
+            continue
+        batch, head = layout.unpack_whole(layout.offset_key(data, base), memoryview(packed))
+        if batch.last_offset >= start:
+            rest, key = begin_at(batch, start), layout.offset_key(data, start)
+            rows.append(
+                (start, layout.pack_batch(key, rest, head.position, b"", head.tombstones_since_ms) + rest.payload)
+            )
+    return replace(
+        step, start=start, replaced=tuple(each for each in step.replaced if each[0] >= start), rows=tuple(rows)
+    )
+
+
+def _checked(stored: StateStoreTransaction, row: LogRow, step: Compact) -> tuple[Heads, Heads]:
+    """Return the batches that a step replaces, and the new ones."""
+    check_content(row, step)
+    found = [each for each in stored.batches(row).heads(step.start, step.end) if each[0] >= step.start]
+    check_replaced(step, tuple((base, head.payload_crc) for base, head in found))
+    new = [(base, _head_of(row, base, packed)) for base, packed in step.rows]
+    check_tiling(step, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
+    return found, new
+
+
+def check_order(write: Compact) -> None:
+    """Check that no two steps replace the same batch."""
+    if any(one.end > other.start for one, other in pairwise(step for step in write.steps if step.rows)):
+        raise StaleCompactionError(f"partition {write.log.key}: the steps of a compaction are not in order")
+
+
+def check_replaced(write: Compact, found: tuple[tuple[int, int], ...]) -> None:
+    """Check that the batches to be replaced, by base offset and payload CRC, are those that were read."""
+    if found != write.replaced:
+        text = f"the batches from offset {write.start} on have changed since the compaction read them"
+        raise StaleCompactionError(f"partition {write.log.key}: {text}")
+
+
+def check_content(row: LogRow, write: Compact) -> None:
+    """Check that this is the log that was read, and that everything to be changed is committed and not trimmed."""
+    state = row.state
+    if (row.data, row.cuts) != write.content:
+        raise StaleCompactionError(f"partition {row.key} was reset or truncated during the compaction")
+    committed = state.high_watermark
+    if (write.rows and write.start < state.first_offset) or max(
+        write.end, write.cleaned_offset, write.tombstones_below
+    ) > committed:
+        text = (
+            f"the compaction covers {write.start} to {write.end}, but {state.first_offset} to {committed} is committed"
+        )
+        raise StaleCompactionError(f"partition {row.key}: {text}")
+
+
+Place = tuple[int, int, int]
+"""Base offset, last offset and leader epoch of a batch."""
+
+
+def check_tiling(write: Compact, found: list[Place], new: list[Place]) -> None:
+    """Check that each new batch begins and ends where old ones do, and that the leader epochs are the same."""
+    epochs = {base: epoch for base, _, epoch in found}
+    ends = {last + 1 for _, last, _ in found}
+    expected = write.start
+    for base, last, epoch in new:
+        if base != expected or last < base or base not in epochs or last + 1 not in ends:
+            raise StaleCompactionError(f"compacted batch {base} to {last} does not fit at offset {expected}")
+        if any(epochs[other] != epoch for other in epochs if base <= other <= last):
+            raise StaleCompactionError(f"compacted batch {base} to {last} covers several leader epochs")
+        expected = last + 1
+    if expected != write.end:
+        raise StaleCompactionError(f"the compacted batches end at {expected} instead of {write.end}")
+
+
+def _head_of(row: LogRow, base: int, packed: bytes) -> BatchHead:
+    return layout.unpack_head(layout.offset_key(row.data, base), memoryview(packed))
+
+
+def _place(base: int, head: BatchHead) -> Place:
+    return base, head.last_offset, head.leader_epoch
+
+
+def _sizes(batches: Heads) -> int:
+    return sum(head.row_bytes for _, head in batches)
+
+
+def _counts(batches: Heads) -> int:
+    return sum(head.header.record_count for _, head in batches)

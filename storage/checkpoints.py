@@ -1,6 +1,6 @@
 """Checkpoints: moving batches from the journal, and from wherever they should not stay, to segments.
 
-A checkpoint takes some logs. Other threads write their segments (`moves`) while commits go on. Then one commit of the
+A checkpoint takes some logs. Other threads write their segments while commits go on. Then one commit of the
 state store names the new blocks, and only then are the journal's groups freed and files removed. What a write has
 changed meanwhile is found out there, and the log's move is dropped. One checkpoint is under way at a time.
 
@@ -9,8 +9,8 @@ changed meanwhile is found out there, and the log's move is dropped. One checkpo
     a large memtable                     as `pacing` allows
     the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
     inline blocks                        a log has SEGMENT_FROM_BYTES of them
-    the rest of a segment with deleted records   see `block_rows`; sooner if the store is full
-    batches in the legacy file           see `legacy_moves`
+    the rest of a segment with deleted records   see `block_index`; sooner if the store is full
+    batches in the legacy file           see `LegacyMigrationScheduler`
 
 Only segments that this process has created are appended to, and none after a failed or dropped move. So what a crash
 has left at the end of a file is never built upon.
@@ -20,25 +20,267 @@ import logging
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, wait
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from operator import attrgetter
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
+
+import lmdb
 
 from penstock.storage import layout
-from penstock.storage.block_rows import NEVER
-from penstock.storage.blocks import INLINE, LEGACY, pack_block
-from penstock.storage.errors import StoreFullError
-from penstock.storage.legacy_moves import LegacyMoves
+from penstock.storage.block_index import (
+    NEVER,
+    SEGMENT_FROM_BYTES,
+    SegmentTable,
+    inline_blocks,
+    read_segment_row,
+    scan_blocks,
+)
+from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, EncodedBlock, encode, pack_block
+from penstock.storage.disk_space import OVERHEAD, RESUME_SHARE, DiskSpaceGuard, DiskSpaceState
+from penstock.storage.env import StoreEnvironment
+from penstock.storage.errors import CommitFailedError, DamagedStoreError, SegmentGoneError, StorageError, StoreFullError
+from penstock.storage.layout import BatchRow, LogRow
+from penstock.storage.legacy import LegacySpaceReclaimer
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
-from penstock.storage.moves import MOVE_BYTES, Move, Moved, Target, perform
-from penstock.storage.pacing import DutyCycle, Pacing
-from penstock.storage.room import OVERHEAD, RoomState
+from penstock.storage.pacing import CheckpointThrottle, DutyCycle
+from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
 from penstock.storage.segment_files import SLACK_BYTES
-from penstock.storage.segment_table import SEGMENT_FROM_BYTES
-from penstock.storage.state_transaction import StateTransaction
-from penstock.storage.store_state import StoreState
+from penstock.storage.snapshots import LogBatchReader, LogSnapshotSource
+from penstock.storage.state_transaction import StateStoreTransaction, untrimmed
+from penstock.storage.store_state import InMemoryStoreState
 
-_log = logging.getLogger(__name__)
+# ---- moves
+#
+# The part of a checkpoint that any thread can do: gathering a log's batches into full blocks, and writing a segment.
+#
+# A move changes nothing that is read. Its blocks count only when the `Checkpointer` has committed them to the index.
+
+_move_log = logging.getLogger("penstock.storage.moves")
+
+MOVE_BYTES = 4 * 1024 * 1024
+"""The stored blocks of one move end with the one that reaches this size."""
+
+
+class SegmentAppender(Protocol):
+    """What a move needs of the segments (segment_files.SegmentFiles)."""
+
+    def append(self, segment: int, length: int, blocks: list[EncodedBlock], *, is_cached: bool) -> int:
+        """Add blocks, durably, and return the file's length."""
+        ...
+
+
+class ActiveSegment(NamedTuple):
+    """A segment to which blocks may be appended."""
+
+    segment: int
+    file_bytes: int = 0  # 0: it is yet to be created
+    number: int = 0  # of its next block
+
+
+class SegmentWrite(NamedTuple):
+    """A move: which batches of one log go to which segment."""
+
+    local: int
+    row: LogRow  # as it is stored after the move
+    memtable: Memtable | None  # a copy
+    source: int | None  # the segment, or INLINE or LEGACY, from which stored blocks are moved
+    target: ActiveSegment | None  # None: all goes inline
+    source_bytes: int = MOVE_BYTES  # of a segment: what it still holds
+    is_cached: bool = True  # see Log
+
+
+class SegmentWriteResult(NamedTuple):
+    """The result of a move."""
+
+    replaced: list[BlockIndexEntry]  # as they were in the index
+    legacy_end: int  # of a block in the legacy file, only the batches below this were moved
+    blocks: list[EncodedBlock]
+    target: ActiveSegment | None  # as it is now. None: the blocks go inline
+    is_refused: bool = False  # the segment could not be written, and only the memtable is moved
+
+
+def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: SegmentAppender) -> SegmentWriteResult:
+    """Raises DamagedStoreError, CommitFailedError."""
+    pending = [] if move.memtable is None else untrimmed(move.memtable.rows, move.row)
+    if move.target is None and move.source is None:
+        return SegmentWriteResult([], 0, encode(pending), None)
+    try:
+        replaced, stored = _read(move, snapshots)
+        blocks = encode(chain(stored, pending))
+        legacy_end = blocks[-1].block.end if blocks and move.source == LEGACY else 0
+        if move.target is None or 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
+            return SegmentWriteResult(replaced, legacy_end, blocks, None)
+        return SegmentWriteResult(
+            replaced, legacy_end, *_append(blocks, move.target, segments, is_cached=move.is_cached)
+        )
+    except (CommitFailedError, DamagedStoreError):
+        raise
+    except STRUCTURE_ERRORS as error:
+        raise layout.damaged(str(error)) from error
+    except StorageError as error:  # a lack of space, descriptors or memory, or a segment that is gone or held
+        _move_log.debug("cannot move batches of partition %s to a segment now: %s", move.row.key, error)
+        return SegmentWriteResult([], 0, encode(pending), None, is_refused=True)
+
+
+def _append(
+    blocks: list[EncodedBlock], target: ActiveSegment, segments: SegmentAppender, *, is_cached: bool
+) -> tuple[list[EncodedBlock], ActiveSegment]:
+    placed = [
+        each._replace(block=each.block._replace(segment=target.segment, number=number))
+        for number, each in enumerate(blocks, target.number)
+    ]
+    length = segments.append(target.segment, target.file_bytes, placed, is_cached=is_cached)
+    written = [EncodedBlock(each.block, b"", b"") for each in placed]
+    return written, ActiveSegment(target.segment, length, target.number + len(blocks))
+
+
+def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockIndexEntry], list[BatchRow]]:
+    """Return the next blocks of the source, and those of their batches that are not trimmed."""
+    replaced: list[BlockIndexEntry] = []
+    found: list[BatchRow] = []
+    if move.source is None:
+        return replaced, found
+    environment, size = snapshots.environment, 0
+    try:
+        with environment.reading(), environment.begin() as txn:
+            rows = ChecksummedRows(txn, environment.db)
+            batches = LogBatchReader(rows, environment, move.row)
+            for block in blocks_in(rows, move.row.data, move.source):
+                replaced.append(block)
+                for each in batches.rows_of(block, move.row.state.first_offset, block.end):
+                    found.append(each)
+                    size += len(each[2]) + ROW_WEIGHT
+                    if size >= MOVE_BYTES and block.segment == LEGACY:
+                        break
+                if size >= MOVE_BYTES or block.segment == LEGACY:
+                    break
+    except SegmentGoneError as error:
+        snapshots.check_gone(move.row.data, error)
+        raise
+    return replaced, found
+
+
+def blocks_in(rows: ChecksummedRows, data: int, source: int) -> Iterator[BlockIndexEntry]:
+    """Yield a log's blocks in a segment, or INLINE or LEGACY. Raises DamagedStoreError if one is missing."""
+    segment = read_segment_row(rows, data, source)
+    if segment is None:
+        return
+    left = segment.live
+    for block in inline_blocks(rows, data) if source == INLINE else scan_blocks(rows, data, segment.start):
+        if block.segment == source:
+            yield block
+            left -= block.weight
+            if left <= 0:
+                return
+    raise layout.damaged(f"blocks of segment {source} of local partition {data} are missing in the index")
+
+
+# ---- the legacy file
+#
+# When checkpoints move batches out of the legacy file, and when its space is given back (`LegacySpaceReclaimer`).
+#
+# The two take turns, so the move needs room for one portion and not for all. Where the file cannot have holes,
+# batches are moved only while all of them fit. Beside appends, moves take a share of the time.
+
+PAUSE_FACTOR = 3
+"""If there are appends, the pause after a portion is this many times as long as the portion took."""
+LONGEST_PAUSE_MS = 10_000
+RETRY_MS = 1_000
+"""After a portion did not fit, or a hole could not be made."""
+
+
+class LegacyMigrationScheduler:
+    """The scheduler of moves out of the legacy file. Only the thread that commits may use it."""
+
+    def __init__(self, environment: StoreEnvironment, table: SegmentTable, room: DiskSpaceGuard) -> None:
+        self._environment, self._table, self._room = environment, table, room
+        self._releasing: Future[bool] | None = None
+        self._changed: set[int] = set()
+        """Data ids that the last step was given."""
+        self._failed_ms: int | None = None
+        self._began: tuple[int, int] | None = None
+        """Of the portion under way: the time, and the journal's last group."""
+        self._pause = (0, 0)
+        """From when to when no portion begins."""
+
+    def release(self, submit: Callable[[Callable[[], bool]], "Future[bool]"], wake: Callable[[], None]) -> bool:
+        """Give some space back, through `submit`. Return whether there may be more to do now.
+
+        Raises DamagedStoreError.
+        """
+        environment, table = self._environment, self._table
+        if self._releasing is not None:
+            if not self._releasing.done():
+                return False
+            finished, self._releasing = self._releasing, None
+            if finished.exception() is not None or not finished.result():
+                table.legacy_changed |= self._changed
+            self._failed_ms = None if finished.result() else environment.now_ms()
+        space = environment.legacy_space
+        if space is None or not space.can_punch or not table.legacy or (space.is_done and not table.legacy_changed):
+            return False
+        if self._failed_ms is not None and abs(environment.now_ms() - self._failed_ms) < RETRY_MS:
+            return False
+        self._changed, table.legacy_changed = table.legacy_changed, set()
+        self._releasing = submit(partial(self._step, space, self._changed))
+        self._releasing.add_done_callback(lambda _: wake())
+        return self._releasing.done()
+
+    @property
+    def is_releasing(self) -> bool:
+        """Whether another thread may be at the file."""
+        return self._releasing is not None
+
+    def _step(self, space: LegacySpaceReclaimer, changed: set[int]) -> bool:
+        """Runs on any thread. A commit that a reader sees is durable."""
+        environment = self._environment
+        try:
+            with environment.reading(), environment.begin() as txn:
+                rows = ChecksummedRows(txn, environment.db)
+                named = {data: [block[:2] for block in blocks_in(rows, data, LEGACY)] for data in sorted(changed)}
+        except lmdb.ReadersFullError:
+            return False
+        except STRUCTURE_ERRORS as error:
+            raise layout.damaged(str(error)) from error
+        return space.step(named)
+
+    def wanted(self, group: int, *, is_paced: bool) -> Iterator[int]:
+        """Yield the data ids of which a portion may be moved now. No checkpoint is under way.
+
+        `group`: the journal's last one.
+        """
+        space, table = self._environment.legacy_space, self._table
+        if space is None or not table.legacy or self.is_releasing:
+            return
+        if space.can_punch and (table.legacy_changed or not space.is_done):
+            return
+        now_ms = self._environment.now_ms()
+        if self._began is not None:
+            (began_ms, former), self._began = self._began, None
+            pause_ms = 0 if group == former else PAUSE_FACTOR * (now_ms - began_ms)
+            self._pause = (now_ms, now_ms + min(pause_ms, LONGEST_PAUSE_MS))
+        if is_paced and self._pause[0] <= now_ms < self._pause[1]:
+            return
+        if not self._fits(space):
+            self._pause = (now_ms, now_ms + RETRY_MS)
+            return
+        self._began = (now_ms, group)
+        yield from table.legacy
+
+    def _fits(self, space: LegacySpaceReclaimer) -> bool:
+        """A move must not make the store full, not even where a snapshot of the file system keeps what is punched."""
+        room = self._room
+        room.update()
+        rest, portions = self._table.legacy_bytes(), 2 * MOVE_BYTES
+        if rest <= portions and rest + portions <= room.figures.free:  # the reserve takes it, and then the file goes
+            return True
+        needed = portions if space.can_punch else rest + portions
+        return room.figures.used + needed <= RESUME_SHARE * room.figures.capacity
+
+
+# ---- scheduling
+
+_log = logging.getLogger("penstock.storage.checkpoints")
 T = TypeVar("T")
 
 SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
@@ -53,19 +295,23 @@ CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""
 REMOVAL_SHARE = 32
 """One job removes one in this many of the files that wait, so that rests never let them pile up."""
+_MAX_MOVE_WEIGHT = MOVE_BYTES
+"""The most that the stored blocks of one move count for in a checkpoint. It stays where tests make moves smaller."""
 _SEGMENT_WEIGHT = 256 * 1024  # what the syncs of a segment count for
 
 
-class _Running(NamedTuple):
-    move: Move
+class _SegmentWriteInFlight(NamedTuple):
+    """A move that is under way, with the memtable and the journal's last group at its start."""
+
+    move: SegmentWrite
     memtable: Memtable | None  # of which the move has a copy
     group: int  # the journal's last one when that was taken
 
 
-class Checkpoints:
-    """Only the thread that commits may use it. Without `background`, that thread does all the work."""
+class Checkpointer:
+    """The scheduler of checkpoints, for the thread that commits. Without `background`, that thread does all work."""
 
-    def __init__(self, store: StoreState, next_segment: int) -> None:
+    def __init__(self, store: InMemoryStoreState, next_segment: int) -> None:
         self.release_ms = 0
         self.is_paused = False
         """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
@@ -75,17 +321,17 @@ class Checkpoints:
         """`rests` has said so since this was reset."""
         self._store = store
         self._next_segment = next_segment
-        self._targets: dict[tuple[int, bool], Target] = {}
+        self._targets: dict[tuple[int, bool], ActiveSegment] = {}
         """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
-        self._pacing = Pacing(CHECKPOINT_BYTES)
-        self._running: list[_Running] = []
-        self._jobs: list[Future[list[tuple[_Running, Moved]]]] = []
+        self._pacing = CheckpointThrottle(CHECKPOINT_BYTES)
+        self._running: list[_SegmentWriteInFlight] = []
+        self._jobs: list[Future[list[tuple[_SegmentWriteInFlight, SegmentWriteResult]]]] = []
         self._removing: Future[None] | None = None
         self._removals = DutyCycle()
         self._releasing: dict[int, None] = {}
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
-        self._legacy = LegacyMoves(store.environment, store.segments, store.room)
+        self._legacy = LegacyMigrationScheduler(store.environment, store.segments, store.room)
         self._looked_ms: int | None = None
         self._executor: Executor | None = None
         self._wake: Callable[[], None] = lambda: None
@@ -167,7 +413,7 @@ class Checkpoints:
     def rests(self, deleting: DutyCycle) -> bool:
         """Whether the next step of deleting must wait. Never without `background`, nor when space is short."""
         store = self._store
-        may_rest = self._executor is not None and store.room.state is RoomState.OK
+        may_rest = self._executor is not None and store.room.state is DiskSpaceState.OK
         is_resting = may_rest and deleting.is_resting(store.appended, store.environment.now_ms())
         self.has_rested |= is_resting
         return is_resting
@@ -185,7 +431,7 @@ class Checkpoints:
     # ---- beginning
 
     def _begin(self, *, is_urgent: bool) -> None:
-        store, moves = self._store, dict[int, Move]()
+        store, moves = self._store, dict[int, SegmentWrite]()
         fullness = max(2 * store.journal.used / store.journal.capacity, store.pending_batches / MAX_BATCHES)
         is_paced = self._executor is not None and not is_urgent and fullness < UNPACED_FROM
         left = min(1, (UNPACED_FROM - fullness) / (UNPACED_FROM - 1))
@@ -199,7 +445,9 @@ class Checkpoints:
         if is_paced:
             self._pacing.take(weight)
         group = store.journal.last
-        running = [_Running(move, move.memtable and store.memtables[data], group) for data, move in moves.items()]
+        running = [
+            _SegmentWriteInFlight(move, move.memtable and store.memtables[data], group) for data, move in moves.items()
+        ]
         inline = [each for each in running if each.move.target is None]  # too short for a job each
         jobs = [[each] for each in running if each.move.target is not None] + [inline] * bool(inline)
         self._running = running
@@ -207,12 +455,12 @@ class Checkpoints:
         for future in self._jobs:  # a callback that held the list would be a cycle, and keep all batches in memory
             future.add_done_callback(lambda _: all(job.done() for job in self._jobs) and self._wake())
 
-    def _perform(self, job: list[_Running]) -> list[tuple[_Running, Moved]]:
+    def _perform(self, job: list[_SegmentWriteInFlight]) -> list[tuple[_SegmentWriteInFlight, SegmentWriteResult]]:
         """Runs on any thread."""
         store = self._store
-        return [(each, perform(each.move, store.snapshots, store.environment.segments)) for each in job]
+        return [(each, perform_move(each.move, store.snapshots, store.environment.segments)) for each in job]
 
-    def _add(self, moves: dict[int, Move], wanted: Iterator[tuple[int, int]], limit: int) -> int:
+    def _add(self, moves: dict[int, SegmentWrite], wanted: Iterator[tuple[int, int]], limit: int) -> int:
         """Add moves until they weigh `limit`, and return their weight.
 
         `wanted`: data ids, each with its source. INLINE includes the memtable.
@@ -250,7 +498,7 @@ class Checkpoints:
         store = self._store
         if not store.trimmed and not self._releasing:
             return False
-        now_ms, is_short = store.environment.now_ms(), store.room.state is not RoomState.OK
+        now_ms, is_short = store.environment.now_ms(), store.room.state is not DiskSpaceState.OK
         if not self._releasing and (is_short or abs(now_ms - self._released_ms) >= self.release_ms):
             self._releasing, store.trimmed, self._released_ms = store.trimmed, {}, now_ms
         return is_short or 2 * abs(now_ms - self._released_ms) >= self.release_ms
@@ -270,14 +518,14 @@ class Checkpoints:
 
     def _due_at(self, now_ms: int) -> list[tuple[int, int]]:
         """Return the segments to rewrite. The last one has the least to copy, and so needs the least room."""
-        table, is_full = self._store.segments, self._store.room.state is RoomState.FULL
+        table, is_full = self._store.segments, self._store.room.state is DiskSpaceState.FULL
         until_ms = NEVER if self.rewrites_all else now_ms
         due = [
             key for key, due_ms in table.due.items() if due_ms <= until_ms or (is_full and table.rows[key].is_sparse)
         ]
         return sorted(due, key=lambda key: -table.rows[key].live)
 
-    def _move(self, data: int, source: int) -> Move | None:
+    def _move(self, data: int, source: int) -> SegmentWrite | None:
         store = self._store
         local = store.locals.get(data)
         if local is None:  # dropped or reset; sweeps delete what it had
@@ -286,17 +534,19 @@ class Checkpoints:
         if source != INLINE:
             stored = row if memtable is None else memtable.stored
             if source == LEGACY:
-                return Move(local, stored, None, source, self._target(row, source))
+                return SegmentWrite(local, stored, None, source, self._target(row, source))
             return self._rewrite(
-                Move(local, stored, None, source, None, store.segments.rows[data, source].live), source
+                SegmentWrite(local, stored, None, source, None, store.segments.rows[data, source].live), source
             )
         inline = store.segments.rows.get((data, INLINE))
-        size = (0 if memtable is None else memtable.size) + (0 if inline is None else min(inline.live, MOVE_BYTES))
+        size = (0 if memtable is None else memtable.size) + (
+            0 if inline is None else min(inline.live, _MAX_MOVE_WEIGHT)
+        )
         if size >= SEGMENT_FROM_BYTES and not self.is_paused and store.room.take_growth(size):
-            return Move(local, row, memtable and memtable.copy(), inline and INLINE, self._target(row, INLINE))
-        return None if memtable is None else Move(local, row, memtable.copy(), None, None)
+            return SegmentWrite(local, row, memtable and memtable.copy(), inline and INLINE, self._target(row, INLINE))
+        return None if memtable is None else SegmentWrite(local, row, memtable.copy(), None, None)
 
-    def _rewrite(self, move: Move, source: int) -> Move | None:
+    def _rewrite(self, move: SegmentWrite, source: int) -> SegmentWrite | None:
         """Find a place for all that a segment still holds, because only then is its space returned.
 
         That may take the reserve for a moment, and on a full disk a part of the ballast.
@@ -308,7 +558,7 @@ class Checkpoints:
         self._due = []
         return None
 
-    def _target(self, row: layout.LogRow, source: int) -> Target:
+    def _target(self, row: layout.LogRow, source: int) -> ActiveSegment:
         """Take the log's open segment. It is given back when its move has been committed."""
         limit = min(max(row.state.size_bytes // SEGMENT_SHARE, SEGMENT_BYTES[0]), SEGMENT_BYTES[1])
         if source != INLINE and self._targets.get((row.data, False), (None,))[0] == source:
@@ -318,7 +568,7 @@ class Checkpoints:
         if target is not None and is_named and target.file_bytes < limit and target.segment != source:
             return target
         self._next_segment += 1
-        return Target(self._next_segment - 1)
+        return ActiveSegment(self._next_segment - 1)
 
     # ---- finishing
 
@@ -329,11 +579,11 @@ class Checkpoints:
         if not running:
             return
         wait(jobs)
-        committed: list[tuple[Move, Moved]] = []
+        committed: list[tuple[SegmentWrite, SegmentWriteResult]] = []
         try:
             results = [result for job in jobs for result in job.result()]
             self.is_paused |= any(moved.is_refused for _, moved in results)
-            with StateTransaction(self._store) as state:
+            with StateStoreTransaction(self._store) as state:
                 valid = [(each, moved) for each, moved in results if self._is_valid(state, each, moved)]
                 for each, moved in valid:
                     self._apply(state, each, moved)
@@ -345,7 +595,9 @@ class Checkpoints:
             raise
         self._tidy(running, committed)
 
-    def _is_valid(self, state: StateTransaction, running: _Running, moved: Moved) -> bool:
+    def _is_valid(
+        self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult
+    ) -> bool:
         store, move, data = self._store, running.move, running.move.row.data
         if data not in store.locals or (
             move.memtable is not None and store.memtables.get(data) is not running.memtable
@@ -357,7 +609,7 @@ class Checkpoints:
         found = (state.rows.get("blocks", layout.offset_key(data, block.base)) for block in moved.replaced)
         return all(body == pack_block(block) for body, block in zip(found, moved.replaced, strict=True))
 
-    def _apply(self, state: StateTransaction, running: _Running, moved: Moved) -> None:
+    def _apply(self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult) -> None:
         move, data = running.move, running.move.row.data
         for block in moved.replaced:
             if block.segment == LEGACY:
@@ -379,7 +631,9 @@ class Checkpoints:
         if moved.target is not None:
             state.blocks.note_length(data, moved.target.segment, moved.target.file_bytes)
 
-    def _tidy(self, running: list[_Running], committed: list[tuple[Move, Moved]]) -> None:
+    def _tidy(
+        self, running: list[_SegmentWriteInFlight], committed: list[tuple[SegmentWrite, SegmentWriteResult]]
+    ) -> None:
         """Give the open segments back, and give up the files that were created in vain."""
         store = self._store
         for move, moved in committed:
@@ -398,9 +652,9 @@ class Checkpoints:
                     store.trimmed[data] = None
 
 
-def _weight(move: Move) -> int:
+def _weight(move: SegmentWrite) -> int:
     if move.source not in (None, INLINE):
-        return min(move.source_bytes + _SEGMENT_WEIGHT, MOVE_BYTES)
+        return min(move.source_bytes + _SEGMENT_WEIGHT, _MAX_MOVE_WEIGHT)
     size = 0 if move.memtable is None else move.memtable.size + ROW_WEIGHT * len(move.memtable.rows)
     return size + (0 if move.target is None else _SEGMENT_WEIGHT)
 

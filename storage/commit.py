@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING
 
+from penstock.storage.disk_space import DiskSpaceState
 from penstock.storage.errors import (
     AppendFailedError,
     CommitFailedError,
@@ -24,17 +25,16 @@ from penstock.storage.errors import (
     StorageError,
     StoreFullError,
 )
-from penstock.storage.garbage import Sweep
+from penstock.storage.garbage import GarbageSweep
 from penstock.storage.pacing import DutyCycle
-from penstock.storage.room import RoomState
-from penstock.storage.state_transaction import StateTransaction, irrevocable
+from penstock.storage.state_transaction import StateStoreTransaction, fatal_on_error
 from penstock.storage.write_group import WriteGroup, log_of
 from penstock.storage.writes import Compact, ExpireProducers, Outcome, Write, appended_bytes
 
 if TYPE_CHECKING:
     from penstock.storage.store import Store
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.storage.commit")
 
 SWEEP_ROWS = 256
 """The most that one sweep deletes, so that it never delays appends for long."""
@@ -43,12 +43,14 @@ RELEASE_MS = 10_000
 
 
 class _JournalFullError(Exception):
+    """A group does not fit into the journal."""
+
     def __init__(self, length: int) -> None:
         self.length = length
 
 
 class Committer:
-    """Performs writes on a store, one group at a time. Only one thread may use it at a time."""
+    """The group commit of a store: performs writes, one group at a time. Only one thread may use it at a time."""
 
     def __init__(self, store: "Store") -> None:
         self._store = store
@@ -89,7 +91,7 @@ class Committer:
             return self._attempt(writes)
         except StoreFullError as error:
             full = error
-            if len(writes) > 1 and self._store.room.state is not RoomState.FULL:  # a smaller group may fit
+            if len(writes) > 1 and self._store.room.state is not DiskSpaceState.FULL:  # a smaller group may fit
                 return self._halved(writes, error)
         except (CommitFailedError, DamagedStoreError):
             raise
@@ -118,7 +120,7 @@ class Committer:
 
     def _perform(self, writes: Sequence[Write], refused: StoreFullError | None, *, use_journal: bool) -> list[Outcome]:
         store, journal = self._store, self._store.journal
-        with StateTransaction(store) as state:
+        with StateStoreTransaction(store) as state:
             group = WriteGroup(store, state, self._failed, refused)
             outcomes = group.perform_all(writes)
             if not use_journal:
@@ -128,7 +130,7 @@ class Committer:
             if records and not journal.reserve(length):
                 raise _JournalFullError(length)
             group.commit_state()
-        with irrevocable():
+        with fatal_on_error():
             if records:
                 journal.append(records, length)
                 if store.durability == "commit":
@@ -205,8 +207,8 @@ class Committer:
         if not store.garbage or store.checkpoints.rests(self._sweeps):
             return False
         self._sweeps.begin(store.appended, store.environment.now_ms())
-        with StateTransaction(store) as state:
-            Sweep(state, SWEEP_ROWS).run(store)
+        with StateStoreTransaction(store) as state:
+            GarbageSweep(state, SWEEP_ROWS).run(store)
             state.commit()
         self._sweeps.end(store.environment.now_ms())
         return bool(store.garbage)

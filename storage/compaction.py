@@ -1,17 +1,17 @@
 """Log compaction: which records are removed, and which batches remain (KIP-58; tombstones as in KIP-534). Pure.
 
-The committed part of a log is read twice, from its first offset to `end`. First, `Survey` finds the latest offset of
-each key, beginning where the last compaction ended. Then `Rewriter` takes every batch in order and returns what
-replaces it. A record stays if it is the latest of its key or has no key. Records keep their offsets, and the batches
-still cover the log without gaps. Batches that lost records are merged into fewer and fuller ones. Batches that lost all
-records are merged into their neighbours.
+The committed part of a log is read twice, from its first offset to `end`. First, `OffsetMapBuilder` finds the latest
+offset of each key, beginning where the last compaction ended. Then `BatchRewriter` takes every batch in order and
+returns what replaces it. A record stays if it is the latest of its key or has no key. Records keep their offsets, and
+the batches still cover the log without gaps. Batches that lost records are merged into fewer and fuller ones. Batches
+that lost all records are merged into their neighbours.
 
-Memory: the survey's keys are limited by `max_bytes`. If there are more, the log is compacted only as far as the keys
+Memory: the map's keys are limited by `max_bytes`. If there are more, the log is compacted only as far as the keys
 reach, and the next compaction continues there. A few batches are in memory as well.
 
 A tombstone that is the latest record of its key is removed when a compaction found it so at least `delete_retention_ms`
 ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere meanwhile and not have
-passed it. `Step.tombstones_below` provides for that; see docs/adr/0015.
+passed it. `CompactionStep.tombstones_below` provides for that; see docs/adr/0015.
 
 Transactions: only what lies below the last stable offset is read, so each of them has ended. Records of aborted ones
 count for no key and are removed at once. Committed batches are rewritten once and are not transactional afterwards, so
@@ -24,19 +24,103 @@ others. A batch that the log remembers for an idempotent producer keeps its offs
 replica that is filled from this log knows the producer too.
 """
 
-from collections.abc import Iterator
+from array import array
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from operator import gt, le
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import google_crc32c
 
 from penstock.protocol.batch import NOT_STAMPED
 from penstock.storage import layout
-from penstock.storage.batch_records import Contents, KafkaRecord, Survivor, contents_of, sealed
+from penstock.storage.batch_records import BatchRecords, KafkaRecordContent, RetainedRecord, contents_of, sealed
+from penstock.storage.errors import StaleCompactionError
 from penstock.storage.layout import NO_TIME
-from penstock.storage.offset_map import ENTRY_BYTES, OffsetMap
-from penstock.storage.types import APPEND_TIME, LogBatch
+from penstock.storage.types import APPEND_TIME, LogBatch, LogState
+
+# ---- the offset map
+#
+# The latest offset of each key, in a table of fixed size (Kafka's OffsetMap).
+#
+# Keys are known only by a digest of 128 bits. With a secret salt, nobody can make two keys that count as one, or that
+# crowd one place of the table. Among a thousand million keys, two have the same digest with a chance of 10^-21.
+#
+# The table has no object for an entry: the digests are in one buffer, in buckets, and the offsets in another one. An
+# entry is in the first bucket with room, from the one that its digest selects. Entries are never removed.
+
+SALT_BYTES = blake2b.SALT_SIZE
+DIGEST_BYTES = 16
+BUCKET_SLOTS = 16
+BUCKET_KEYS = 13
+"""Keys for each bucket of a full map. With more, searches would go through many buckets."""
+ENTRY_BYTES = 30
+"""Memory for a key: its share of a bucket's digests, offsets and count."""
+_BUCKET_BYTES = BUCKET_SLOTS * DIGEST_BYTES
+
+
+class OffsetMap:
+    """A hash table from key to offset, with room for `capacity` keys. `salt`: at most SALT_BYTES."""
+
+    def __init__(self, capacity: int, salt: bytes) -> None:
+        self.capacity = capacity
+        self._buckets = capacity // BUCKET_KEYS + 1  # so there is always one with room
+        self._digests = bytearray(self._buckets * _BUCKET_BYTES)
+        self._offsets = array("q", [-1]) * (self._buckets * BUCKET_SLOTS)
+        """-1 in a slot that is free."""
+        self._counts = bytearray(self._buckets)
+        self._size = 0
+        self._salted = blake2b(digest_size=DIGEST_BYTES, salt=salt)
+
+    def __len__(self) -> int:
+        return self._size
+
+    def put_all(self, keys: list[bytes], offsets: Iterable[int]) -> bool:
+        """Store the offset of each key, in order. False: there is no room for the new keys, and nothing is stored."""
+        digests, room = self._digests_of(keys), self.capacity - self._size
+        if len(digests) > room and sum(self._offsets[self._slot(each)] < 0 for each in set(digests)) > room:
+            return False
+        stored, slot_of = self._offsets, self._slot
+        for digest, offset in zip(digests, offsets, strict=True):
+            slot = slot_of(digest)
+            if stored[slot] < 0:
+                self._digests[slot * DIGEST_BYTES : (slot + 1) * DIGEST_BYTES] = digest
+                self._counts[slot // BUCKET_SLOTS] += 1
+                self._size += 1
+            stored[slot] = offset
+        return True
+
+    def get_all(self, keys: list[bytes]) -> list[int]:
+        """Return the offset of each key, or -1."""
+        return list(map(self._offsets.__getitem__, map(self._slot, self._digests_of(keys))))
+
+    def _digests_of(self, keys: list[bytes]) -> list[bytes]:
+        digests, salted = [], self._salted.copy  # faster than a new one
+        for key in keys:
+            hashed = salted()
+            hashed.update(key)
+            digests.append(hashed.digest())
+        return digests
+
+    def _slot(self, digest: bytes) -> int:
+        """Return the slot that has the digest, or else the free one that would get it.
+
+        That a digest is found across two slots is as unlikely as that two keys have the same one.
+        """
+        bucket = hash(digest) % self._buckets
+        while True:
+            start = bucket * _BUCKET_BYTES
+            at = self._digests.find(digest, start, start + _BUCKET_BYTES)
+            if at >= 0:
+                return at // DIGEST_BYTES
+            count = self._counts[bucket]
+            if count < BUCKET_SLOTS:
+                return bucket * BUCKET_SLOTS + count
+            bucket = (bucket + 1) % self._buckets
+
+
+# ---- the two passes
 
 MERGED_BYTES = 256 * 1024
 """Batches are merged up to this size, uncompressed."""
@@ -65,7 +149,7 @@ class CompactionPolicy:
     """0: no record is deleted because of its age."""
 
 
-class StoredRow(NamedTuple):
+class StoredBatchRow(NamedTuple):
     """A batch as it was read from the store."""
 
     batch: LogBatch
@@ -79,7 +163,7 @@ class StoredRow(NamedTuple):
     """Only of a marker: what undoes it."""
 
 
-class Step(NamedTuple):
+class CompactionStep(NamedTuple):
     """New rows that replace the batches of [start, end). Made from neighbouring batches that change."""
 
     start: int
@@ -93,7 +177,7 @@ class Step(NamedTuple):
         """Size of the rows in bytes."""
         return sum(len(row) for _, row in self.rows)
 
-    def joined(self, after: "Step") -> "Step | None":
+    def joined(self, after: "CompactionStep") -> "CompactionStep | None":
         """Return one step that does this one and the next. None: they are no neighbours, or too much for one.
 
         The store rewrites the rest of the block in which a step ends, so fewer steps write less.
@@ -102,11 +186,14 @@ class Step(NamedTuple):
         if self.end != after.start or self.size >= JOINED_BYTES or len(replaced) > MERGED_BATCHES:
             return None
         tombstones_below = max(self.tombstones_below, after.tombstones_below)
-        return Step(self.start, after.end, replaced, self.rows + after.rows, tombstones_below)
+        return CompactionStep(self.start, after.end, replaced, self.rows + after.rows, tombstones_below)
 
 
-class Survey:
-    """The latest offset of each key. `most_keys`: no more can come, so no more memory is taken. See OffsetMap."""
+class OffsetMapBuilder:
+    """The first pass, which finds the latest offset of each key.
+
+    `most_keys`: no more can come, so no more memory is taken. See OffsetMap.
+    """
 
     def __init__(self, max_bytes: int, most_keys: int = MAX_SPAN, salt: bytes = b"") -> None:
         self._salt = salt
@@ -135,34 +222,34 @@ class Survey:
 
 
 @dataclass(slots=True)
-class _Merge:
+class _BatchMerge:
     """Neighbouring batches that are being merged into one."""
 
-    rows: list[StoredRow] = field(default_factory=list)
-    survivors: list[Survivor] = field(default_factory=list)
+    rows: list[StoredBatchRow] = field(default_factory=list)
+    survivors: list[RetainedRecord] = field(default_factory=list)
     size: int = 0
     latest_ms: int | None = None  # timestamp of the last batch that has survivors
     tombstones_since_ms: int = NO_TIME
     tombstones_below: int = 0
 
 
-class _Verdict(NamedTuple):
-    """What happens to a batch's records."""
+class _FilterResult(NamedTuple):
+    """The records of a batch that stay, and the tombstones among them."""
 
-    kept: list[Survivor] | None  # None: all of them
+    kept: list[RetainedRecord] | None  # None: all of them
     dropped_below: int  # offset after the last tombstone that is removed because of its age; 0: none
     tombstones: int  # number of tombstones that are kept
 
 
-class Rewriter:
-    """Takes all batches below the survey's end in order, from the log's first one on, and returns the steps."""
+class BatchRewriter:
+    """The second pass. Takes all batches below the first pass's end in order, from the log's first; returns steps."""
 
-    def __init__(self, data: int, log_start_offset: int, survey: Survey, policy: CompactionPolicy) -> None:
+    def __init__(self, data: int, log_start_offset: int, key_map: OffsetMapBuilder, policy: CompactionPolicy) -> None:
         self._data = data
         self._log_start = log_start_offset
-        self._survey = survey
+        self._key_map = key_map
         self._policy = policy
-        self._merge = _Merge()
+        self._merge = _BatchMerge()
         self._transactional: dict[int, bool] = {}
         """The producers of which a transactional batch or a marker was found. True: one of the batches stays as it is.
         """
@@ -170,7 +257,7 @@ class Rewriter:
         """Wall time at which the first of the remaining tombstones and markers may be removed. None: none of them waits
         for its time."""
 
-    def take(self, row: StoredRow) -> Iterator[Step]:
+    def take(self, row: StoredBatchRow) -> Iterator[CompactionStep]:
         """Take the next batch."""
         batch = row.batch
         if batch.header.control:
@@ -182,7 +269,7 @@ class Rewriter:
             if self._merge.rows or row.pinned:
                 yield from self._join(row, [], 0)
             else:
-                self._merge = _Merge([row])
+                self._merge = _BatchMerge([row])
             return
         contents = contents_of(batch)
         if contents is None:
@@ -200,7 +287,7 @@ class Rewriter:
         row = row._replace(tombstones_since_ms=since)
         yield from self._join(row, contents.survivors() if kept is None else kept, dropped_below)
 
-    def _take_marker(self, row: StoredRow) -> Iterator[Step]:
+    def _take_marker(self, row: StoredBatchRow) -> Iterator[CompactionStep]:
         """Remove a marker when its time has come. It is never merged with others before.
 
         Steps may get lost, so batches that this pass rewrites still keep the marker.
@@ -218,24 +305,24 @@ class Rewriter:
         if since != row.tombstones_since_ms:
             yield self._replacement([row], row.batch, since, 0)
 
-    def _wait(self, row: StoredRow) -> int:
+    def _wait(self, row: StoredBatchRow) -> int:
         """Return since when the batch's tombstones, or the marker, wait to be removed, and note when they may go."""
         since = self._policy.now_ms if row.tombstones_since_ms == NO_TIME else row.tombstones_since_ms
         due_ms = since + self._policy.delete_retention_ms
         self.due_ms = due_ms if self.due_ms is None else min(self.due_ms, due_ms)
         return since
 
-    def _is_aged(self, row: StoredRow) -> bool:
+    def _is_aged(self, row: StoredBatchRow) -> bool:
         policy, since = self._policy, row.tombstones_since_ms
         return since != NO_TIME and policy.now_ms - since >= policy.delete_retention_ms
 
-    def finish(self) -> Iterator[Step]:
+    def finish(self) -> Iterator[CompactionStep]:
         """Return the last step. Called when there are no more batches, or when the next one remains as it is."""
-        merge, self._merge = self._merge, _Merge()
+        merge, self._merge = self._merge, _BatchMerge()
         if len(merge.rows) > 1 or merge.survivors or merge.tombstones_below or self._is_new(merge):
             yield self._step(merge)
 
-    def _is_new(self, merge: _Merge) -> bool:
+    def _is_new(self, merge: _BatchMerge) -> bool:
         """A single empty batch remains as it is."""
         if not merge.rows:
             return False
@@ -244,22 +331,22 @@ class Rewriter:
 
     # ---- which records are kept
 
-    def _judge(self, row: StoredRow, contents: Contents) -> _Verdict:
+    def _judge(self, row: StoredBatchRow, contents: BatchRecords) -> _FilterResult:
         batch = row.batch
         if contents.keys is None:
             keys = [record.key for record in contents.survivors() if record.key is not None]
-            return self._judge_each(row, contents.survivors(), iter(self._survey.latest(keys)))
-        latest, offsets = self._survey.latest(contents.keys), range(batch.base_offset, batch.last_offset + 1)
+            return self._judge_each(row, contents.survivors(), iter(self._key_map.latest(keys)))
+        latest, offsets = self._key_map.latest(contents.keys), range(batch.base_offset, batch.last_offset + 1)
         if batch.base_offset >= self._log_start and all(map(le, latest, offsets)):  # it has no tombstones
-            return _Verdict(None, 0, 0)
+            return _FilterResult(None, 0, 0)
         if latest and all(map(gt, latest, offsets)):
-            return _Verdict([], 0, 0)
+            return _FilterResult([], 0, 0)
         return self._judge_each(row, contents.survivors(), iter(latest))
 
-    def _judge_each(self, row: StoredRow, records: list[Survivor], latest: Iterator[int]) -> _Verdict:
+    def _judge_each(self, row: StoredBatchRow, records: list[RetainedRecord], latest: Iterator[int]) -> _FilterResult:
         """`latest`: the latest offset for each record that has a key."""
         aged = self._is_aged(row)
-        kept: list[Survivor] = []
+        kept: list[RetainedRecord] = []
         dropped_below = tombstones = 0
         for record in records:
             offset = record.offset
@@ -271,16 +358,16 @@ class Rewriter:
                     continue
                 tombstones += 1
             kept.append(record)
-        return _Verdict(None if len(kept) == len(records) else kept, dropped_below, tombstones)
+        return _FilterResult(None if len(kept) == len(records) else kept, dropped_below, tombstones)
 
     # ---- what replaces the batches
 
-    def _absorbs(self, row: StoredRow) -> bool:
+    def _absorbs(self, row: StoredBatchRow) -> bool:
         """Whether a batch that loses no records is merged with the changed batches before it."""
         merge = self._merge
         return bool(merge.rows) and not row.pinned and len(row.batch.payload) < SMALL_BYTES and self._fits(row)
 
-    def _fits(self, row: StoredRow) -> bool:
+    def _fits(self, row: StoredBatchRow) -> bool:
         """Whether the batch can be merged with those before it."""
         merge = self._merge
         if not merge.rows:
@@ -304,7 +391,9 @@ class Rewriter:
         is_by_append = batch.timestamp_type == APPEND_TIME
         return all(one // period_ms == other // period_ms for one, other in times[: 1 if is_by_append else 2])
 
-    def _join(self, row: StoredRow, survivors: list[Survivor], dropped_below: int) -> Iterator[Step]:
+    def _join(
+        self, row: StoredBatchRow, survivors: list[RetainedRecord], dropped_below: int
+    ) -> Iterator[CompactionStep]:
         size = sum(survivor.size for survivor in survivors)
         merge = self._merge
         is_full = bool(merge.survivors) and (
@@ -323,16 +412,18 @@ class Rewriter:
         if row.pinned:
             yield from self.finish()
 
-    def _step(self, merge: _Merge) -> Step:
+    def _step(self, merge: _BatchMerge) -> CompactionStep:
         made = _merged(merge.rows, merge.survivors)
         return self._replacement(merge.rows, made, merge.tombstones_since_ms, merge.tombstones_below)
 
-    def _replacement(self, rows: list[StoredRow], made: LogBatch, since_ms: int, tombstones_below: int) -> Step:
+    def _replacement(
+        self, rows: list[StoredBatchRow], made: LogBatch, since_ms: int, tombstones_below: int
+    ) -> CompactionStep:
         base, end = made.base_offset, made.last_offset + 1
         undo = rows[0].undo if made.header.control else b""
         head = layout.pack_batch(layout.offset_key(self._data, base), made, rows[0].position, undo, since_ms)
         replaced = tuple((row.batch.base_offset, google_crc32c.value(row.batch.payload)) for row in rows)
-        return Step(base, end, replaced, ((base, head + made.payload),), tombstones_below)
+        return CompactionStep(base, end, replaced, ((base, head + made.payload),), tombstones_below)
 
 
 def begin_at(batch: LogBatch, offset: int) -> LogBatch:
@@ -349,7 +440,7 @@ def begin_at(batch: LogBatch, offset: int) -> LogBatch:
     return sealed(batch, offset, kept, batch.header._replace(**NOT_STAMPED._asdict()))
 
 
-def _merged(rows: list[StoredRow], survivors: list[Survivor]) -> LogBatch:
+def _merged(rows: list[StoredBatchRow], survivors: list[RetainedRecord]) -> LogBatch:
     """Merge several batches into one. A single batch that is pinned keeps its producer fields."""
     first, last = rows[0].batch, rows[-1].batch
     headers = [row.batch.header for row in rows]
@@ -363,10 +454,12 @@ def _merged(rows: list[StoredRow], survivors: list[Survivor]) -> LogBatch:
     )
 
 
-def _are_alike(some: list[Survivor], others: list[Survivor]) -> bool:
+def _are_alike(some: list[RetainedRecord], others: list[RetainedRecord]) -> bool:
     """Whether the records are of one form, as those of a batch must be."""
     return (
-        not some or not others or isinstance(some[0].record, KafkaRecord) is isinstance(others[0].record, KafkaRecord)
+        not some
+        or not others
+        or isinstance(some[0].record, KafkaRecordContent) is isinstance(others[0].record, KafkaRecordContent)
     )
 
 
@@ -379,3 +472,119 @@ def _keys_of(batch: LogBatch) -> tuple[list[bytes], "range | list[int]"]:
         return contents.keys, range(batch.base_offset, batch.last_offset + 1) if contents.keys else []
     keyed = [(record.key, record.offset) for record in contents.survivors() if record.key is not None]
     return [key for key, _ in keyed], [offset for _, offset in keyed]
+
+
+# ---- a run
+#
+# One compaction of one log, from reading it to the writes for the store. Pure, except for its source.
+#
+# Runs in a process of its own (storage.compactor) or in a simulator. It reads in small portions, so that no pages
+# stay pinned. If the log changes meanwhile, that is noticed with the next portion or when a write is performed
+# (storage.changes). It may be interrupted at any time: finished writes remain valid, and the next compaction
+# starts from the beginning.
+
+READ_BYTES = 4 * 1024 * 1024
+"""Size of one portion."""
+
+
+class LogChunk(NamedTuple):
+    """A portion of a log: its content (data id and cuts) and state when it was read, and batches."""
+
+    content: tuple[int, int]
+    state: LogState
+    rows: list[StoredBatchRow]
+
+
+class CompactionSource(Protocol):
+    """The log that a compaction reads (storage.Log)."""
+
+    def stored_rows(self, start: int, end: int, max_bytes: int) -> LogChunk:
+        """Return batches that begin before `end`, from the one that contains `start` or from the log's first one."""
+        ...
+
+    def stable_offset(self) -> int:
+        """Return the offset below which every transaction has ended, as far as the stored high watermark shows."""
+        ...
+
+
+class CompactionParameters(NamedTuple):
+    """The parameters of a compaction. Times in ms; `now_ms`: wall time."""
+
+    now_ms: int
+    delete_retention_ms: int
+    min_lag_ms: int
+    passed_offset: int
+    max_key_bytes: int
+    salt: bytes = b""
+    """For the digests of keys. Clients must not know it."""
+    retention_ms: int = 0
+    """See CompactionPolicy."""
+
+
+class CompactionSummary(NamedTuple):
+    """The end of the steps. Once they are written, the log is compacted up to `cleaned_offset`."""
+
+    cleaned_offset: int
+    records: int
+    keys: int
+    due_ms: int | None
+    """Wall time at which the next tombstone may be removed."""
+    is_partial: bool = False
+    """The memory for keys was used up, so more could be compacted at once."""
+
+
+class CompactionRun:
+    """One compaction. `content` identifies the content of the log that is being read."""
+
+    def __init__(self, source: CompactionSource, task: CompactionParameters) -> None:
+        self._source = source
+        self._task = task
+        begin = source.stored_rows(0, 0, 0)
+        self.content = begin.content
+        self._state = begin.state
+        self._committed = min(begin.state.high_watermark, source.stable_offset())
+        """Only what is below this offset is compacted."""
+
+    def steps(self) -> Iterator[CompactionStep | CompactionSummary]:
+        """Yield the steps in order, then the summary. Raises StaleCompactionError, and the source's errors."""
+        task, state = self._task, self._state
+        dirty_offsets = max(0, self._committed - max(state.cleaned_offset, state.first_offset))
+        key_map = OffsetMapBuilder(task.max_key_bytes, min(dirty_offsets, state.record_count), task.salt)
+        end = self._fill_key_map(key_map)
+        policy = CompactionPolicy(task.now_ms, task.delete_retention_ms, task.passed_offset, task.retention_ms)
+        rewriter = BatchRewriter(self.content[0], state.log_start_offset, key_map, policy)
+        records = 0
+        for row in self._rows(state.first_offset, end):
+            records += row.batch.header.record_count
+            yield from rewriter.take(row)
+        yield from rewriter.finish()
+        yield CompactionSummary(end, records, len(key_map), rewriter.due_ms, key_map.is_full)
+
+    def _fill_key_map(self, key_map: OffsetMapBuilder) -> int:
+        """Collect the keys of records that are not compacted yet. Return where that ends.
+
+        It ends at the first batch that is too young, not committed, or part of an open transaction, or when the memory
+        for keys is used up.
+        """
+        task, state = self._task, self._state
+        end = max(state.cleaned_offset, state.first_offset)
+        for row in self._rows(end, self._committed):
+            batch = row.batch
+            young = task.min_lag_ms and batch.max_time_ms > task.now_ms - task.min_lag_ms
+            if young or batch.last_offset >= self._committed:
+                break
+            if not row.aborted and not key_map.add_batch(batch):
+                break
+            end = batch.last_offset + 1
+        return end
+
+    def _rows(self, start: int, end: int) -> Iterator[StoredBatchRow]:
+        position = start
+        while position < end:
+            portion = self._source.stored_rows(position, end, READ_BYTES)
+            if portion.content != self.content:
+                raise StaleCompactionError("the log was reset or truncated during the compaction")
+            if not portion.rows:
+                return  # the log start has moved
+            yield from portion.rows
+            position = portion.rows[-1].batch.last_offset + 1

@@ -6,10 +6,8 @@ process has a low priority, and ends with the node that started it.
 """
 
 import contextlib
-import ctypes
 import os
 import secrets
-import signal
 import struct
 import sys
 from collections.abc import Iterable, Iterator
@@ -18,11 +16,17 @@ from typing import Any, BinaryIO
 
 import lmdb
 
+from penstock import _system
 from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.storage import layout
 from penstock.storage.blocks import LEGACY
-from penstock.storage.compaction import Step
-from penstock.storage.compaction_run import End, Run, Task
+from penstock.storage.compaction import (
+    SALT_BYTES,
+    CompactionParameters,
+    CompactionRun,
+    CompactionStep,
+    CompactionSummary,
+)
 from penstock.storage.directory import DATA_FILE, SEGMENTS
 from penstock.storage.env import MAP_BYTES
 from penstock.storage.errors import (
@@ -32,15 +36,13 @@ from penstock.storage.errors import (
     StaleCompactionError,
     StorageError,
 )
-from penstock.storage.legacy import LEGACY_FILE, LegacyFile
+from penstock.storage.legacy import LEGACY_FILE, LegacyStoreFile
 from penstock.storage.log import Log
-from penstock.storage.offset_map import SALT_BYTES
 from penstock.storage.segment_files import SegmentFiles
-from penstock.storage.snapshots import Snapshots
+from penstock.storage.snapshots import LogSnapshotSource
 
 LENGTH = struct.Struct(">I")
 NICENESS = 10
-_PR_SET_PDEATHSIG = 1
 
 
 class ReadOnlyEnvironment:
@@ -51,8 +53,9 @@ class ReadOnlyEnvironment:
     def __init__(self, path: Path) -> None:
         self.segments = SegmentFiles(path / SEGMENTS)
         self._path = path
-        self._legacy: LegacyFile | None = None
-        map_bytes = 2 * (path / DATA_FILE).stat().st_size + MAP_BYTES  # the node goes on writing
+        self._legacy: LegacyStoreFile | None = None
+        # The node goes on writing.
+        map_bytes = 2 * (path / DATA_FILE).stat().st_size + _system.address_space_share(MAP_BYTES)
         self._lmdb = lmdb.open(
             str(path), map_size=map_bytes, max_dbs=len(layout.DATABASES), readonly=True, create=False, readahead=False
         )
@@ -71,10 +74,10 @@ class ReadOnlyEnvironment:
         """Nothing to do: the map stays."""
         return contextlib.nullcontext()
 
-    def legacy(self) -> LegacyFile:
+    def legacy(self) -> LegacyStoreFile:
         """Return the legacy file. Raises SegmentGoneError."""
         try:
-            self._legacy = self._legacy or LegacyFile(self._path / LEGACY_FILE)
+            self._legacy = self._legacy or LegacyStoreFile(self._path / LEGACY_FILE)
         except FileNotFoundError as error:
             raise SegmentGoneError(LEGACY) from error
         return self._legacy
@@ -84,7 +87,7 @@ class ReadOnlyEnvironment:
 
     def log(self, local: int) -> Log:
         """Return the log with a local id. Raises LogDroppedError, DamagedStoreError."""
-        snapshots = Snapshots(self)
+        snapshots = LogSnapshotSource(self)
         with snapshots.of(local) as snapshot:
             if snapshot is None:
                 raise LogDroppedError("the log was deleted")
@@ -95,7 +98,7 @@ def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
     """Yield the answer to a request."""
     try:
         with contextlib.closing(ReadOnlyEnvironment(Path(request.store_path))) as environment:
-            run = Run(environment.log(request.local_id), task_of(request))
+            run = CompactionRun(environment.log(request.local_id), task_of(request))
             for item in _joined(run.steps()):
                 yield frame_of(item, run.content)
     except (StaleCompactionError, LogDroppedError) as error:
@@ -106,10 +109,10 @@ def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(message=f"{type(error).__name__}: {error}"))
 
 
-def _joined(items: Iterable[Step | End]) -> Iterator[Step | End]:
-    held: Step | End | None = None
+def _joined(items: Iterable[CompactionStep | CompactionSummary]) -> Iterator[CompactionStep | CompactionSummary]:
+    held: CompactionStep | CompactionSummary | None = None
     for item in items:
-        both = held.joined(item) if isinstance(held, Step) and isinstance(item, Step) else None
+        both = held.joined(item) if isinstance(held, CompactionStep) and isinstance(item, CompactionStep) else None
         if held is not None and both is None:
             yield held
         held = both or item
@@ -117,9 +120,9 @@ def _joined(items: Iterable[Step | End]) -> Iterator[Step | End]:
         yield held
 
 
-def task_of(request: pb.CompactionRequest) -> Task:
+def task_of(request: pb.CompactionRequest) -> CompactionParameters:
     """Read the parameters of a compaction."""
-    return Task(
+    return CompactionParameters(
         request.now_ms,
         request.delete_retention_ms,
         request.min_lag_ms,
@@ -130,10 +133,10 @@ def task_of(request: pb.CompactionRequest) -> Task:
     )
 
 
-def frame_of(item: Step | End, content: tuple[int, int]) -> pb.CompactionFrame:
+def frame_of(item: CompactionStep | CompactionSummary, content: tuple[int, int]) -> pb.CompactionFrame:
     """Encode a step, or the end."""
     data, cuts = content
-    if isinstance(item, End):
+    if isinstance(item, CompactionSummary):
         end = pb.CompactionEnd(
             data_id=data,
             cuts=cuts,
@@ -166,14 +169,8 @@ def main(source: BinaryIO, target: BinaryIO) -> None:
             target.flush()
 
 
-def _end_with_parent() -> None:
-    """End this process with its parent, where the system supports it (Linux). Elsewhere the broken pipe ends it."""
-    with contextlib.suppress(OSError, AttributeError):
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-
-
 if __name__ == "__main__":
-    _end_with_parent()
+    _system.end_with_parent()
     with contextlib.suppress(OSError):
         os.nice(NICENESS)
     with contextlib.suppress(BrokenPipeError):

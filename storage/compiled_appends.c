@@ -259,14 +259,14 @@ static PyObject *prepare_append(PyObject *module, PyObject *const *arguments, Py
 }
 
 static PyMethodDef functions[] = {
-    {"prepare_append", (PyCFunction)(void (*)(void))prepare_append, METH_FASTCALL, "See usual_appends.py."},
+    {"prepare_append", (PyCFunction)(void (*)(void))prepare_append, METH_FASTCALL, "See changes.py."},
     {NULL, NULL, 0, NULL},
 };
 
 static PyModuleDef_Slot slots[] = {{0, NULL}};
 
 static struct PyModuleDef definition = {
-    PyModuleDef_HEAD_INIT, "compiled_appends", "See usual_appends.py.", 0, functions, slots, NULL, NULL, NULL,
+    PyModuleDef_HEAD_INIT, "compiled_appends", "See changes.py.", 0, functions, slots, NULL, NULL, NULL,
 };
 
 PyMODINIT_FUNC PyInit_compiled_appends(void)

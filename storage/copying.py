@@ -15,19 +15,19 @@ from typing import NamedTuple
 
 import lmdb
 
+from penstock import _system
 from penstock.storage import layout
-from penstock.storage.block_rows import read_segment_rows
+from penstock.storage.block_index import SegmentTable, read_segment_rows
 from penstock.storage.commit import Committer
 from penstock.storage.directory import COPY, DATA_FILE, JOURNAL_FILE, remove_copy
-from penstock.storage.env import Environment, StoreOptions
+from penstock.storage.env import StoreEnvironment, StoreOptions
 from penstock.storage.errors import DamagedStoreError, StorageError, StoreFullError
 from penstock.storage.integrity import check_state
 from penstock.storage.meta_pages import DamagedMetaPagesError, renumber
-from penstock.storage.rows import STRUCTURE_ERRORS, Rows
-from penstock.storage.segment_table import SegmentTable
+from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
 from penstock.storage.store import Store
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.storage.copying")
 
 MARGIN = 1.05
 """A copy needs this much more space than the pages in use. It has a few pages of its own, and so has the file system.
@@ -53,13 +53,13 @@ class Figures(NamedTuple):
         return int((self.used_bytes if self.state_bytes is None else self.state_bytes) * MARGIN) + MARGIN_BYTES
 
 
-def figures(environment: Environment, segments: SegmentTable | None = None) -> Figures:
+def figures(environment: StoreEnvironment, segments: SegmentTable | None = None) -> Figures:
     """Measure an open store. Any thread may do it. With the store's table of `segments`, it does not take long."""
     with environment.reading(), environment.begin() as txn:
         state = environment.used_bytes(txn)
         if segments is None:
             segments = SegmentTable()
-            segments.update(read_segment_rows(Rows(txn, environment.db)))
+            segments.update(read_segment_rows(ChecksummedRows(txn, environment.db)))
     others = segments.file_bytes + environment.legacy_bytes + (environment.path / JOURNAL_FILE).stat().st_size
     disk = min(environment.disk_bytes(), environment.paged_bytes()) + others + environment.legacy_spare_bytes
     return Figures(state + max(0, others - segments.deleted_bytes), disk, environment.free_bytes(), state)
@@ -142,7 +142,7 @@ def _copy(store: Store) -> int:
     try:
         _write(store, descriptor)
         commit = renumber(file, environment.commit_number())
-        os.fsync(descriptor)
+        _system.sync_file(descriptor)
     except DamagedMetaPagesError as error:
         raise layout.damaged(str(error)) from error
     finally:
@@ -176,10 +176,13 @@ def _check(store: Store) -> None:
         raise StorageError(f"{text}: it has different rows")
 
 
-def _is_same(environment: Environment) -> bool:
+def _is_same(environment: StoreEnvironment) -> bool:
     path, names = str(environment.path / COPY), environment.db
     with lmdb.open(path, map_size=1, max_dbs=len(names), readonly=True, lock=False) as copy:
         spaces = {name: copy.open_db(name.encode(), create=False) for name in names}
         with environment.begin() as own, copy.begin(buffers=True) as copied:
-            pairs = (zip_longest(Rows(own, names).all(name), Rows(copied, spaces).all(name)) for name in names)
+            pairs = (
+                zip_longest(ChecksummedRows(own, names).all(name), ChecksummedRows(copied, spaces).all(name))
+                for name in names
+            )
             return all(row == other for space in pairs for row, other in space)

@@ -23,18 +23,17 @@ from typing import Any
 
 import lmdb
 
+from penstock import _system
 from penstock.storage.errors import DamagedStoreError, NotFormattedError, StorageError, StoreLockedError
-from penstock.storage.journal import SALT_BYTES, Cursor
+from penstock.storage.journal import SALT_BYTES, JournalCursor
 from penstock.storage.layout import DATABASES, FORMAT_VERSION, LOCAL, damaged
-from penstock.storage.legacy import LEGACY_FILE
-from penstock.storage.legacy_space import STEP_RUNS, punch_runs
+from penstock.storage.legacy import LEGACY_FILE, STEP_RUNS, OldFormatStore, punch_runs
 from penstock.storage.meta_pages import NEW_FILE, renumber
-from penstock.storage.migration import OldStore
-from penstock.storage.rows import STRUCTURE_ERRORS, Rows
+from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
 from penstock.storage.segment_files import sync_directory
 from penstock.storage.types import StoreIdentity
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.storage.directory")
 
 DATA_FILE = "data.mdb"
 READERS_FILE = "lock.mdb"
@@ -100,7 +99,7 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
         raise StorageError(f"{path} is not empty: it holds {', '.join(found[:5])}")
     identity = StoreIdentity(cluster_id, node_id, secrets.token_bytes(16))
 
-    def fill(rows: Rows) -> None:
+    def fill(rows: ChecksummedRows) -> None:
         rows.put("store", b"cluster_id", cluster_id.encode())
         rows.put("store", b"node_id", LOCAL.pack(node_id))
         rows.put("store", b"store_id", identity.store_id)
@@ -127,7 +126,7 @@ def _is_unused(entry: Path) -> bool:
     return entry.name in (UNFINISHED, f"{UNFINISHED}-lock")
 
 
-def migrate(path: Path, old: OldStore, commit: int) -> None:
+def migrate(path: Path, old: OldFormatStore, commit: int) -> None:
     """Make a state store from the store of format 3 to 5 in DATA_FILE, which becomes the legacy file.
 
     Its commits are numbered on from `commit`, the old store's last one. Former versions compare that number with the
@@ -145,7 +144,7 @@ def migrate(path: Path, old: OldStore, commit: int) -> None:
         _prepare_migration(path, old)
         renumber(path / UNFINISHED, commit)
         with (path / UNFINISHED).open("r+b") as file:
-            os.fsync(file.fileno())
+            _system.sync_file(file.fileno())
         _finish_writing(old)
         (path / DATA_FILE).rename(path / LEGACY_FILE)
         sync_directory(path)
@@ -156,7 +155,7 @@ def migrate(path: Path, old: OldStore, commit: int) -> None:
     _log.info("migrated the store at %s in %.1f s", path, time.monotonic() - began)
 
 
-def _prepare_migration(path: Path, old: OldStore) -> None:
+def _prepare_migration(path: Path, old: OldFormatStore) -> None:
     """If the disk has no room for the state store, the old store gives up its ballast and its free pages."""
     try:
         _copy_state(path, old)
@@ -172,14 +171,14 @@ def _prepare_migration(path: Path, old: OldStore) -> None:
         _copy_state(path, old)
 
 
-def _finish_writing(old: OldStore) -> None:
+def _finish_writing(old: OldFormatStore) -> None:
     """Cut the old store's ballast off, and sync it: below durability `commit`, it may not be on the disk yet."""
     with old.pages.open_for_writing() as file:
         file.truncate(old.pages.length)
-        os.fsync(file.fileno())
+        _system.sync_file(file.fileno())
 
 
-def _copy_state(path: Path, old: OldStore) -> None:
+def _copy_state(path: Path, old: OldFormatStore) -> None:
     try:
         _prepare(path, old.copy_state, _FIRST_MAP_BYTES + _STATE_GROWTH * old.state_bytes())
     except BaseException:
@@ -195,7 +194,7 @@ def _undo_migration(path: Path) -> None:
     sync_directory(path)  # always: whoever gave DATA_FILE its name, also here, may have ended before the sync
 
 
-def _prepare(path: Path, fill: Callable[[Rows], None], map_bytes: int = _FIRST_MAP_BYTES) -> None:
+def _prepare(path: Path, fill: Callable[[ChecksummedRows], None], map_bytes: int = _FIRST_MAP_BYTES) -> None:
     """Make all files of a store, durably. The state store is UNFINISHED."""
     try:
         (path / f"{UNFINISHED}-lock").unlink(missing_ok=True)
@@ -210,17 +209,17 @@ def _prepare(path: Path, fill: Callable[[Rows], None], map_bytes: int = _FIRST_M
         raise StorageError(f"{path}: the store could not be created: {error}") from error
 
 
-def _write_state(file: Path, fill: Callable[[Rows], None], map_bytes: int) -> bool:
+def _write_state(file: Path, fill: Callable[[ChecksummedRows], None], map_bytes: int) -> bool:
     """Return False if the map is too small."""
     file.unlink(missing_ok=True)
     options: dict[str, Any] = {"max_dbs": len(DATABASES), "subdir": False, "lock": False, "mode": 0o600}
     try:
         with lmdb.open(str(file), map_size=map_bytes, lib_version=NEW_FILE, **options) as environment:
             with environment.begin(write=True, buffers=True) as txn:
-                rows = Rows(txn, {name: environment.open_db(name.encode(), txn=txn) for name in DATABASES})
+                rows = ChecksummedRows(txn, {name: environment.open_db(name.encode(), txn=txn) for name in DATABASES})
                 rows.put("store", b"format", LOCAL.pack(FORMAT_VERSION))
                 rows.put("store", b"salt", secrets.token_bytes(SALT_BYTES))
-                rows.put("store", b"journal", Cursor().pack())
+                rows.put("store", b"journal", JournalCursor().pack())
                 fill(rows)
             os.truncate(file, (environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
             environment.sync(True)  # noqa: FBT003  lmdb's own parameter, by position only

@@ -10,7 +10,7 @@ BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 """Upper bounds of the buckets. The last bucket has none."""
 
 
-class Durations:
+class DurationHistogram:
     """A histogram of seconds."""
 
     __slots__ = ("counts", "total_s")
@@ -26,7 +26,7 @@ class Durations:
         self.total_s += duration_s
 
 
-class SlowCommits(NamedTuple):
+class SlowCommitStats(NamedTuple):
     """The commits of a store that were slow, since it was opened."""
 
     commits: int = 0

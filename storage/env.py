@@ -1,12 +1,14 @@
 """The open files of a store: the LMDB environment of the state store, the journal, the segments and the legacy file.
 
-All that the store does with its disk goes through an `Environment`.
+All that the store does with its disk goes through an `StoreEnvironment`.
 
 Invariants: only one process uses the store at a time. Commits of the state store are synchronous at every durability
 level. Its map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign,
 too new, cut short or older than its last commit is refused and not changed.
 """
 
+import errno
+import logging
 import os
 import threading
 import time
@@ -18,7 +20,7 @@ from typing import Any
 
 import lmdb
 
-from penstock.storage.ballast import SMALL_SHARE, Ballast, small_share
+from penstock import _system
 from penstock.storage.blocks import LEGACY
 from penstock.storage.directory import (
     DATA_FILE,
@@ -29,6 +31,7 @@ from penstock.storage.directory import (
     migrate,
 )
 from penstock.storage.errors import (
+    CommitFailedError,
     DamagedStoreError,
     ForeignStoreError,
     NewerFormatError,
@@ -37,10 +40,9 @@ from penstock.storage.errors import (
     SegmentGoneError,
     StorageError,
 )
-from penstock.storage.journal_file import JournalFile
+from penstock.storage.journal_file import StoreJournalFile
 from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, U64, damaged, unseal
-from penstock.storage.legacy import LEGACY_FILE, LegacyFile
-from penstock.storage.legacy_space import LegacySpace
+from penstock.storage.legacy import FORMATS, LEGACY_FILE, LegacySpaceReclaimer, LegacyStoreFile, OldFormatStore
 from penstock.storage.meta_pages import (
     EXISTING_FILE,
     DamagedMetaPagesError,
@@ -48,14 +50,95 @@ from penstock.storage.meta_pages import (
     note_commit,
     noted_commit,
     read_meta_page,
+    remedy_of,
 )
-from penstock.storage.migration import FORMATS, OldStore
-from penstock.storage.segment_files import SegmentFiles, is_shortage, sync_directory
+from penstock.storage.rows import unreadable
+from penstock.storage.segment_files import SegmentFiles, sync_directory
 from penstock.storage.types import StoreIdentity
+
+# ---- the ballast
+#
+# The end of the state store's file, behind the pages that LMDB has used.
+#
+# The file is kept longer than its pages, so that a file that was cut short is recognized. The first part behind the
+# pages is the ballast: it is allocated on the file system. Appends are refused long before the ballast is used
+# (`disk_space`). So checkpoints and deleting always find free blocks, whatever others do to the file system. The
+# ballast is allocated, not written (ADR 18).
+
+_log = logging.getLogger("penstock.storage.ballast")
+
+AHEAD_BYTES = 64 * 1024 * 1024
+"""The file is longer than its pages by at least half of this. Beyond the ballast it is a hole that uses no space."""
+SMALL_SHARE = 8
+"""The ballast for deleting and the reserve each take at most one part in this many of the file system."""
+JOURNAL_SHARE = 1.25
+"""What the batches of the journal take in the state store, relative to the journal."""
+
+
+class DiskBallast:
+    """Disk space that is reserved at the end of one data file. Only the thread that commits may call `maintain`."""
+
+    def __init__(self, file: Path, deleting_bytes: int, journal_bytes: int) -> None:
+        """It covers a full journal, whose batches go inline on a full disk. `deleting_bytes` 0: there is no ballast."""
+        self.file = file
+        self.size_bytes = deleting_bytes and deleting_bytes + int(journal_bytes * JOURNAL_SHARE)
+        self.kept_bytes = deleting_bytes // 4
+        """So much is for deleting alone. The rest may hold batches for a while, if that frees a segment."""
+        self._least_bytes = self.size_bytes - deleting_bytes // 2
+        self._length = file.stat().st_size
+        self._allocated = 0
+        """The blocks are allocated from the pages in use up to this position. 0: not known yet."""
+        self._failed = False
+
+    def maintain(self, needed: int, *, retry: bool = False) -> bool:
+        """Keep the ballast behind the pages, which now need `needed` bytes. False: there is no space for it.
+
+        After a failure, allocation is tried again only with `retry`.
+        """
+        if self._length - needed < AHEAD_BYTES // 2:
+            self._length = max(self.file.stat().st_size, needed + AHEAD_BYTES)
+            os.truncate(self.file, self._length)
+        if self._allocated - needed < self._least_bytes and (retry or not self._failed):
+            self._failed = not self._allocate(needed)
+        return not self._failed
+
+    def _allocate(self, needed: int) -> bool:
+        if not self.size_bytes:
+            return True
+        start = max(needed, self._allocated)
+        try:
+            self._check_room(needed + self.size_bytes)
+            with self.file.open("r+b", buffering=0) as file:
+                _system.allocate(file.fileno(), start, needed + self.size_bytes - start)
+        except OSError as error:
+            if not self._failed:
+                _log.warning(
+                    "cannot allocate the ballast of %s, will retry: %s; free space on the disk", self.file, error
+                )
+            return False
+        self._allocated = needed + self.size_bytes
+        self._length = max(self._length, self._allocated)
+        return True
+
+    def _check_room(self, wanted: int) -> None:
+        """Check the free space first. Some file systems use up all of it before they report that it is not enough."""
+        stats = os.statvfs(self.file)
+        missing = wanted - self.file.stat().st_blocks * 512
+        if missing > stats.f_bavail * stats.f_frsize:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def small_share(path: Path, wanted_bytes: int) -> int:
+    """Return `wanted_bytes`, or less if the file system of `path` is small."""
+    stats = os.statvfs(path)
+    return min(wanted_bytes, stats.f_blocks * stats.f_frsize // SMALL_SHARE)
+
+
+# ---- the environment
 
 DURABILITIES = ("commit", "interval", "os")
 MAP_BYTES = 1 << 30
-"""Address space for the state store at first. It is doubled whenever half of it is used."""
+"""Address space for the state store at first, at most. It is doubled whenever half of it is used."""
 SMALLEST_JOURNAL_BYTES = 64 * 1024
 _META_BYTES = 2 * 4096
 _IDENTITY = (b"format", b"cluster_id", b"node_id", b"store_id")
@@ -82,7 +165,7 @@ class StoreOptions:
             raise StorageError(f"durability {self.durability!r} is not one of {', '.join(DURABILITIES)}")
 
 
-class Environment:
+class StoreEnvironment:
     """The files of an open store. `db[name]` is the handle of a key space of the state store."""
 
     def __init__(
@@ -98,23 +181,24 @@ class Environment:
         self.format = FORMAT_VERSION
         self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
         self.is_open = True
-        """False from the beginning of `close` on."""
+        """False from the beginning of `close` on, and when the state store has lost its map."""
         self.segments = SegmentFiles(path / SEGMENTS)
-        self.legacy_space: LegacySpace | None = None
+        self.legacy_space: LegacySpaceReclaimer | None = None
         self._unneeded_bytes = 0  # of a legacy file in which no log ever had batches
-        self._legacy: LegacyFile | None = None
-        self._readers = _Readers()
+        self._legacy: LegacyStoreFile | None = None
+        self._readers = _MapResizeLock()
         with ExitStack() as closing:
-            self._lock = lock_directory(path)
-            closing.callback(os.close, self._lock)
             try:
+                self._lock = lock_directory(path)
+                closing.callback(os.close, self._lock)
                 self._open(closing, cluster_id, node_id)
             except DamagedMetaPagesError as error:
                 raise damaged(str(error)) from error
             except lmdb.Error as error:
-                if is_shortage(error) and not isinstance(error, lmdb.MemoryError):  # that may be a damaged size
-                    raise StorageError(f"{path} cannot be opened: {error}") from error
-                raise damaged(f"{path} cannot be opened: {error}") from error
+                raise unreadable(f"{path} cannot be opened", error) from error
+            except OSError as error:
+                remedy = remedy_of(error) or "check the disk"
+                raise StorageError(f"{path} cannot be opened: {error}; {remedy}") from error
             self._closing = closing.pop_all()
 
     def _open(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
@@ -124,12 +208,12 @@ class Environment:
         self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in DATABASES}
         self._fit_map()
         self._open_legacy()
-        self.journal_file = JournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
+        self.journal_file = StoreJournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
         closing.callback(self.journal_file.close)
         self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
         grown = (self.path / JOURNAL_FILE).stat().st_size  # under other settings; it never shrinks
         self.journal_bytes = max(self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES, grown)
-        self.ballast = Ballast(self.path / DATA_FILE, self._share(self.options.ballast_bytes), self.journal_bytes)
+        self.ballast = DiskBallast(self.path / DATA_FILE, self._share(self.options.ballast_bytes), self.journal_bytes)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
 
     def _migrate(self, cluster_id: str | None, node_id: int | None) -> None:
@@ -138,7 +222,7 @@ class Environment:
         # Below level `commit`, a power loss may have left an older format with any meta pages; its data is lost anyway.
         commit = read_meta_page(file).commit if self.options.durability == "commit" else None
         try:
-            old = OldStore(file)
+            old = OldFormatStore(file)
         except DamagedStoreError:
             if (self.path / JOURNAL_FILE).exists():  # a later format, which may be one of LMDB too
                 return
@@ -152,18 +236,19 @@ class Environment:
     def _open_state(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
         """Open and check DATA_FILE."""
         file = self.path / DATA_FILE
-        commit = read_meta_page(file).commit
+        meta = read_meta_page(file)
+        # Reading beyond the end would cause a SIGBUS, and LMDB would call a damaged size a lack of memory.
+        self._check_length(meta.needed_bytes)
         readers = closing.enter_context(ExitStack())  # closed after LMDB
         self.lmdb = closing.enter_context(_open(self.path, self.options))
         self._page_bytes = int(self.lmdb.stat()["psize"])
-        self._check_length(self.paged_bytes())  # reading beyond the end would cause a SIGBUS
         try:
             self.db = {"store": self.lmdb.open_db(b"store", create=False)}
         except lmdb.NotFoundError as error:
             raise no_store(self.path) from error
         if check_format(self) in FORMATS:  # before opening other key spaces: a newer format may not have them
             raise damaged(f"{file} has an older format and cannot be read")
-        check_commit_number(file, self._lock, commit, _STATE_NOTE)
+        check_commit_number(file, self._lock, meta.commit, _STATE_NOTE)
         self.identity = read_identity(self)
         check_identity(self, self.identity, cluster_id, node_id)
         self._allocate_readers(readers)
@@ -179,10 +264,10 @@ class Environment:
         if length is None:
             self._unneeded_bytes = max(1, file.stat().st_blocks * 512)
             return
-        self._legacy = LegacyFile(file)
+        self._legacy = LegacyStoreFile(file)
         if self._legacy.pages.length != length:
             raise damaged(f"{file} is not the file that was migrated")
-        self.legacy_space = LegacySpace(self._legacy.pages)
+        self.legacy_space = LegacySpaceReclaimer(self._legacy.pages)
 
     def _share(self, wanted_bytes: int) -> int:
         size = small_share(self.path, wanted_bytes)
@@ -200,10 +285,7 @@ class Environment:
         file = self.path / READERS_FILE
         descriptor = os.open(file, os.O_RDWR | os.O_CLOEXEC)
         closing.callback(os.close, descriptor)
-        try:
-            os.posix_fallocate(descriptor, 0, file.stat().st_size)
-        except OSError as error:
-            raise StorageError(f"cannot allocate {file}: {error}; free space on the disk") from error
+        _system.allocate(descriptor, 0, file.stat().st_size)
 
     def close(self) -> None:
         """Close all files and release the lock."""
@@ -229,7 +311,7 @@ class Environment:
         """Begin a transaction. Reads return memoryviews that are valid until it ends."""
         return self.lmdb.begin(write=write, buffers=True)
 
-    def reading(self) -> "_Readers":
+    def reading(self) -> "_MapResizeLock":
         """Return what a thread must be in while it has a read transaction, unless it is the one that commits."""
         return self._readers
 
@@ -239,6 +321,7 @@ class Environment:
 
     def after_commit(self) -> None:
         """Record the commit's number, and maintain ballast and map. Called after each commit."""
+        _system.flush_drive(self._lock)  # on macOS, LMDB leaves the commit's meta page in the drive's cache
         note_commit(self._lock, self.commit_number(), _STATE_NOTE)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
         self._fit_map()
@@ -248,9 +331,18 @@ class Environment:
             self.grow_map()
 
     def grow_map(self) -> None:
-        """Double the address space of the state store. Called by the thread that commits, between transactions."""
+        """Double the address space of the state store. Called by the thread that commits, between transactions.
+
+        Raises CommitFailedError: LMDB has given up the former map by then.
+        """
+        size = 2 * self.lmdb.info()["map_size"]
         with self._readers.excluded():
-            self.lmdb.set_mapsize(2 * self.lmdb.info()["map_size"])
+            try:
+                self.lmdb.set_mapsize(size)
+            except lmdb.Error as error:
+                self.is_open = False
+                text = f"cannot map {size} bytes for the state store at {self.path}: {error}"
+                raise CommitFailedError(f"{text}; {remedy_of(error) or 'start the node again'}") from error
 
     def forget_dead_readers(self) -> None:
         """Release the pages of readers whose process was killed, such as a compaction. They would never be reused."""
@@ -281,7 +373,7 @@ class Environment:
         """Return what `note_synced` has recorded, or less."""
         return noted_commit(self._lock, _JOURNAL_NOTE)
 
-    def legacy(self) -> LegacyFile:
+    def legacy(self) -> LegacyStoreFile:
         """Return the legacy file. Raises SegmentGoneError."""
         legacy = self._legacy
         if legacy is None:
@@ -345,8 +437,8 @@ class Environment:
             raise damaged(f"{self.path / DATA_FILE} was cut short: it has {length} of {needed} bytes")
 
 
-class _Readers:
-    """Counts the threads that read, because the map can only be replaced while there is no transaction."""
+class _MapResizeLock:
+    """A count of the threads that read, because the map can only be replaced while there is no transaction."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition(threading.Lock())
@@ -381,7 +473,7 @@ def _open(path: Path, options: StoreOptions) -> Any:
     """Open the state store. LMDB maps at least the pages in use. Nothing is read ahead: rows are looked up singly."""
     return lmdb.open(
         str(path),
-        map_size=MAP_BYTES,
+        map_size=_system.address_space_share(MAP_BYTES),
         max_dbs=len(DATABASES),
         max_readers=options.max_readers,
         writemap=False,
@@ -404,7 +496,7 @@ def format_of(txn: Any, database: Any) -> int | None:
     return None if row is None else int(LOCAL.unpack(unseal(b"format", row))[0])
 
 
-def check_format(environment: Environment) -> int:
+def check_format(environment: StoreEnvironment) -> int:
     """Return the format version. Raises NotFormattedError, NewerFormatError, OlderFormatError."""
     with environment.begin() as txn:
         version = format_of(txn, environment.db["store"])
@@ -423,7 +515,7 @@ def check_format(environment: Environment) -> int:
     return version
 
 
-def read_identity(environment: Environment) -> StoreIdentity:
+def read_identity(environment: StoreEnvironment) -> StoreIdentity:
     """Read the store's identity. Raises DamagedStoreError."""
     values = []
     with environment.begin() as txn:
@@ -435,7 +527,9 @@ def read_identity(environment: Environment) -> StoreIdentity:
     return StoreIdentity(values[1].decode(), LOCAL.unpack(values[2])[0], values[3])
 
 
-def check_identity(environment: Environment, found: StoreIdentity, cluster_id: str | None, node_id: int | None) -> None:
+def check_identity(
+    environment: StoreEnvironment, found: StoreIdentity, cluster_id: str | None, node_id: int | None
+) -> None:
     """Refuse the store of another cluster or node. Raises ForeignStoreError."""
     if cluster_id is not None and found.cluster_id != cluster_id:
         text = f"{environment.path} belongs to cluster {found.cluster_id!r}, not {cluster_id!r}"

@@ -6,25 +6,25 @@ Nothing reads it any more. No segment is read for this: a file goes when its las
 from itertools import chain, filterfalse, islice, takewhile
 
 from penstock.storage import layout
-from penstock.storage.block_rows import scan_blocks
-from penstock.storage.blocks import INLINE, LEGACY, Block, encode
+from penstock.storage.block_index import scan_blocks
+from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, encode
 from penstock.storage.layout import GARBAGE_ALL, LogRow
-from penstock.storage.state_transaction import StateTransaction
-from penstock.storage.store_state import StoreState
+from penstock.storage.state_transaction import StateStoreTransaction
+from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.transactions import forget_aborted
 
 LOG_ROWS = 8
 """Looking at a log counts as deleting this many rows."""
 
 
-class Sweep:
-    """Deletes up to a number of rows in one transaction."""
+class GarbageSweep:
+    """One step of garbage collection: deletes up to a number of rows in one transaction."""
 
-    def __init__(self, state: StateTransaction, max_rows: int) -> None:
+    def __init__(self, state: StateStoreTransaction, max_rows: int) -> None:
         self._state = state
         self._left = max_rows
 
-    def run(self, store: StoreState) -> None:
+    def run(self, store: InMemoryStoreState) -> None:
         """Delete of `store.garbage`. Logs that still hold space come first: a dropped one's index is only rows."""
         garbage, holding = store.garbage, store.segments.counts
         for data in chain(filter(holding.__contains__, garbage), filterfalse(holding.__contains__, garbage)):
@@ -70,7 +70,7 @@ class Sweep:
             self._left -= 1
         return self._left > 0
 
-    def _delete_block(self, row: LogRow, block: Block, below: int) -> None:
+    def _delete_block(self, row: LogRow, block: BlockIndexEntry, below: int) -> None:
         state, data = self._state, row.data
         if block.end <= below:
             state.blocks.remove(data, block)

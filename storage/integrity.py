@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.block_rows import Segment
+from penstock.storage.block_index import SegmentRow
 from penstock.storage.blocks import unpack_block
 from penstock.storage.errors import SegmentGoneError
 from penstock.storage.layout import GARBAGE_ALL, MARKER_KEY, OFFSET_KEY, damaged
-from penstock.storage.rows import Rows
-from penstock.storage.snapshots import Snapshot, damage_of
+from penstock.storage.rows import ChecksummedRows, unreadable
+from penstock.storage.snapshots import LogSnapshot, damage_of
 from penstock.storage.transactions import is_marker_of_abort
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def check_integrity(store: "Store") -> None:
     except SegmentGoneError as error:
         raise damage_of(error) from error
     except lmdb.Error as error:
-        raise damaged(str(error)) from error
+        raise unreadable(f"{store.environment.path} cannot be read", error) from error
 
 
 def check_state(store: "Store") -> None:
@@ -37,7 +37,7 @@ def check_state(store: "Store") -> None:
     environment = store.environment
     try:
         with environment.begin() as txn:
-            rows = Rows(txn, environment.db)
+            rows = ChecksummedRows(txn, environment.db)
             for space in environment.db:
                 for _ in rows.all(space):
                     pass
@@ -46,23 +46,23 @@ def check_state(store: "Store") -> None:
             log.epochs()  # each epoch names the one before it
             log.replica_seed()  # producers are listed in two places
     except lmdb.Error as error:
-        raise damaged(str(error)) from error
+        raise unreadable(f"{store.environment.path} cannot be read", error) from error
 
 
-def _check_segments(rows: Rows, dropped: set[int]) -> None:
+def _check_segments(rows: ChecksummedRows, dropped: set[int]) -> None:
     """Check that the row of each segment counts the blocks that are in it. Else its file could go too early."""
     weights: Counter[tuple[int, int]] = Counter()
     for key, body in rows.all("blocks"):
         block = unpack_block(key, body)
         weights[OFFSET_KEY.unpack(key)[0], block.segment] += block.weight
     for key, body in rows.all("segments"):
-        weights[OFFSET_KEY.unpack(key)] -= Segment.unpack(body).live
+        weights[OFFSET_KEY.unpack(key)] -= SegmentRow.unpack(body).live
     for (data, segment), difference in weights.items():
         if difference and data not in dropped:
             raise damaged(f"the row of segment {segment} of local partition {data} does not match its blocks")
 
 
-def _check_batches(snapshot: Snapshot) -> None:
+def _check_batches(snapshot: LogSnapshot) -> None:
     """Read all batches. Check the log's sums, and that exactly the stored markers of aborts are listed."""
     state, data, stored_end = snapshot.state, snapshot.data, snapshot.batches.stored_end
     expected, size, markers = state.first_offset, 0, []

@@ -7,7 +7,7 @@ position 0. The file grows until it has its capacity. A group is:
     last group that was synced when this one was written (u64 each), length of the body (u32), body
 
 The salt is the store's secret, so that neither another store's group nor bytes of a record pass for a group. The state
-store says where the groups begin that are still needed (`Cursor`). Recovery follows the chain from there.
+store says where the groups begin that are still needed (`JournalCursor`). Recovery follows the chain from there.
 
 Where the chain ends, a group is torn or was never written. That is damage if anything says that it had been synced: a
 later group, the state store, or the note in the lock file. Otherwise it was never acknowledged as durable.
@@ -34,7 +34,7 @@ _HEADER_BYTES = _CHECKED_AT + _NUMBERS.size
 _CURSOR = struct.Struct(">QQQQ")
 
 
-class File(Protocol):
+class JournalDevice(Protocol):
     """What is needed of the journal's file. Positions and lengths are multiples of ALIGN."""
 
     def read(self) -> bytes:
@@ -54,7 +54,7 @@ class File(Protocol):
         ...
 
 
-class Cursor(NamedTuple):
+class JournalCursor(NamedTuple):
     """What the state store knows of the journal."""
 
     position: int = 0  # where the first group that is needed begins, unless it begins at 0
@@ -67,22 +67,24 @@ class Cursor(NamedTuple):
         return _CURSOR.pack(*self)
 
     @classmethod
-    def unpack(cls, body: bytes) -> "Cursor":
+    def unpack(cls, body: bytes) -> "JournalCursor":
         """Read the content of its row."""
         return cls._make(_CURSOR.unpack(body))
 
 
-class _Group(NamedTuple):
+class _JournalGroup(NamedTuple):
+    """Position, size and number of a group in the ring."""
+
     position: int
     size: int  # with header and padding
     number: int
     previous: int
 
 
-class Journal:
-    """The ring. `recover` comes first. Only the thread that commits may use it."""
+class WriteAheadJournal:
+    """The ring of groups. `recover` comes first. Only the thread that commits may use it."""
 
-    def __init__(self, file: File, salt: bytes, capacity: int) -> None:
+    def __init__(self, file: JournalDevice, salt: bytes, capacity: int) -> None:
         self.capacity = capacity - capacity % ALIGN
         self.used = 0
         """Size of the groups that are still needed."""
@@ -92,12 +94,12 @@ class Journal:
         """All groups up to this number are durable, or are gone for good."""
         self._file = file
         self._salt = salt
-        self._groups: deque[_Group] = deque()
+        self._groups: deque[_JournalGroup] = deque()
         self._length = 0
         self._end = 0
         self._previous = 0  # number of the last group in the chain; below `last` if unsynced groups were lost
 
-    def recover(self, cursor: Cursor, noted: int) -> list[tuple[int, memoryview]]:
+    def recover(self, cursor: JournalCursor, noted: int) -> list[tuple[int, memoryview]]:
         """Return number and body of each group that is needed, and make them durable. Raises DamagedStoreError.
 
         `noted`: a group that is known to have been synced.
@@ -126,7 +128,7 @@ class Journal:
             self._add(found[0])
             yield found[0].number, found[1]
 
-    def _read(self, content: bytes, position: int) -> tuple[_Group, memoryview, int] | None:
+    def _read(self, content: bytes, position: int) -> tuple[_JournalGroup, memoryview, int] | None:
         """Return the intact group at a position, its body, and which group was synced before it."""
         if position + _HEADER_BYTES > len(content) or not content.startswith(self._salt, position):
             return None
@@ -136,7 +138,7 @@ class Journal:
             content[position + _CHECKED_AT : end]
         ):
             return None
-        group = _Group(position, size_of(length), number, previous)
+        group = _JournalGroup(position, size_of(length), number, previous)
         return group, memoryview(content)[position + _HEADER_BYTES : end], synced
 
     def _is_stray(self, content: bytes, position: int) -> bool:
@@ -177,11 +179,11 @@ class Journal:
         for part in checked:
             crc = google_crc32c.extend(crc, part)
         self._file.write(position, self._salt + _CRC.pack(crc), *checked)
-        self._add(_Group(position, size, number, self._previous))
+        self._add(_JournalGroup(position, size, number, self._previous))
         self.last = number
         return number
 
-    def _add(self, group: _Group) -> None:
+    def _add(self, group: _JournalGroup) -> None:
         self._groups.append(group)
         self.used += group.size
         self._end, self._previous = group.position + group.size, group.number
@@ -212,14 +214,14 @@ class Journal:
         """Number of the oldest group that is needed, or of the next one."""
         return self._groups[0].number if self._groups else self.last + 1
 
-    def cursor(self, needed: int) -> Cursor:
+    def cursor(self, needed: int) -> JournalCursor:
         """Return what the state store must know if no group below the number `needed` is needed any more."""
         first = next((group for group in self._groups if group.number >= needed), None)
         if first is None:
-            return Cursor(self._end, self._previous, self.last, self.synced)
-        return Cursor(first.position, first.previous, self.last, self.synced)
+            return JournalCursor(self._end, self._previous, self.last, self.synced)
+        return JournalCursor(first.position, first.previous, self.last, self.synced)
 
-    def release(self, cursor: Cursor) -> None:
+    def release(self, cursor: JournalCursor) -> None:
         """Free the groups before a cursor, which is durable in the state store now."""
         while self._groups and self._groups[0].number <= cursor.previous:
             self.used -= self._groups.popleft().size

@@ -4,12 +4,12 @@ Where every group is synced, writes bypass the page cache if the file system all
 the kernel would write back whole folios for a page. Otherwise they go to the cache, so that a commit waits for no disk.
 """
 
-import contextlib
 import errno
 import mmap
 import os
 from pathlib import Path
 
+from penstock import _system
 from penstock.storage.errors import CommitFailedError
 from penstock.storage.journal import ALIGN
 from penstock.storage.layout import damaged
@@ -19,16 +19,15 @@ _ZEROS = bytes(ALIGN)
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
-class JournalFile:
-    """See journal.File. Only the thread that commits may use it."""
+class StoreJournalFile:
+    """The `JournalDevice` on a real disk. Only the thread that commits may use it."""
 
     def __init__(self, path: Path, *, direct: bool) -> None:
         """Raises DamagedStoreError if there is no such file."""
         self._path = path
         self._buffer = mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE)  # aligned, as direct writes need it
-        with contextlib.suppress(OSError):  # the disk takes a large write from one huge page a quarter faster
-            self._buffer.madvise(mmap.MADV_HUGEPAGE)
-        self._is_direct = direct
+        _system.prefer_huge_pages(self._buffer)  # the disk takes a large write from one huge page a quarter faster
+        self._is_direct = direct and bool(_system.direct_flag())
         try:
             self._plain = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError as error:
@@ -41,7 +40,7 @@ class JournalFile:
 
     def _open(self) -> int:
         try:
-            return os.open(self._path, os.O_RDWR | os.O_CLOEXEC | (os.O_DIRECT if self._is_direct else 0))
+            return os.open(self._path, os.O_RDWR | os.O_CLOEXEC | (_system.direct_flag() if self._is_direct else 0))
         except OSError as error:
             if not self._is_direct or error.errno != errno.EINVAL:
                 raise
@@ -49,20 +48,20 @@ class JournalFile:
         return self._open()
 
     def read(self) -> bytes:
-        """See journal.File."""
+        """See JournalDevice."""
         with self._path.open("rb", buffering=0) as file:
             # After a failed sync, Linux keeps pages in its cache that it will never write. They must not be built upon.
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            _system.drop_cached(file.fileno())
             content = file.readall()
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            _system.drop_cached(file.fileno())
         return content
 
     def grow(self, length: int, zeros_from: int) -> bool:
-        """See journal.File."""
+        """See JournalDevice."""
         try:
             begin = min(os.fstat(self._descriptor).st_size, zeros_from)
-            # Not direct: where the file system cannot allocate, the C library writes single bytes.
-            os.posix_fallocate(self._plain, begin, length - begin)
+            # Not direct: where the file system cannot allocate, small pieces are written.
+            _system.allocate(self._plain, begin, length - begin)
             if self._is_direct:
                 self._write(zeros_from, bytes(length - zeros_from))
         except OSError as error:
@@ -72,7 +71,7 @@ class JournalFile:
         return True
 
     def write(self, position: int, *parts: bytes) -> None:
-        """See journal.File."""
+        """See JournalDevice."""
         try:
             self._write(position, *parts)
         except OSError as error:
@@ -105,9 +104,9 @@ class JournalFile:
                 os.close(former)
 
     def sync(self) -> None:
-        """See journal.File."""
+        """See JournalDevice."""
         try:
-            os.fdatasync(self._descriptor)
+            _system.sync_data(self._descriptor)
         except OSError as error:
             raise CommitFailedError(f"the disk failed a sync of {self._path}: {error}") from error
 

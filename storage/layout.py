@@ -5,9 +5,9 @@ log's data begin with `p`, the data id. Both ids are u32 from one counter. A res
 fast, and the old data is deleted in the background.
     store          name -> value       identity, format version, start ids, next local id, the journal's salt and cursor
     partitions     local id -> LogRow, and the last group of the journal that it includes
-    blocks         p, base_offset -> Block (`blocks`)
+    blocks         p, base_offset -> BlockIndexEntry (`blocks`)
     inline         p, base_offset, position -> a piece of a block that is in no segment
-    segments       p, segment id -> Segment (`block_rows`)
+    segments       p, segment id -> SegmentRow (`block_index`)
     epochs         p, leader_epoch -> start offset, the epoch before it
     producers      p, producer_id -> ProducerState
     known          p, producer_id -> nothing       the keys of `producers` once more

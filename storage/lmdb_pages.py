@@ -32,15 +32,15 @@ _META_PAGES = 2
 _MAX_DEPTH = 32
 CACHED_BRANCHES = 256
 
-Run = tuple[int, int]
+PageRange = tuple[int, int]
 """The first of some adjacent pages, and their number."""
 
 
-class HoleError(DamagedStoreError):
+class ZeroedPageError(DamagedStoreError):
     """A page has only zeros, as after its space was given back."""
 
 
-class Tree(NamedTuple):
+class LmdbTree(NamedTuple):
     """A key space. Its leaves are at height 1."""
 
     height: int = 0
@@ -56,7 +56,7 @@ class Tree(NamedTuple):
         return self.branch_pages + self.leaf_pages + self.overflow_pages
 
 
-class Node(NamedTuple):
+class LmdbLeafNode(NamedTuple):
     """A row in a leaf."""
 
     key: bytes
@@ -64,14 +64,14 @@ class Node(NamedTuple):
     value: bytes | int  # or the first of its overflow pages
 
 
-class Branch(NamedTuple):
+class LmdbBranchPage(NamedTuple):
     """A page above the leaves. Child n has the keys from `keys[n]` to below `keys[n + 1]`. `keys[0]` is empty."""
 
     keys: list[bytes]
     children: list[int]
 
 
-class Pages:
+class LmdbPageReader:
     """An open file, as of its last commit. It is closed when nobody has this object any more."""
 
     def __init__(self, path: Path) -> None:
@@ -79,7 +79,7 @@ class Pages:
         self.path = path
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         weakref.finalize(self, os.close, self._descriptor)
-        self._branches: dict[int, Branch] = {}
+        self._branches: dict[int, LmdbBranchPage] = {}
         first = self._meta(0)
         second = self._meta(_META.unpack(first)[2])
         meta = second if _META.unpack(second)[-1] > _META.unpack(first)[-1] else first
@@ -101,8 +101,8 @@ class Pages:
             raise damaged(f"{self.path} is not an LMDB file: it begins differently")
         return meta
 
-    def _tree(self, packed: bytes) -> Tree:
-        tree = Tree._make(_TREE.unpack(packed))
+    def _tree(self, packed: bytes) -> LmdbTree:
+        tree = LmdbTree._make(_TREE.unpack(packed))
         if tree.height > _MAX_DEPTH or bool(tree.height) != bool(tree.entries):
             raise damaged(f"{self.path} has a tree of height {tree.height} with {tree.entries} rows")
         return tree
@@ -121,16 +121,16 @@ class Pages:
 
     # ---- rows
 
-    def nodes(self, tree: Tree, first: bytes = b"") -> Iterator[Node]:
+    def nodes(self, tree: LmdbTree, first: bytes = b"") -> Iterator[LmdbLeafNode]:
         """Yield the rows from a key on. No page is read before its rows are asked for."""
         for leaf in self.leaves(tree, first):
             yield from (node for node in leaf if node.key >= first) if leaf[0].key < first else leaf
 
-    def leaves(self, tree: Tree, first: bytes = b"") -> Iterator[list[Node]]:
+    def leaves(self, tree: LmdbTree, first: bytes = b"") -> Iterator[list[LmdbLeafNode]]:
         """Yield the leaves from the one on in which a key would be."""
         return self._leaves(tree.root, tree.height, first) if tree.height else iter(())
 
-    def _leaves(self, number: int, height: int, first: bytes) -> Iterator[list[Node]]:
+    def _leaves(self, number: int, height: int, first: bytes) -> Iterator[list[LmdbLeafNode]]:
         if height == 1:
             yield self.leaf(number)
             return
@@ -138,11 +138,11 @@ class Pages:
         for child in children[bisect_right(keys, first) - 1 :]:
             yield from self._leaves(child, height - 1, first)
 
-    def floor(self, tree: Tree, key: bytes) -> Node | None:
+    def floor(self, tree: LmdbTree, key: bytes) -> LmdbLeafNode | None:
         """Return the last row whose key is not above this one."""
         return self._floor(tree.root, tree.height, key) if tree.height else None
 
-    def _floor(self, number: int, height: int, key: bytes) -> Node | None:
+    def _floor(self, number: int, height: int, key: bytes) -> LmdbLeafNode | None:
         if height == 1:
             return next((node for node in reversed(self.leaf(number)) if node.key <= key), None)
         keys, children = self._cached_branch(number)
@@ -154,7 +154,7 @@ class Pages:
                 raise self._bad(number)
         return found
 
-    def value(self, node: Node, limit: int | None = None) -> bytes:
+    def value(self, node: LmdbLeafNode, limit: int | None = None) -> bytes:
         """Return a row's value, or its first `limit` bytes, with at most one read."""
         if isinstance(node.value, bytes):
             return node.value[:limit]
@@ -162,7 +162,7 @@ class Pages:
         first, _ = self.run_of(node)
         return self._read(first * self.page_bytes + _PAGE.size, size)
 
-    def run_of(self, node: Node) -> Run:
+    def run_of(self, node: LmdbLeafNode) -> PageRange:
         """Return the overflow pages of a row. It may have none."""
         if isinstance(node.value, bytes):
             return 0, 0
@@ -177,7 +177,7 @@ class Pages:
 
     # ---- pages
 
-    def leaf(self, number: int) -> list[Node]:
+    def leaf(self, number: int) -> list[LmdbLeafNode]:
         """Return the rows of a leaf. It has at least one."""
         page, positions = self._page(number, _LEAF)
         nodes, unpack, new = [], _NODE.unpack_from, tuple.__new__
@@ -188,17 +188,17 @@ class Pages:
             if end > len(page):
                 raise self._bad(number)
             value = _NUMBER.unpack_from(page, at)[0] if flags == _BIG_DATA else page[at:end]
-            nodes.append(new(Node, (page[at - key_bytes : at], size, value)))
+            nodes.append(new(LmdbLeafNode, (page[at - key_bytes : at], size, value)))
         return nodes
 
-    def branch(self, number: int) -> Branch:
+    def branch(self, number: int) -> LmdbBranchPage:
         """Return a page above the leaves."""
         found = self._unordered_branch(number)
         if found.keys != sorted(set(found.keys)):
             raise self._bad(number)
         return found
 
-    def _unordered_branch(self, number: int) -> Branch:
+    def _unordered_branch(self, number: int) -> LmdbBranchPage:
         page, positions = self._page(number, _BRANCH)
         keys, children = [], []
         for position in positions:
@@ -206,9 +206,9 @@ class Pages:
             keys.append(page[position + _NODE.size : position + _NODE.size + key_bytes])
             children.append(high << 32 | low)
         keys[0] = b""
-        return Branch(keys, children)
+        return LmdbBranchPage(keys, children)
 
-    def _cached_branch(self, number: int) -> Branch:
+    def _cached_branch(self, number: int) -> LmdbBranchPage:
         found = self._branches.get(number)
         if found is None:
             if len(self._branches) >= CACHED_BRANCHES:
@@ -222,7 +222,7 @@ class Pages:
         page = self._read(number * self.page_bytes, self.page_bytes)
         own, flags, lower, upper = _PAGE.unpack_from(page)
         if not any(page):
-            raise HoleError(*self._bad(number).args)
+            raise ZeroedPageError(*self._bad(number).args)
         if (own, flags) != (number, kind) or lower % 2 or not _PAGE.size < lower <= upper <= len(page):
             raise self._bad(number)
         positions = memoryview(page)[_PAGE.size : lower].cast("H").tolist()
@@ -230,7 +230,7 @@ class Pages:
             raise self._bad(number)
         return page, positions
 
-    def free_runs(self) -> Iterator[Run]:
+    def free_runs(self) -> Iterator[PageRange]:
         """Yield the pages that belong to no tree. The list has no CRC, so all of it is checked before the first."""
         count = sum(len(listed) for listed in self._free_lists())
         used = _META_PAGES + sum(tree.pages for tree in (self._free, self._main, *self.trees.values()))
@@ -253,7 +253,7 @@ class Pages:
                 self._check_run(listed[-1], listed[0] - listed[-1] + 1)
             yield listed
 
-    def _free_rows(self, number: int, height: int) -> Iterator[Node]:
+    def _free_rows(self, number: int, height: int) -> Iterator[LmdbLeafNode]:
         """Their keys are numbers of commits as the machine has them, which are not in byte order."""
         if height == 1:
             yield from self.leaf(number)
@@ -278,11 +278,11 @@ class Pages:
         return damaged(f"page {number} of {self.path} is not what LMDB wrote")
 
 
-def _is_tree(node: Node) -> bool:
+def _is_tree(node: LmdbLeafNode) -> bool:
     return node.size == _TREE.size
 
 
-def joined(runs: Iterable[Run]) -> Iterator[Run]:
+def joined(runs: Iterable[PageRange]) -> Iterator[PageRange]:
     """Join those of rising runs that are adjacent."""
     start = end = 0
     for first, count in runs:

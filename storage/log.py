@@ -13,18 +13,19 @@ from typing import ParamSpec, TypeVar
 
 import lmdb
 
-from penstock.protocol.batch import NO_PRODUCER
-from penstock.storage.compaction import StoredRow
-from penstock.storage.compaction_run import Stored
+from penstock.protocol.batch import NO_PRODUCER, InvalidBatchError
+from penstock.protocol.payload import check_payload, times_of
+from penstock.storage.compaction import LogChunk, StoredBatchRow
 from penstock.storage.errors import DamagedStoreError, SegmentGoneError, StorageError
 from penstock.storage.layout import EPOCH_KEY, LOCAL, damaged, unpack_epoch, unpack_marker_undo, unseal
 from penstock.storage.producer_rows import scan_producers, state_before
 from penstock.storage.producers import ProducerState
-from penstock.storage.record_search import has_records, record_at_or_after, records_of
 from penstock.storage.refusals import check_read, dropped
-from penstock.storage.snapshots import Snapshot, Snapshots
+from penstock.storage.rows import unreadable
+from penstock.storage.snapshots import LogSnapshot, LogSnapshotSource
 from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import (
+    APPEND_TIME,
     LOWEST_PRODUCER_ID,
     NO_EPOCH,
     BatchSummary,
@@ -38,6 +39,50 @@ from penstock.storage.types import (
     SeedPortion,
     TransactionEnd,
 )
+
+# ---- searches
+#
+# Which records of a batch a search finds: not those of markers, and on request not those of aborted transactions.
+
+
+def has_records(snapshot: LogSnapshot, batch: LogBatch, *, committed: bool) -> bool:
+    """Whether consumers get records of the batch. `committed`: those of aborted transactions do not count."""
+    header = batch.header
+    if header.control or not header.record_count:
+        return False
+    if not (committed and header.transactional):
+        return True
+    return not snapshot.is_aborted(header.producer_id, batch.base_offset)
+
+
+def record_at_or_after(key: PartitionKey, batch: LogBatch, timestamp_ms: int, log_start: int) -> tuple[int, int] | None:
+    """Return offset and timestamp of the first record at or after a time, from the log start on."""
+    for offset, timestamp in records_of(key, batch):
+        if timestamp >= timestamp_ms and offset >= log_start:
+            return offset, timestamp
+    return None
+
+
+def records_of(key: PartitionKey, batch: LogBatch) -> Iterator[tuple[int, int]]:
+    """Yield offset and timestamp of each record of a batch. Raises DamagedStoreError.
+
+    A client may have sent records that cannot be read. Then each offset gets the batch's latest timestamp.
+    """
+    appended = batch.timestamp_type == APPEND_TIME
+    try:
+        check_payload(batch.payload)
+    except InvalidBatchError as error:
+        raise damaged(f"the batch at offset {batch.base_offset} of partition {key}: {error}") from error
+    try:
+        records = list(times_of(batch.payload))
+    except InvalidBatchError:
+        yield from ((offset, batch.max_time_ms) for offset in range(batch.base_offset, batch.last_offset + 1))
+        return
+    for offset_delta, timestamp in records:
+        yield batch.base_offset + offset_delta, batch.append_time_ms if appended else timestamp
+
+
+# ---- the log
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -64,7 +109,7 @@ class Log:
 
     __slots__ = ("_snapshots", "is_cached", "key", "local", "state")
 
-    def __init__(self, snapshots: Snapshots, key: PartitionKey, local: int, state: LogState) -> None:
+    def __init__(self, snapshots: LogSnapshotSource, key: PartitionKey, local: int, state: LogState) -> None:
         self._snapshots = snapshots
         self.key = key
         self.local = local
@@ -94,7 +139,7 @@ class Log:
             places = [(batch.header.producer_id, batch.base_offset) for batch in found if batch.header.transactional]
             return found, _aborted(snapshot, places)
 
-    def _read(self, snapshot: Snapshot, start: int, end: int, max_bytes: int) -> list[LogBatch]:
+    def _read(self, snapshot: LogSnapshot, start: int, end: int, max_bytes: int) -> list[LogBatch]:
         found: list[LogBatch] = []
         room = max_bytes
         check_read(start, snapshot.state)
@@ -151,9 +196,9 @@ class Log:
             return snapshot.batches.tombstones_since_ms(snapshot.state.first_offset, snapshot.state.cleaned_offset)
 
     @_repeated
-    def stored_rows(self, start: int, end: int, max_bytes: int) -> Stored:
-        """Return a portion of the log for compaction. See compaction_run.Source. Raises DamagedStoreError."""
-        found: list[StoredRow] = []
+    def stored_rows(self, start: int, end: int, max_bytes: int) -> LogChunk:
+        """Return a portion of the log for compaction. See CompactionSource. Raises DamagedStoreError."""
+        found: list[StoredBatchRow] = []
         room = max_bytes
         with self._snapshot() as snapshot:
             row = snapshot.row
@@ -163,15 +208,15 @@ class Log:
                 pinned = self._is_remembered(snapshot, batch, committed)
                 aborted = batch.header.transactional and self._is_aborted(snapshot, batch)
                 undo = head.undo if head.header.control else b""
-                found.append(StoredRow(batch, head.position, head.tombstones_since_ms, pinned, aborted, undo))
+                found.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, pinned, aborted, undo))
                 room -= len(batch.payload)
                 if room <= 0:
                     break
-            return Stored((row.data, row.cuts), row.state, found)
+            return LogChunk((row.data, row.cuts), row.state, found)
 
     @_repeated
     def stable_offset(self) -> int:
-        """Return the offset below which every transaction has ended. See compaction_run.Source.
+        """Return the offset below which every transaction has ended. See CompactionSource.
 
         Reads the heads above the stored high watermark, which lags by some seconds.
         """
@@ -225,6 +270,11 @@ class Log:
         """Return what the log knows about an idempotent producer."""
         with self._snapshot() as snapshot:
             return snapshot.producer(producer_id)
+
+    def producers(self, first_id: int, limit: int) -> tuple[list[tuple[int, ProducerState]], int | None]:
+        """Return up to `limit` producers from an id on, by rising id, and the id with which the rest begins."""
+        with self._snapshot() as snapshot:
+            return _producers(snapshot, first_id, limit)
 
     @_repeated
     def transaction_end(self, producer_id: int) -> TransactionEnd | None:
@@ -313,7 +363,7 @@ class Log:
     # ---- inside a read transaction
 
     @contextmanager
-    def _snapshot(self) -> Iterator[Snapshot]:
+    def _snapshot(self) -> Iterator[LogSnapshot]:
         environment = self._snapshots.environment
         try:
             try:
@@ -324,12 +374,12 @@ class Log:
                 if not environment.is_open or isinstance(error, lmdb.MapResizedError):
                     why = "has grown" if environment.is_open else "is closed"
                     raise StorageError(f"cannot read partition {self.key}: the store {why}") from error
-                raise damaged(f"reading partition {self.key}: {error}") from error
+                raise unreadable(f"reading partition {self.key}", error) from error
         except DamagedStoreError as error:
             environment.report_damage(error)
             raise
 
-    def _snapshot_once(self) -> Iterator[Snapshot]:
+    def _snapshot_once(self) -> Iterator[LogSnapshot]:
         data = 0
         try:
             with self._snapshots.of(self.local) as snapshot:
@@ -341,7 +391,7 @@ class Log:
             self._snapshots.check_gone(data, error)
             raise
 
-    def _epochs(self, snapshot: Snapshot) -> list[EpochStart]:
+    def _epochs(self, snapshot: LogSnapshot) -> list[EpochStart]:
         """Return the epochs, without those that ended before the last record below the first batch.
 
         Each row names the epoch before it, and the log's row the last one, so that a gap is noticed.
@@ -361,7 +411,7 @@ class Log:
             raise damaged(f"partition {self.key}: its last epoch is {last}, but its row says {state.last_epoch}")
         return [epoch for epoch, later in pairwise(found) if later.start_offset >= state.first_offset] + found[-1:]
 
-    def _size_from(self, snapshot: Snapshot, start: int) -> int:
+    def _size_from(self, snapshot: LogSnapshot, start: int) -> int:
         """Return the size of the batches from the one that contains `start` on."""
         row = snapshot.row
         exact = max(start, row.rewritten_end)
@@ -370,7 +420,7 @@ class Log:
             size += row.end_position - head.position
         return size
 
-    def _committed_producers(self, snapshot: Snapshot) -> dict[int, ProducerState | None]:
+    def _committed_producers(self, snapshot: LogSnapshot) -> dict[int, ProducerState | None]:
         """Return the producers with batches above the high watermark as they were below it: a cut brings that back."""
         mark, found = snapshot.state.high_watermark, dict[int, ProducerState | None]()
         for base, head in reversed(list(snapshot.batches.heads(mark, snapshot.state.log_end_offset))):
@@ -383,7 +433,7 @@ class Log:
         return found
 
     def _is_remembered(
-        self, snapshot: Snapshot, batch: LogBatch, committed: Mapping[int, ProducerState | None]
+        self, snapshot: LogSnapshot, batch: LogBatch, committed: Mapping[int, ProducerState | None]
     ) -> bool:
         """Whether the batch is one of those that the log remembers for its producer, once its end is cut off."""
         producer_id = batch.header.producer_id
@@ -392,19 +442,19 @@ class Log:
         state = committed[producer_id] if producer_id in committed else snapshot.producer(producer_id)
         return state is not None and any(known.base_offset == batch.base_offset for known in state.batches)
 
-    def _is_aborted(self, snapshot: Snapshot, batch: LogBatch) -> bool:
+    def _is_aborted(self, snapshot: LogSnapshot, batch: LogBatch) -> bool:
         """Whether the batch is part of an aborted transaction."""
         return not batch.header.control and snapshot.is_aborted(batch.header.producer_id, batch.base_offset)
 
 
-def _aborted(snapshot: Snapshot, places: Iterable[tuple[int, int]]) -> frozenset[int]:
+def _aborted(snapshot: LogSnapshot, places: Iterable[tuple[int, int]]) -> frozenset[int]:
     return frozenset(
         base_offset for producer_id, base_offset in places if snapshot.is_aborted(producer_id, base_offset)
     )
 
 
 def _producers(
-    snapshot: Snapshot, first_id: int, limit: int | None
+    snapshot: LogSnapshot, first_id: int, limit: int | None
 ) -> tuple[list[tuple[int, ProducerState]], int | None]:
     """Return up to `limit` producers of a log from an id on, by rising id, and the id with which the rest begins."""
     wanted = None if limit is None else limit + 1

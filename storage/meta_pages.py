@@ -10,6 +10,7 @@ store.
 """
 
 import contextlib
+import errno
 import os
 import struct
 import zlib
@@ -29,13 +30,34 @@ LMDB_DEFAULT_LIB_VERSION could choose the next format, which has other meta page
 _PAGE_SIZES = frozenset(1 << bits for bits in range(9, 17))
 _NUMBER, _CRC = struct.Struct(">Q"), struct.Struct(">I")
 _NOTE_BYTES = _NUMBER.size + _CRC.size
+_NOT_THE_FILE = {
+    (errno.ENOMEM,): "give the process more memory or address space (ulimit -v, LimitAS in systemd)",
+    (errno.EMFILE, errno.ENFILE): "raise the limit of open files (ulimit -n, LimitNOFILE in systemd)",
+    (errno.ENOSPC, errno.EDQUOT): "free space on the disk",
+    (errno.EACCES, errno.EPERM): "let the node's user read and write all of its data directory",
+    (errno.EROFS,): "mount the file system for writing",
+    (errno.ENODEV, errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP): "use a file system that can map and lock files",
+    (errno.EAGAIN, errno.EINTR, errno.EBUSY): "try again",
+}
+
+
+def remedy_of(error: Exception) -> str | None:
+    """Return what helps if an error of LMDB or of the system says nothing about a file's content. None: it may.
+
+    lmdb gives only the text of the system's error, behind the name of a file or function.
+    """
+    text = (error.strerror or "") if isinstance(error, OSError) else str(error)
+    for numbers, remedy in _NOT_THE_FILE.items():
+        if any(text.endswith(os.strerror(number)) for number in numbers):
+            return remedy
+    return None
 
 
 class DamagedMetaPagesError(Exception):
     """The meta pages do not match each other or their file. The message says how."""
 
 
-class MetaPage(NamedTuple):
+class LmdbMetaPage(NamedTuple):
     """The content of a meta page. Commits with even numbers write the first page."""
 
     page_bytes: int
@@ -48,7 +70,7 @@ class MetaPage(NamedTuple):
         return (self.last_page + 1) * self.page_bytes
 
 
-def read_meta_page(file: Path) -> MetaPage:
+def read_meta_page(file: Path) -> LmdbMetaPage:
     """Return the newer meta page. Raises DamagedMetaPagesError if one is missing or they do not match."""
     with file.open("rb") as data:
         first = _read(file, data.read(_META_PAGE.size))
@@ -59,13 +81,13 @@ def read_meta_page(file: Path) -> MetaPage:
     return max(first, second, key=lambda head: head.commit)
 
 
-def _read(file: Path, data: bytes) -> MetaPage:
+def _read(file: Path, data: bytes) -> LmdbMetaPage:
     if len(data) < _META_PAGE.size:
         raise DamagedMetaPagesError(f"{file} was cut short: even its first page is incomplete")
     fields = _META_PAGE.unpack(data)
     if (fields[_MAGIC], fields[_VERSION]) != _LMDB or fields[_PAGE_BYTES] not in _PAGE_SIZES:
         raise DamagedMetaPagesError(f"{file} is not an LMDB file: it begins differently")
-    return MetaPage(fields[_PAGE_BYTES], fields[_LAST_PAGE], fields[_COMMIT])
+    return LmdbMetaPage(fields[_PAGE_BYTES], fields[_LAST_PAGE], fields[_COMMIT])
 
 
 def renumber(file: Path, after: int) -> int:

@@ -1,7 +1,7 @@
 """How the work between commits makes way for appends, as long as the journal and the disk have room. Pure.
 
 Logs that are written evenly become due at the same moment. Moved at once, they would take the processor and the disk
-from appends for some hundred ms. So they are moved as appends come in, only faster (`Pacing`).
+from appends for some hundred ms. So they are moved as appends come in, only faster (`CheckpointThrottle`).
 
 Deleting at full speed makes a sync take several times as long. So it rests between its steps (`DutyCycle`).
 """
@@ -16,7 +16,7 @@ LONGEST_REST_MS = 300
 """So the long steps of a very large deletion have hardly any rest, and its space comes back as fast as it can."""
 
 
-class Pacing:
+class CheckpointThrottle:
     """A token bucket that appends fill. Sizes are weights, as checkpoints count them."""
 
     def __init__(self, most_bytes: int) -> None:
@@ -39,7 +39,7 @@ class Pacing:
 
 
 class DutyCycle:
-    """Of work that is done in steps. `appended`: as in Pacing."""
+    """The rests between the steps of background work. `appended`: as in CheckpointThrottle."""
 
     def __init__(self) -> None:
         self._appended = 0

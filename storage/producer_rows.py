@@ -11,14 +11,14 @@ from typing import Protocol
 from penstock.storage import layout
 from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
-from penstock.storage.rows import Rows
+from penstock.storage.rows import ChecksummedRows
 from penstock.storage.types import LOWEST_PRODUCER_ID, PartitionKey
 
 Identity = tuple[int, int]
 """Data id and producer id."""
 
 
-def read_producer(rows: Rows, data: int, producer_id: int) -> ProducerState | None:
+def read_producer(rows: ChecksummedRows, data: int, producer_id: int) -> ProducerState | None:
     """Return what a log knows about a producer. Raises DamagedStoreError."""
     key = layout.producer_key(data, producer_id)
     body = rows.get("producers", key)
@@ -47,7 +47,9 @@ def state_before(
     return layout.unpack_undo(head.undo, state)
 
 
-def scan_producers(rows: Rows, data: int, first_id: int = LOWEST_PRODUCER_ID) -> Iterator[tuple[int, ProducerState]]:
+def scan_producers(
+    rows: ChecksummedRows, data: int, first_id: int = LOWEST_PRODUCER_ID
+) -> Iterator[tuple[int, ProducerState]]:
     """Yield the stored producers of a log from an id on, by rising id. Raises DamagedStoreError."""
     first = layout.producer_key(data, first_id)
     none: tuple[bytes, memoryview] = (b"", memoryview(b""))
@@ -57,7 +59,7 @@ def scan_producers(rows: Rows, data: int, first_id: int = LOWEST_PRODUCER_ID) ->
         yield layout.read_producer_key(key)[1], layout.unpack_producer(layout.unseal(key, row))
 
 
-def write_producer(rows: Rows, data: int, producer_id: int, state: ProducerState | None) -> None:
+def write_producer(rows: ChecksummedRows, data: int, producer_id: int, state: ProducerState | None) -> None:
     """Store what a log knows about a producer. None: forget it."""
     key = layout.producer_key(data, producer_id)
     if state is None:
@@ -71,7 +73,7 @@ def write_producer(rows: Rows, data: int, producer_id: int, state: ProducerState
         rows.put("expiry", layout.expiry_key(state.timestamp_ms, data, producer_id), b"")
 
 
-def take_expired(rows: Rows, before_ms: int, max_rows: int) -> list[Identity]:
+def take_expired(rows: ChecksummedRows, before_ms: int, max_rows: int) -> list[Identity]:
     """Remove and return the first rows of `expiry` that are before a time. Their producers may have written since."""
     limit = layout.expiry_key(before_ms, 0, -(2**63))
     keys = list(islice(takewhile(lambda key: key < limit, rows.keys_from("expiry", b"")), max_rows))
@@ -80,20 +82,20 @@ def take_expired(rows: Rows, before_ms: int, max_rows: int) -> list[Identity]:
     return [layout.read_expiry_key(key)[1:] for key in keys]
 
 
-class Stored(Protocol):
-    """The state store (state_transaction.StateTransaction)."""
+class StateRowSource(Protocol):
+    """The state store (StateStoreTransaction)."""
 
     @property
-    def rows(self) -> Rows:
+    def rows(self) -> ChecksummedRows:
         """Its rows."""
         ...
 
 
-class ProducerRows:
+class ProducerStateTable:
     """The store's producers, with the changes of this group, which are written at its end."""
 
     def __init__(
-        self, stored: Stored, cache: Mapping[Identity, ProducerState | None], memtables: Mapping[int, Memtable]
+        self, stored: StateRowSource, cache: Mapping[Identity, ProducerState | None], memtables: Mapping[int, Memtable]
     ) -> None:
         self.changed: dict[Identity, ProducerState | None] = {}
         self.cache = cache

@@ -31,7 +31,7 @@ class ProducerState(NamedTuple):
     timestamp_ms: int
 
 
-class Refusal(Enum):
+class SequenceRefusal(Enum):
     """Why a batch may not be appended."""
 
     OUT_OF_ORDER = "out_of_order"  # earlier batches are missing
@@ -39,19 +39,19 @@ class Refusal(Enum):
     FENCED = "fenced"  # a newer epoch of the producer has appended
 
 
-class Accept(NamedTuple):
-    """The batch continues the sequence."""
+class InSequenceBatch(NamedTuple):
+    """The verdict that a batch continues its producer's sequence."""
 
 
-class Duplicate(NamedTuple):
-    """The batch is already in the log, at these offsets."""
+class DuplicateBatch(NamedTuple):
+    """The verdict that a batch is already in the log, at these offsets."""
 
     base_offset: int
     last_offset: int
 
 
-Verdict = Accept | Duplicate | Refusal
-ACCEPT = Accept()
+Verdict = InSequenceBatch | DuplicateBatch | SequenceRefusal
+ACCEPT = InSequenceBatch()
 
 
 def check(state: ProducerState | None, header: BatchHeader) -> Verdict:
@@ -59,18 +59,20 @@ def check(state: ProducerState | None, header: BatchHeader) -> Verdict:
     if header.producer_id < NO_PRODUCER:
         return _check_request(state, header)
     if state is None:
-        return ACCEPT if header.base_sequence == 0 else Refusal.UNKNOWN_PRODUCER
+        return ACCEPT if header.base_sequence == 0 else SequenceRefusal.UNKNOWN_PRODUCER
     if header.producer_epoch < state.producer_epoch:
-        return Refusal.FENCED
+        return SequenceRefusal.FENCED
     if header.producer_epoch > state.producer_epoch:
-        return ACCEPT if header.base_sequence == 0 else Refusal.OUT_OF_ORDER
+        return ACCEPT if header.base_sequence == 0 else SequenceRefusal.OUT_OF_ORDER
     base_sequence = header.base_sequence
     for batch in state.batches:
         if batch.base_sequence == base_sequence and batch.last_sequence == header.last_sequence:
-            return Duplicate(batch.base_offset, batch.last_offset)
+            return DuplicateBatch(batch.base_offset, batch.last_offset)
     if not state.batches:
-        return ACCEPT if header.base_sequence == 0 else Refusal.UNKNOWN_PRODUCER
-    return ACCEPT if header.base_sequence == next_sequence(state, header.producer_epoch) else Refusal.OUT_OF_ORDER
+        return ACCEPT if header.base_sequence == 0 else SequenceRefusal.UNKNOWN_PRODUCER
+    return (
+        ACCEPT if header.base_sequence == next_sequence(state, header.producer_epoch) else SequenceRefusal.OUT_OF_ORDER
+    )
 
 
 def next_sequence(state: ProducerState | None, producer_epoch: int) -> int:
@@ -85,7 +87,7 @@ def _check_request(state: ProducerState | None, header: BatchHeader) -> Verdict:
     if state is not None and state.producer_epoch == header.producer_epoch and state.batches:
         batch = state.batches[-1]
         if batch.base_sequence == header.base_sequence:
-            return Duplicate(batch.base_offset, batch.last_offset)
+            return DuplicateBatch(batch.base_offset, batch.last_offset)
     return ACCEPT
 
 

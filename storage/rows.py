@@ -9,7 +9,9 @@ from typing import Any
 
 import lmdb
 
+from penstock.storage.errors import StorageError
 from penstock.storage.layout import LOCAL, damaged, seal, unseal
+from penstock.storage.meta_pages import remedy_of
 
 MAX_KEY = 64
 STRUCTURE_ERRORS = (
@@ -23,7 +25,13 @@ STRUCTURE_ERRORS = (
 """LMDB's errors for pages that are not what it wrote."""
 
 
-class Rows:
+def unreadable(what: str, error: Exception) -> StorageError:
+    """Return the error for a file that cannot be opened or read. It is damage, unless the process lacks something."""
+    remedy = "try again" if isinstance(error, lmdb.ReadersFullError) else remedy_of(error)
+    return damaged(f"{what}: {error}") if remedy is None else StorageError(f"{what}: {error}; {remedy}")
+
+
+class ChecksummedRows:
     """All key spaces in one transaction. Not thread-safe, and valid only until the transaction ends."""
 
     def __init__(self, txn: Any, databases: dict[str, Any]) -> None:

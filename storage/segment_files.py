@@ -22,11 +22,12 @@ from weakref import WeakValueDictionary
 
 import lmdb
 
-from penstock.storage.blocks import Encoded
-from penstock.storage.errors import CommitFailedError, SegmentGoneError, SegmentRefusedError, StorageError
+from penstock import _system
+from penstock.storage.blocks import EncodedBlock
+from penstock.storage.errors import CommitFailedError, SegmentGoneError, SegmentRefusedError
 from penstock.storage.layout import damaged
 from penstock.storage.meta_pages import NEW_FILE, DamagedMetaPagesError, read_meta_page
-from penstock.storage.rows import STRUCTURE_ERRORS
+from penstock.storage.rows import STRUCTURE_ERRORS, unreadable
 
 SLACK_BYTES = 1024 * 1024
 """More than an append needs for LMDB's own pages."""
@@ -72,14 +73,12 @@ class SegmentFiles:
         except _DAMAGE as error:
             raise damaged(f"{self.file(segment)}: {error}") from error
         except (OSError, lmdb.Error) as error:
-            if is_shortage(error):
-                raise StorageError(f"cannot read {self.file(segment)}: {error}") from error
-            raise damaged(f"{self.file(segment)} cannot be read: {error}") from error
+            raise unreadable(f"cannot read {self.file(segment)}", error) from error
         if found[0] is None or found[1] is None:
             raise damaged(f"{self.file(segment)} lacks its block {number}")
         return found
 
-    def append(self, segment: int, length: int, blocks: Sequence[Encoded], *, is_cached: bool = True) -> int:
+    def append(self, segment: int, length: int, blocks: Sequence[EncodedBlock], *, is_cached: bool = True) -> int:
         """Add blocks under their numbers, durably, and return the file's length. `length` 0: create the file.
 
         Raises SegmentRefusedError, SegmentGoneError, DamagedStoreError, CommitFailedError. Nothing may be appended to
@@ -105,7 +104,7 @@ class SegmentFiles:
                 raise SegmentRefusedError(f"cannot write {self.file(segment)}: {error}") from error
             raise CommitFailedError(f"the disk failed a write to {self.file(segment)}: {error}") from error
 
-    def _append(self, segment: int, length: int, blocks: Sequence[Encoded], map_bytes: int) -> None:
+    def _append(self, segment: int, length: int, blocks: Sequence[EncodedBlock], map_bytes: int) -> None:
         flags = os.O_RDWR if length else os.O_RDWR | os.O_CREAT | os.O_EXCL
         with (
             self._locked(segment, flags, fcntl.LOCK_EX | fcntl.LOCK_NB, length) as descriptor,
@@ -118,12 +117,12 @@ class SegmentFiles:
                             raise damaged(f"{self.file(segment)} has blocks that this store did not write")
             if os.fstat(descriptor).st_size < _needed(environment):  # LMDB does not write last pages that are free
                 os.ftruncate(descriptor, _needed(environment))
-                os.fdatasync(descriptor)
+                _system.sync_data(descriptor)
 
     def _uncache(self, segment: int, position: int) -> None:
         """The blocks are durable already. If this fails, they only stay in the cache."""
         with contextlib.suppress(OSError), self.file(segment).open("rb", buffering=0) as file:
-            os.posix_fadvise(file.fileno(), position, 0, os.POSIX_FADV_DONTNEED)
+            _system.drop_cached(file.fileno(), position)
 
     def remove(self, segment: int) -> None:
         """Remove a segment, if it is there. A power loss may bring it back."""
@@ -193,6 +192,6 @@ def sync_directory(path: Path) -> None:
     """Make the names in a directory durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        _system.sync_file(descriptor)
     finally:
         os.close(descriptor)

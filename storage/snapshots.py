@@ -7,24 +7,216 @@ that moment waits for its end and begins again. It never waits for the disk ther
 """
 
 import threading
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
 
 from penstock.storage import layout
-from penstock.storage.batches import Batches, Files
-from penstock.storage.block_rows import block_before, read_segment_row
+from penstock.storage.block_index import block_before, read_inline, read_segment_row
+from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, DecodedBlock, unpack_block
 from penstock.storage.errors import DamagedStoreError, SegmentGoneError, UnreadableBatchError
-from penstock.storage.layout import LogRow
+from penstock.storage.layout import NO_TIME, OFFSET_KEY, BatchHead, BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import read_producer
 from penstock.storage.producers import ProducerState
-from penstock.storage.rows import Rows
+from penstock.storage.rows import ChecksummedRows
 from penstock.storage.transactions import is_aborted
-from penstock.storage.types import LogState
+from penstock.storage.types import BatchSummary, LogBatch, LogState
+
+# ---- batches
+#
+# The batches of one log as one transaction of the state store shows them: its blocks, then its memtable.
+#
+# Everything that is read is checked: checksums, and that each block begins where the one before ended. Methods take a
+# range [start, end), and yield the batches from the one that contains `start` on, as long as they begin before `end`.
+# They raise DamagedStoreError, and SegmentGoneError if a file was removed since the transaction began.
 
 
-class Readable(Files, Protocol):
+class SegmentReader(Protocol):
+    """What readers need of the segments (segment_files.SegmentFiles)."""
+
+    def read(self, segment: int, length: int, number: int, *, payloads: bool) -> tuple[bytes, bytes]:
+        """Return the heads of a block, and its payloads if they are wanted."""
+        ...
+
+
+class LegacyFileReader(Protocol):
+    """What readers need of the file of format 3 to 5 (legacy.LegacyStoreFile). Ranges are as in this module."""
+
+    def heads(self, data: int, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
+        """Yield base offsets and heads."""
+        ...
+
+    def whole(self, data: int, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
+        """Yield batches with their heads."""
+        ...
+
+    def rows(self, data: int, start: int, end: int) -> Iterator[BatchRow]:
+        """Yield checked rows."""
+        ...
+
+    def indexed_before(self, data: int, timestamp_ms: int) -> int:
+        """Return the offset of a batch before which all timestamps are lower than `timestamp_ms`."""
+        ...
+
+
+class BatchFiles(Protocol):
+    """The files beside the state store."""
+
+    @property
+    def segments(self) -> SegmentReader:
+        """The segments."""
+        ...
+
+    def legacy(self) -> LegacyFileReader:
+        """Return the file of format 3 to 5. Raises SegmentGoneError."""
+        ...
+
+
+class LogBatchReader:
+    """A reader of one log's batches. Valid until the transaction ends."""
+
+    def __init__(self, rows: ChecksummedRows, files: BatchFiles, row: LogRow, pending: Sequence[BatchRow] = ()) -> None:
+        """`pending`: the rows of the log's memtable. Those beyond the log end of `row` are ignored."""
+        self._rows = rows
+        self._files = files
+        self._row = row
+        self._pending = pending
+        self._end = row.state.log_end_offset
+        self.stored_end = min(self._end, OFFSET_KEY.unpack(pending[0][0])[1]) if pending else self._end
+        """The blocks end here."""
+
+    def heads(self, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
+        """Yield base offsets and heads. Reads no payloads."""
+        for block in self.blocks(start, end):
+            yield from self._heads_of(block, start, end)
+        for key, row, _ in self._pending_rows(start, end):
+            yield OFFSET_KEY.unpack(key)[1], layout.head_of(row)
+
+    def whole(self, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
+        """Yield batches with their heads."""
+        for block in self.blocks(start, end):
+            if block.segment == LEGACY:
+                yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))
+            else:
+                yield from self._decoded(block, payloads=True).batches(start, end)
+        for key, row, payload in self._pending_rows(start, end):
+            head, (data, base) = layout.head_of(row), OFFSET_KEY.unpack(key)
+            yield layout.batch_of(data, base, head, payload), head
+
+    def holding(self, offset: int) -> tuple[int, BatchHead]:
+        """Return base offset and head of the batch that contains an offset of the log."""
+        for found in self.heads(offset, offset + 1):
+            return found
+        raise self._missing(offset)
+
+    def summaries(self, start: int, end: int, merged_below: int = 0) -> Iterator[BatchSummary]:
+        """Yield a summary of each batch. A whole block that ends up to `merged_below` has one, and is not read."""
+        for block in self.blocks(start, end):
+            if _is_within(block, start, min(end, merged_below)):
+                yield BatchSummary(block.base, block.end - 1, block.size_bytes, block.record_count, block.max_time_ms)
+            else:
+                yield from map(_summary, self._heads_of(block, start, end))
+        yield from map(_summary, self.heads(max(start, self.stored_end), end))
+
+    def tombstones_since_ms(self, start: int, end: int) -> int | None:
+        """Return the earliest time since which a batch waits to be removed by compaction. None: none does."""
+        found: set[int] = set()
+        for block in self.blocks(start, end):
+            if _is_within(block, start, end):
+                found.add(block.tombstones_since_ms)
+            else:
+                found.update(head.tombstones_since_ms for _, head in self._heads_of(block, start, end))
+        return min(found - {NO_TIME}, default=None)
+
+    def skip_before(self, timestamp_ms: int) -> int:
+        """Return an offset before which all timestamps are lower than `timestamp_ms`. Reads no segment."""
+        start, end = self._row.state.first_offset, self.stored_end
+        while start < end:
+            block = self._block_holding((start + end) // 2)
+            start, end = (block.end, end) if block.max_so_far_ms < timestamp_ms else (start, block.base)
+        for block in self.blocks(start, self.stored_end):
+            if block.segment == LEGACY:
+                indexed = self._files.legacy().indexed_before(self._row.data, timestamp_ms)
+                if indexed < block.end:
+                    return max(start, block.base, indexed)
+            elif block.max_time_ms >= timestamp_ms:
+                return max(start, block.base)
+        return max(start, self.stored_end)
+
+    def blocks(self, start: int, end: int) -> Iterator[BlockIndexEntry]:
+        """Yield the blocks that have batches of the range."""
+        end = min(end, self.stored_end)
+        if start >= end:
+            return
+        block = self._block_holding(start)
+        yield block
+        while block.end < end:
+            key = layout.offset_key(self._row.data, block.end)
+            body = self._rows.get("blocks", key)
+            if body is None:
+                raise self._missing(block.end)
+            block = unpack_block(key, body)
+            yield block
+
+    def rows_of(self, block: BlockIndexEntry, start: int, end: int) -> Iterator[BatchRow]:
+        """Yield the checked rows of the block's batches in a range."""
+        start, end = max(start, block.base), min(end, block.end)
+        if start >= end:
+            return
+        if block.segment == LEGACY:
+            yield from self._files.legacy().rows(self._row.data, start, end)
+        else:
+            yield from self._decoded(block, payloads=True).rows(start, end)
+
+    def _block_holding(self, offset: int) -> BlockIndexEntry:
+        block = block_before(self._rows, self._row.data, offset + 1)
+        if block is None or block.end <= offset:
+            raise self._missing(offset)
+        return block
+
+    def _heads_of(self, block: BlockIndexEntry, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
+        if block.segment == LEGACY:
+            return self._files.legacy().heads(self._row.data, max(start, block.base), min(end, block.end))
+        return self._decoded(block, payloads=False).heads(start, end)
+
+    def _decoded(self, block: BlockIndexEntry, *, payloads: bool) -> DecodedBlock:
+        data = self._row.data
+        if block.segment == INLINE:
+            return DecodedBlock(data, block, *read_inline(self._rows, data, block, payloads=payloads))
+        segment = read_segment_row(self._rows, data, block.segment)
+        if segment is None:
+            raise layout.damaged(f"the row of segment {block.segment} is missing")
+        parts = self._files.segments.read(block.segment, segment.file_bytes, block.number, payloads=payloads)
+        return DecodedBlock(data, block, *parts)
+
+    def _pending_rows(self, start: int, end: int) -> Iterator[BatchRow]:
+        start, end, pending = max(start, self.stored_end), min(end, self._end), self._pending
+        if start < end:
+            keys = (layout.offset_key(self._row.data, offset) for offset in (start, end - 1))
+            first, beyond = (bisect_right(pending, key, key=itemgetter(0)) for key in keys)
+            yield from map(pending.__getitem__, range(first - 1, beyond))
+
+    def _missing(self, offset: int) -> Exception:
+        return layout.damaged(f"partition {self._row.key} has no batch at offset {offset}")
+
+
+def _is_within(block: BlockIndexEntry, start: int, end: int) -> bool:
+    """Whether the block's sums are those of batches in the range."""
+    return block.segment != LEGACY and start <= block.base and block.end <= end
+
+
+def _summary(found: tuple[int, BatchHead]) -> BatchSummary:
+    base, head = found
+    return BatchSummary(base, head.last_offset, head.row_bytes, head.header.record_count, head.max_time_ms)
+
+
+# ---- snapshots
+
+
+class ReadableEnvironment(BatchFiles, Protocol):
     """What readers need from an environment (storage.env)."""
 
     db: dict[str, Any]
@@ -43,13 +235,13 @@ class Readable(Files, Protocol):
         ...
 
 
-class Snapshot(NamedTuple):
+class LogSnapshot(NamedTuple):
     """A log at one moment, whatever the writer does meanwhile. Only its producers may be newer."""
 
-    rows: Rows
+    rows: ChecksummedRows
     row: LogRow
     memtable: Memtable | None
-    batches: Batches
+    batches: LogBatchReader
 
     @property
     def data(self) -> int:
@@ -77,26 +269,26 @@ class Snapshot(NamedTuple):
         return next((first <= base_offset for marker, first in aborts if base_offset <= marker < end), False)
 
 
-class Snapshots:
-    """Gives snapshots of what is in the state store, without the journal. That is all that another process sees."""
+class LogSnapshotSource:
+    """A source of snapshots of the state store, without the journal. That is all that another process sees."""
 
-    def __init__(self, environment: Readable) -> None:
+    def __init__(self, environment: ReadableEnvironment) -> None:
         self.environment = environment
 
     @contextmanager
-    def of(self, local: int) -> Iterator[Snapshot | None]:
+    def of(self, local: int) -> Iterator[LogSnapshot | None]:
         """Give the snapshot of a log. None: it was deleted."""
         with self.environment.reading():
             txn, row, memtable = self._begin(local)
             with txn:
-                rows = Rows(txn, self.environment.db)
+                rows = ChecksummedRows(txn, self.environment.db)
                 pending = () if memtable is None else memtable.rows
-                yield row and Snapshot(rows, row, memtable, Batches(rows, self.environment, row, pending))
+                yield row and LogSnapshot(rows, row, memtable, LogBatchReader(rows, self.environment, row, pending))
 
     def _begin(self, local: int) -> tuple[Any, LogRow | None, Memtable | None]:
         txn = self.environment.begin()
         try:
-            body = Rows(txn, self.environment.db).get("partitions", layout.LOCAL.pack(local))
+            body = ChecksummedRows(txn, self.environment.db).get("partitions", layout.LOCAL.pack(local))
         except BaseException:
             txn.abort()
             raise
@@ -105,7 +297,7 @@ class Snapshots:
     def check_gone(self, data: int, error: SegmentGoneError) -> None:
         """Raise DamagedStoreError if the state store still names a segment or a batch that was not found."""
         with self.environment.reading(), self.environment.begin() as txn:
-            rows = Rows(txn, self.environment.db)
+            rows = ChecksummedRows(txn, self.environment.db)
             if isinstance(error, UnreadableBatchError):
                 block = block_before(rows, data, error.offset + 1)
                 if block is None or block.segment != error.segment or block.end <= error.offset:
@@ -114,10 +306,10 @@ class Snapshots:
                 raise damage_of(error) from error
 
 
-class LiveSnapshots(Snapshots):
-    """Gives snapshots with all that is durable. Only the thread that commits changes `rows` and `memtables`."""
+class LiveLogSnapshotSource(LogSnapshotSource):
+    """A source of snapshots with all that is durable. Only the thread that commits changes `rows` and `memtables`."""
 
-    def __init__(self, environment: Readable) -> None:
+    def __init__(self, environment: ReadableEnvironment) -> None:
         super().__init__(environment)
         self.rows: dict[int, LogRow] = {}
         """By local id."""

@@ -13,27 +13,26 @@ from typing import Any
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.batches import Batches
-from penstock.storage.block_rows import BlockRows
-from penstock.storage.blocks import LEGACY, Block, Encoded, encode
+from penstock.storage.block_index import BlockIndexWriter
+from penstock.storage.blocks import LEGACY, BlockIndexEntry, EncodedBlock, encode
 from penstock.storage.errors import CommitFailedError, SegmentGoneError, StoreFullError
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import write_producer
-from penstock.storage.rows import STRUCTURE_ERRORS, Rows
-from penstock.storage.snapshots import damage_of
-from penstock.storage.store_state import StoreState
+from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
+from penstock.storage.snapshots import LogBatchReader, damage_of
+from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.transactions import put_aborted
 
 
-class StateTransaction:
-    """A context for the thread that commits. LMDB's transaction begins with the first use of `rows`.
+class StateStoreTransaction:
+    """A write transaction, as a context for the thread that commits. LMDB's begins with the first use of `rows`.
 
     Leaving it without `commit` changes nothing. Errors of LMDB leave it as StoreFullError, CommitFailedError or
     DamagedStoreError.
     """
 
-    def __init__(self, store: StoreState) -> None:
+    def __init__(self, store: InMemoryStoreState) -> None:
         self.memtables: dict[int, Memtable | None] = {}
         """By data id: what takes the place of a log's memtable."""
         self.garbage: dict[int, int | None] = {}
@@ -41,7 +40,7 @@ class StateTransaction:
         self._store = store
         self._txn: Any = None
 
-    def __enter__(self) -> "StateTransaction":
+    def __enter__(self) -> "StateStoreTransaction":
         return self
 
     def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> None:
@@ -74,28 +73,28 @@ class StateTransaction:
         return False
 
     @cached_property
-    def rows(self) -> Rows:
+    def rows(self) -> ChecksummedRows:
         """The rows of the state store."""
         self._txn = self._store.environment.begin(write=True)
-        return Rows(self._txn, self._store.environment.db)
+        return ChecksummedRows(self._txn, self._store.environment.db)
 
     @cached_property
-    def blocks(self) -> BlockRows:
+    def blocks(self) -> BlockIndexWriter:
         """The index of blocks."""
-        return BlockRows(self.rows, self._store.segments.rows)
+        return BlockIndexWriter(self.rows, self._store.segments.rows)
 
     @property
     def now_ms(self) -> int:
         """Wall time."""
         return self._store.environment.now_ms()
 
-    def batches(self, row: LogRow, pending: "list[BatchRow] | tuple[()]" = ()) -> Batches:
+    def batches(self, row: LogRow, pending: "list[BatchRow] | tuple[()]" = ()) -> LogBatchReader:
         """Return a log's batches. `pending`: those that are not in its blocks."""
-        return Batches(self.rows, self._store.environment, row, pending)
+        return LogBatchReader(self.rows, self._store.environment, row, pending)
 
     # ---- changes
 
-    def put_memtable(self, row: LogRow, memtable: Memtable, blocks: list[Encoded] | None = None) -> None:
+    def put_memtable(self, row: LogRow, memtable: Memtable, blocks: list[EncodedBlock] | None = None) -> None:
         """Store a memtable, after which the log's row is `row`. `blocks`: its batches; by default they go inline."""
         rows, data = self.rows, row.data
         self.blocks.insert(data, encode(untrimmed(memtable.rows, row)) if blocks is None else blocks)
@@ -137,7 +136,7 @@ class StateTransaction:
         The new ones go inline, and so does the rest of a block that is replaced in part. That is done once for a block.
         """
         data = row.data
-        touched: dict[Block, list[int]] = {}  # with the bounds of the ranges in each
+        touched: dict[BlockIndexEntry, list[int]] = {}  # with the bounds of the ranges in each
         for start, end in ranges:
             for block in list(self.batches(row).blocks(start, end)):
                 if block.segment == LEGACY:
@@ -164,10 +163,10 @@ class StateTransaction:
         with store.snapshots.publishing(self._txn.id()):
             txn, self._txn = self._txn, None
             txn.commit()
-            with irrevocable():
+            with fatal_on_error():
                 store.apply(self.memtables, self.garbage, self.blocks.changed)
                 publish()
-        with irrevocable():
+        with fatal_on_error():
             store.journal.release(cursor)
             store.environment.after_commit()
 
@@ -181,8 +180,8 @@ class StateTransaction:
         return min(map(attrgetter("since"), memtables), default=store.journal.last + 1)
 
 
-class irrevocable:  # noqa: N801  used like a function
-    """Encloses what follows a durable change. Its writes must not be tried again, so any error ends the process."""
+class fatal_on_error:  # noqa: N801  used like a function
+    """A context for what follows a durable change. Its writes must not be tried again: any error ends the process."""
 
     def __enter__(self) -> None:
         pass

@@ -1,25 +1,82 @@
 """The store of one node: formatting it, and opening it with a recovery."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 import lmdb
 
-from penstock.storage import layout
+from penstock.storage import layout, writes
 from penstock.storage.blocks import FIRST_SEGMENT
-from penstock.storage.checkpoints import Checkpoints
+from penstock.storage.checkpoints import Checkpointer
 from penstock.storage.directory import format_directory
-from penstock.storage.env import Environment, StoreOptions
-from penstock.storage.errors import DamagedStoreError
-from penstock.storage.recovery import check_files, replay
-from penstock.storage.store_state import StoreState
+from penstock.storage.env import StoreEnvironment, StoreOptions
+from penstock.storage.errors import DamagedStoreError, SegmentGoneError
+from penstock.storage.journal import JournalCursor
+from penstock.storage.legacy import LEGACY_FILE
+from penstock.storage.log import Log
+from penstock.storage.rows import unreadable
+from penstock.storage.snapshots import missing_segment
+from penstock.storage.state_transaction import StateStoreTransaction
+from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.types import StoreIdentity
+from penstock.storage.write_group import WriteGroup
+
+# ---- recovery
+#
+# What a start does after it has read the state store: it checks the files, and performs the journal's writes again.
+#
+# It changes nothing that counts, so it can be interrupted and repeated at any point.
 
 
-class Store(StoreState):
+def check_files(store: InMemoryStoreState) -> list[int]:
+    """Check that all files are there that the state store names, without opening them. Return the other segments.
+
+    Raises DamagedStoreError.
+    """
+    lengths = store.environment.segments.lengths()
+    for segment, needed in store.segments.files().items():
+        length = lengths.pop(segment, None)
+        if length is None:
+            raise missing_segment(segment)
+        if length < needed:
+            raise layout.damaged(f"the file of segment {segment} was cut short: it has {length} of {needed} bytes")
+    if store.segments.legacy:
+        try:
+            store.environment.legacy()
+        except SegmentGoneError as error:
+            raise layout.damaged(f"{LEGACY_FILE} is missing") from error
+    return sorted(lengths)
+
+
+def replay(store: InMemoryStoreState, cursor: JournalCursor, included: Mapping[int, int]) -> None:
+    """Fill the memtables from the journal. `included`: by local id, the last group that the log's stored row includes.
+
+    Raises DamagedStoreError.
+    """
+    logs = {log.local: log for log in store.logs()}
+
+    def log_of(number: int, local: int) -> Log | None:
+        return logs[local] if number > included.get(local, number) else None
+
+    for number, body in store.journal.recover(cursor, store.environment.noted_synced()):
+        with StateStoreTransaction(store) as state:
+            group = WriteGroup(store, state)
+            outcomes = group.perform_all(list(writes.decode_journal_group(body, partial(log_of, number))))
+        for outcome in outcomes:
+            if outcome.error is not None:
+                raise layout.damaged(f"group {number} of the journal does not fit the state store: {outcome.error}")
+        group.publish(number)
+    store.environment.note_synced(store.journal.synced)
+
+
+# ---- the store
+
+
+class Store(InMemoryStoreState):
     """An open store. Any thread may read its logs. Everything else belongs to the thread that commits."""
 
-    def __init__(self, environment: Environment, identity: StoreIdentity) -> None:
+    def __init__(self, environment: StoreEnvironment, identity: StoreIdentity) -> None:
         super().__init__(environment, identity)
         self._recover()
 
@@ -27,9 +84,9 @@ class Store(StoreState):
         try:
             cursor, included = self._load()
         except lmdb.Error as error:
-            raise layout.damaged(str(error)) from error
+            raise unreadable(f"{self.environment.path} cannot be read", error) from error
         unnamed = check_files(self)
-        self.checkpoints = Checkpoints(self, max([FIRST_SEGMENT - 1, *self.segments.files(), *unnamed]) + 1)
+        self.checkpoints = Checkpointer(self, max([FIRST_SEGMENT - 1, *self.segments.files(), *unnamed]) + 1)
         replay(self, cursor, included)
         self.segments.unnamed += [(0, segment) for segment in unnamed]
 
@@ -52,7 +109,7 @@ class Store(StoreState):
         Raises NotFormattedError, StoreLockedError, NewerFormatError, OlderFormatError, ForeignStoreError,
         DamagedStoreError. A store of an older format is migrated.
         """
-        environment = Environment(path, options or StoreOptions(), cluster_id, node_id)
+        environment = StoreEnvironment(path, options or StoreOptions(), cluster_id, node_id)
         try:
             return cls(environment, environment.identity)
         except BaseException:

@@ -4,30 +4,32 @@ from collections import OrderedDict
 from collections.abc import Mapping
 
 from penstock.storage import layout
-from penstock.storage.block_rows import Segment, SegmentKey, read_segment_rows
-from penstock.storage.env import Environment
-from penstock.storage.journal import Cursor, Journal
+from penstock.storage.block_index import SegmentKey, SegmentRow, SegmentTable, read_segment_rows
+from penstock.storage.disk_space import DiskSpaceGuard, StoreSizes
+from penstock.storage.env import StoreEnvironment
+from penstock.storage.journal import JournalCursor, WriteAheadJournal
 from penstock.storage.layout import START_ID_BYTES, LogRow
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.producers import ProducerState
-from penstock.storage.room import Room, Usage
-from penstock.storage.rows import Rows
-from penstock.storage.segment_table import SegmentTable
-from penstock.storage.snapshots import LiveSnapshots
+from penstock.storage.rows import ChecksummedRows
+from penstock.storage.snapshots import LiveLogSnapshotSource
 from penstock.storage.types import PartitionKey, StagedSeeds, StoreIdentity
 
 LARGE_BYTES = 4 * 1024 * 1024
 """A memtable is large from here on, with ROW_WEIGHT for each batch."""
 
 
-class StoreState:
-    """Any thread may read its logs. Everything else belongs to the thread that commits."""
+class InMemoryStoreState:
+    """The state on which write groups, checkpoints and sweeps work. `Store` is above these, and starts them.
 
-    def __init__(self, environment: Environment, identity: StoreIdentity) -> None:
+    Any thread may read its logs. Everything else belongs to the thread that commits.
+    """
+
+    def __init__(self, environment: StoreEnvironment, identity: StoreIdentity) -> None:
         self.environment = environment
         self.identity = identity
-        self.snapshots = LiveSnapshots(environment)
+        self.snapshots = LiveLogSnapshotSource(environment)
         self.memtables = self.snapshots.memtables
         self.pending_bytes = self.pending_batches = 0  # in all memtables
         self.appended = 0  # to memtables since the start, with ROW_WEIGHT for each batch
@@ -40,7 +42,7 @@ class StoreState:
         self.expiring_ms: int | None = None  # sweeps go on to forget the producers that are idle since before this
         self._logs: dict[PartitionKey, Log] = {}
         self._rows = self.snapshots.rows
-        self.room = Room(environment, self.usage)
+        self.room = DiskSpaceGuard(environment, self.usage)
         self.large: dict[int, None] = {}  # data ids whose memtable has reached LARGE_BYTES
         self.trimmed: dict[int, None] = {}  # data ids whose first batch has moved since their row was stored
 
@@ -63,14 +65,14 @@ class StoreState:
 
     # ---- for the committer
 
-    def _load(self) -> tuple[Cursor, dict[int, int]]:
+    def _load(self) -> tuple[JournalCursor, dict[int, int]]:
         """Read what is kept in memory. The time depends on the number of logs and of segments.
 
         Return the journal's cursor, and by local id the last group that each log's row includes.
         """
         included: dict[int, int] = {}
         with self.environment.begin() as txn:
-            rows = Rows(txn, self.environment.db)
+            rows = ChecksummedRows(txn, self.environment.db)
             next_id, starts = rows.get("store", b"next_id"), rows.get("store", b"start_ids") or b""
             self.next_id: int = layout.LOCAL.unpack(next_id)[0] if next_id is not None else 1
             self.recorded_starts: tuple[bytes, ...] = tuple(
@@ -87,16 +89,16 @@ class StoreState:
             salt, cursor = rows.get("store", b"salt"), rows.get("store", b"journal")
         if salt is None or cursor is None:
             raise layout.damaged("its identity is incomplete")
-        self.journal = Journal(self.environment.journal_file, salt, self.environment.journal_bytes)
-        return Cursor.unpack(cursor), included
+        self.journal = WriteAheadJournal(self.environment.journal_file, salt, self.environment.journal_bytes)
+        return JournalCursor.unpack(cursor), included
 
-    def usage(self) -> Usage:
+    def usage(self) -> StoreSizes:
         """Measure what the store holds. Any thread may do it."""
         environment = self.environment
         with environment.reading(), environment.begin() as txn:
             state_bytes = environment.used_bytes(txn)
         files = self.segments.file_bytes + environment.legacy_bytes
-        return Usage(state_bytes, files, self.pending_bytes, self.journal.file_bytes)
+        return StoreSizes(state_bytes, files, self.pending_bytes, self.journal.file_bytes)
 
     def row(self, local: int) -> LogRow | None:
         """Return the row of a log."""
@@ -128,9 +130,9 @@ class StoreState:
         self,
         memtables: Mapping[int, Memtable | None],
         garbage: Mapping[int, int | None],
-        segments: Mapping[SegmentKey, Segment],
+        segments: Mapping[SegmentKey, SegmentRow],
     ) -> None:
-        """Take over what a commit of the state store has changed. See StateTransaction."""
+        """Take over what a commit of the state store has changed. See StateStoreTransaction."""
         for data, memtable in memtables.items():
             if (former := self.memtables.pop(data, None)) is not None:
                 self.pending_bytes -= former.size

@@ -18,7 +18,7 @@ from penstock.storage import layout
 from penstock.storage.layout import MAX_OPEN_TRANSACTIONS, BatchHead
 from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
-from penstock.storage.rows import Rows
+from penstock.storage.rows import ChecksummedRows
 from penstock.storage.types import LogBatch, OpenTransaction, TransactionEnd
 
 Open = Mapping[int, OpenTransaction]
@@ -72,7 +72,7 @@ def is_of_transaction(header: BatchHeader, marker: BatchHeader) -> bool:
     return same and header.transactional and not header.control
 
 
-def is_aborted(rows: Rows, data: int, producer_id: int, base_offset: int) -> bool | None:
+def is_aborted(rows: ChecksummedRows, data: int, producer_id: int, base_offset: int) -> bool | None:
     """Whether the next stored abort of its producer includes a transactional batch. None: there is no such abort.
 
     Raises DamagedStoreError.
@@ -103,7 +103,7 @@ def is_marker_of_abort(header: BatchHeader) -> bool:
     return header.control and not is_commit(header)
 
 
-def put_aborted(rows: Rows, data: int, producer_id: int, marker: int, first_offset: int) -> None:
+def put_aborted(rows: ChecksummedRows, data: int, producer_id: int, marker: int, first_offset: int) -> None:
     """Store an aborted transaction. `marker`: the offset of its marker."""
     key = layout.marker_key(data, producer_id, marker)
     rows.put("aborted", key, layout.U64.pack(first_offset))
@@ -111,7 +111,7 @@ def put_aborted(rows: Rows, data: int, producer_id: int, marker: int, first_offs
     rows.put("aborts", layout.abort_key(data, marker, producer_id), b"")
 
 
-def forget_aborted(rows: Rows, data: int, producer_id: int, marker: int) -> None:
+def forget_aborted(rows: ChecksummedRows, data: int, producer_id: int, marker: int) -> None:
     """Forget an aborted transaction, because its marker goes."""
     for space in layout.TRANSACTION_DATABASES:
         rows.delete(space, layout.marker_key(data, producer_id, marker))

@@ -113,7 +113,7 @@ class SeedPortion(NamedTuple):
     next_id: int | None  # producer id with which the next portion begins; None: this is the last one
 
 
-class Staged(NamedTuple):
+class StagedReplicaSeed(NamedTuple):
     """What has arrived of a seed."""
 
     seed_id: Hashable
@@ -121,7 +121,7 @@ class Staged(NamedTuple):
     data: int
 
 
-StagedSeeds = Mapping[int, Staged]
+StagedSeeds = Mapping[int, StagedReplicaSeed]
 """By local id. Replaced, never changed."""
 
 

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar
 
 from penstock.protocol.tuples import new
-from penstock.storage import changes, layout, staged_seeds
-from penstock.storage.apply_compaction import rewrite
+from penstock.storage import changes, layout
+from penstock.storage.changes import perform_usual, rewrite
 from penstock.storage.errors import (
     AppendFailedError,
     LogDroppedError,
@@ -21,17 +21,20 @@ from penstock.storage.errors import (
     StaleEpochError,
     StoreFullError,
 )
-from penstock.storage.journal_records import ACT_IN, APPEND, HIGH_WATERMARK, MOVE_START, RECORD
 from penstock.storage.layout import GARBAGE_ALL, BatchRow, LogRow
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
-from penstock.storage.producer_rows import Identity, ProducerRows, take_expired, write_producer
+from penstock.storage.producer_rows import Identity, ProducerStateTable, take_expired, write_producer
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
-from penstock.storage.state_transaction import StateTransaction
-from penstock.storage.store_state import StoreState
+from penstock.storage.state_transaction import StateStoreTransaction
+from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.types import LogState, PartitionKey
-from penstock.storage.usual_appends import perform_usual
 from penstock.storage.writes import (
+    ACT_IN,
+    APPEND,
+    HIGH_WATERMARK,
+    MOVE_START,
+    RECORD,
     ActIn,
     Append,
     CheckpointHighWatermark,
@@ -58,12 +61,15 @@ MAX_STARTS = 4_096
 
 
 class WriteGroup:
-    """Performs writes. Used once: `perform_all`, `records`, `commit_state`, then the journal is written, `publish`."""
+    """The writes of one group commit.
+
+    Used once: `perform_all`, `records`, `commit_state`, then the journal is written, `publish`.
+    """
 
     def __init__(
         self,
-        store: StoreState,
-        state: StateTransaction,
+        store: InMemoryStoreState,
+        state: StateStoreTransaction,
         failed: frozenset[int] = frozenset(),
         refused: StoreFullError | None = None,
     ) -> None:
@@ -75,7 +81,7 @@ class WriteGroup:
         self._refused = refused
         self._store = store
         self._state = state
-        self._producers = ProducerRows(state, store.producer_cache, store.memtables)
+        self._producers = ProducerStateTable(state, store.producer_cache, store.memtables)
         self._former = store.rows()
         self._logs: dict[int, LogRow] = {}  # by local id, as are the next four
         self._batches: dict[int, list[BatchRow]] = {}
@@ -246,7 +252,7 @@ class WriteGroup:
     def _give_up_data(self, log: Log) -> None:
         self._to_state_store(log.local, discard=True)
         self._state.put_garbage(self._logs[log.local].data, GARBAGE_ALL)
-        self._staged = staged_seeds.discard(self._state, self._staged, log.local)
+        self._staged = changes.discard_seed(self._state, self._staged, log.local)
 
     # ---- changes to a log that go to the journal
 
@@ -300,9 +306,9 @@ class WriteGroup:
     def _reset(self, write: ResetLog) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         changes.check_seed(write)
-        staged_seeds.check_staged(self._staged.get(write.log.local), write)
+        changes.check_staged(self._staged.get(write.log.local), write)
         if write.portions:
-            self._staged, data = staged_seeds.adopt(self._state, self._staged, write.log.local)
+            self._staged, data = changes.adopt_seed(self._state, self._staged, write.log.local)
         else:
             data = self._new_id()
         self._give_up_data(write.log)
@@ -311,11 +317,11 @@ class WriteGroup:
 
     def _stage_seed(self, write: StageSeed) -> Log:
         self._row(write.log)
-        self._staged = staged_seeds.stage(self._state, self._staged, write, self._new_id)
+        self._staged = changes.stage_seed(self._state, self._staged, write, self._new_id)
         return write.log
 
     def _discard_seed(self, write: DiscardSeed) -> Log:
-        self._staged = staged_seeds.discard(self._state, self._staged, write.log.local)
+        self._staged = changes.discard_seed(self._state, self._staged, write.log.local)
         return write.log
 
     def _compact(self, write: Compact) -> Log:

@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from penstock.storage.backlog import Backlog
+from penstock.storage.backlog import WriteBacklog
 from penstock.storage.commit import Committer
-from penstock.storage.durations import Durations, SlowCommits
+from penstock.storage.durations import DurationHistogram, SlowCommitStats
 from penstock.storage.writes import Outcome, Write
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.storage.writer")
 
 ROOM_INTERVAL_S = 1.0
 """How often the store's free space is measured, even if nothing is written."""
@@ -29,7 +29,7 @@ SEGMENT_THREADS = 4
 
 
 class Writer:
-    """Owns the committer while the thread runs."""
+    """The writer thread of a store. Owns the committer while it runs."""
 
     def __init__(
         self,
@@ -43,11 +43,11 @@ class Writer:
         `sync_interval_ms` is for a store whose commits are not durable by themselves: the shortest time between two
         fsyncs. 0: fsync only at the end.
         """
-        self.commits = Durations()
+        self.commits = DurationHistogram()
         """How long commits take, with their fsync at durability `commit`. Any thread may read it."""
         self.slow_s = SLOW_S
         """From this duration on a commit is slow."""
-        self._pace: tuple[SlowCommits, float | None] = (SlowCommits(), None)
+        self._pace: tuple[SlowCommitStats, float | None] = (SlowCommitStats(), None)
         """The slow commits so far, and when the present commit or fsync began. One value, for other threads."""
         self._committer = committer
         self._on_commit = on_commit
@@ -57,7 +57,7 @@ class Writer:
         """None tells the thread to stop. An empty tuple only wakes it."""
         self.submit: Callable[[Write], None] = self._queue.put
         """Queue a write. Any thread may call this. It never blocks; the callers' credits limit the queue."""
-        self._backlog = Backlog()
+        self._backlog = WriteBacklog()
         """Used by the writer's thread only."""
         self._stopping = False
         """Used by the writer's thread only: it has taken None from the queue."""
@@ -78,7 +78,7 @@ class Writer:
             self._thread.join()
         return self._is_durable
 
-    def slow_commits(self) -> SlowCommits:
+    def slow_commits(self) -> SlowCommitStats:
         """Return what tells a slow disk. Any thread may call this."""
         slow, began = self._pace
         waiting_s = 0.0 if began is None else time.monotonic() - began
@@ -93,7 +93,7 @@ class Writer:
     def _ended(self, began: float) -> float:
         """It has ended. Return how long it took."""
         slow, took_s = self._pace[0], time.monotonic() - began
-        self._pace = (slow if took_s < self.slow_s else SlowCommits(slow.commits + 1, slow.total_s + took_s), None)
+        self._pace = (slow if took_s < self.slow_s else SlowCommitStats(slow.commits + 1, slow.total_s + took_s), None)
         return took_s
 
     def _run(self) -> None:

@@ -16,6 +16,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
+from penstock._extras import why_no_node
+
 if TYPE_CHECKING:
     import grpc
 
@@ -36,7 +38,7 @@ LIMITS = {
 
 
 class BrokerStartError(RuntimeError):
-    """The broker did not start. The message has the end of its log."""
+    """The broker did not start. The message has the end of its log, or says what to install."""
 
 
 class LocalBroker:
@@ -45,8 +47,14 @@ class LocalBroker:
     It is empty at first, keeps its data in a temporary folder, and does not wait for the disk.
     """
 
-    def __init__(self, start_timeout: float = START_TIMEOUT_S, *, secure: bool = False) -> None:
-        """`secure`: clients need TLS, and a certificate. `credentials` and `environment` have one."""
+    def __init__(
+        self, start_timeout: float = START_TIMEOUT_S, *, secure: bool = False, auto_create_topics: bool = False
+    ) -> None:
+        """`secure`: clients need TLS, and a certificate. `credentials` and `environment` have one.
+
+        `auto_create_topics`: a topic is created when a client of Kafka first names it.
+        """
+        self._auto_create_topics = auto_create_topics
         self._start_timeout = start_timeout
         self._is_secure = secure
         self._address = ""
@@ -84,6 +92,8 @@ class LocalBroker:
         """Start the broker, and return when it serves. Raises BrokerStartError."""
         if self._process is not None:
             raise RuntimeError("the broker runs already")
+        if why := why_no_node():
+            raise BrokerStartError(why)
         folder = self._folder = Path(tempfile.mkdtemp(prefix="penstock-test-"))
         with (folder / "node.log").open("wb") as log:
             self._process = subprocess.Popen(  # noqa: S603  our own program
@@ -109,7 +119,7 @@ class LocalBroker:
         from penstock.client.local.ports import free_ports  # noqa: PLC0415
 
         client, peer, kafka = free_ports(3)
-        plan = make_plan([client, peer], durability="os", limits=LIMITS)
+        plan = make_plan([client, peer], durability="os", limits=LIMITS, auto_create_topics=self._auto_create_topics)
         node = NodePlan(1, client, peer, kafka_port=kafka)
         settings = node_config(plan, node, folder / "data")
         if self._is_secure:

@@ -6,11 +6,19 @@ import pytest
 
 from penstock.testing.broker import LocalBroker
 
+AUTO_CREATE_TOPICS = "penstock_auto_create_topics"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Declare what pytest's configuration file may say about the broker."""
+    text = "penstock_broker creates a topic when a client of Kafka first names it"
+    parser.addini(AUTO_CREATE_TOPICS, text, type="bool", default=False)
+
 
 @pytest.fixture(scope="session")
-def penstock_broker() -> Iterator[LocalBroker]:
+def penstock_broker(pytestconfig: pytest.Config) -> Iterator[LocalBroker]:
     """A broker for all tests of the session. With pytest-xdist each worker has its own."""
-    with LocalBroker() as broker:
+    with LocalBroker(auto_create_topics=pytestconfig.getini(AUTO_CREATE_TOPICS)) as broker:
         yield broker
 
 

@@ -19,14 +19,18 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
+from penstock import _system
 from tests import scheduling, tiers
 from tests.refusing import REFUSING
+from tests.systems import needs
 
 pytest_plugins = ["tests.nodes"]
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A job that a script starts in the background ignores SIGINT, and so would every program that the tests interrupt.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+_system.raise_open_files_limit()  # reserved ports alone nearly use up that of macOS
 
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # its news of servers that tests stop are noise
 
@@ -173,6 +177,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         is_long = tiers.is_long(name, is_marked=is_marked)
         if (is_long or is_marked) and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
+        if why := needs.why_not_here(name):
+            item.add_marker(pytest.mark.skip(reason=why))
         if config.option.long:
             is_search = config.option.no_searches and tiers.is_in(name, tiers.SEARCHES)
             is_wanted = (is_long or (is_selection and is_marked)) and not is_search

@@ -12,10 +12,10 @@ from typing import Self
 
 import pytest
 
-from penstock.client.local.cluster import PENSTOCKD, DevCluster
+from penstock import _system
+from penstock.client.local.cluster import PENSTOCKD, DetachedProcess, DevCluster
 from penstock.client.local.plan import ClusterPlan, make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.local.processes import DetachedProcess, _started
 from penstock.raft.journal import RaftJournal
 from penstock.storage import Store
 from tests import forks
@@ -36,7 +36,7 @@ class _NodeProcess(DetachedProcess):
         if tuple(command[: len(PENSTOCKD)]) != PENSTOCKD or not forks.IS_POSSIBLE:
             return super().spawn(command, log)
         pid = forks.start(command[len(PENSTOCKD) - 1 :], log, **BEHIND_A_DEAD_PROXY)
-        return cls(pid, _started(pid) or "")
+        return cls(pid, _system.process_start(pid) or "")
 
 
 @pytest.fixture(scope="session", autouse=True)

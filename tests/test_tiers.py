@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests import tiers
+from tests.systems import needs
 
 TESTS = Path(__file__).parent
 ENTRIES = sorted(
@@ -37,6 +38,11 @@ def collected(*arguments: str) -> tuple[set[str], int]:
     lines = pytest_says("--collect-only", "-q", *arguments)
     (found,) = re.findall(r"^(?:\d+/)?(\d+) tests? collected", lines[-1])
     return {line.removeprefix("tests/") for line in lines if line.startswith("tests/")}, int(found)
+
+
+def test_no_test_that_needs_linux_is_stale() -> None:
+    stale = [entry for entries in needs.LINUX.values() for entry in entries if not exists(entry)]
+    assert not stale, "renamed or removed: change tests/systems/needs.py too"
 
 
 def test_no_entry_is_stale() -> None:

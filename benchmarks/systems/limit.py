@@ -22,7 +22,7 @@ from benchmarks.system import Driver, System
 from benchmarks.systems.limit_client import RECORD_OVERHEAD, Client, Reader
 from benchmarks.systems.limit_wire import CREATE, FRAME, LIVE, method
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.local.ports import free_ports
 from penstock.v1 import record_pb2 as pb
 
@@ -222,7 +222,7 @@ async def _paced(client: Client, pace: Pace, on_record: Callable[[int, int, int]
 
 
 async def _series(bootstrap: str, workload: Workload) -> Load:
-    loop, value, histogram = asyncio.get_running_loop(), payload(workload), Histogram()
+    loop, value, histogram = asyncio.get_running_loop(), payload(workload), LatencyHistogram()
     done: asyncio.Future[None] = loop.create_future()
     async with Client(bootstrap, workload) as client:
         watch = Stopwatch()

@@ -25,7 +25,7 @@ from penstock.client import (
     Producer,
     Transaction,
 )
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.local.cluster import DevCluster, DevClusterError
 from penstock.client.local.plan import ClusterPlan, make_plan
 from penstock.client.local.ports import free_ports
@@ -294,7 +294,7 @@ async def _paced(
 
 
 async def _series(bootstrap: str, workload: Workload) -> Load:
-    value, histogram = payload(workload), Histogram()
+    value, histogram = payload(workload), LatencyHistogram()
     async with _paced_producer(bootstrap, workload) as producer:
         watch = Stopwatch()
         for number in range(workload.warm_records + workload.records):
@@ -329,7 +329,7 @@ async def _parallel(bootstrap: str, workload: Workload) -> Load:
 
 async def _rounds(bootstrap: str, workload: Workload) -> Load:
     """Send round after round, each in a transaction or not."""
-    value, histogram, watch = payload(workload), Histogram(), Stopwatch()
+    value, histogram, watch = payload(workload), LatencyHistogram(), Stopwatch()
     name = workload.name if workload.kind == "transactions" else None
     async with Producer(bootstrap, linger_ms=workload.linger_ms, transactional_id=name) as producer:
         for number in range(0, workload.warm_records + workload.records, workload.per_round):

@@ -7,10 +7,9 @@ passes them to the client library.
 
 - Data: `data`, `missing`, `torn`. Deleted records: `starts`, `keys`. Order: `polling`, `sending`. Watermarks:
   `watermarks`. Leader epochs: `epochs`. Metadata: `elections`, `changes`. Groups: `groups`, `group_offsets`.
+  Transactions: `transactions`.
 - To add an anomaly, write a class and add it to `registry`. To read a new function of the history, add a handler to
-  `ingest._handlers`. Checks of transactions (G1a, precommitted-read, torn-transaction, txn-offset mismatch, G0, G1c)
-  would be modules like `groups`, `ingest_groups` and `memberships`; `missing.FinalReadingsDiffer` and
-  `missing.UnexplainedGap` would then have to know aborted records and control records.
+  `ingest._handlers`.
 """
 
 from penstock.chaos.checker.check import check

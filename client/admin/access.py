@@ -1,164 +1,336 @@
-"""The part of the admin client for users and rights. Any broker answers."""
+"""Users, tokens and ACLs for `Admin`: their descriptions, messages and requests. Any broker answers."""
 
 from collections.abc import Iterable
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Literal, TypeAlias
 
-from penstock.client.admin.access_descriptions import (
-    AccessCheck,
-    Acl,
-    AclFilter,
-    CreatedToken,
-    Identity,
-    Operation,
-    ResourceType,
-    UserDescription,
-)
-from penstock.client.admin.access_messages import (
-    MECHANISMS,
-    acl_message,
-    acl_of,
-    filter_message,
-    identity_of,
-    passwords_of,
-    token_of,
-    user_of,
-)
-from penstock.client.admin.calls import PAGE_SIZE
-from penstock.client.admin.transactions import TransactionAdmin
-from penstock.client.checks import invalid
+from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
+from penstock.client.checks import invalid, one_of
+from penstock.protocol.scram import ITERATIONS, proof_of
 from penstock.v1 import access_service_pb2 as pb
 
+# ---- Users and ACLs, as the admin client takes and returns them. Immutable.
 
-class AccessAdmin(TransactionAdmin):
-    """Creates, changes and lists users, their tokens, and ACLs."""
+Operation: TypeAlias = Literal[
+    "all",
+    "read",
+    "write",
+    "create",
+    "delete",
+    "alter",
+    "describe",
+    "cluster_action",
+    "describe_configs",
+    "alter_configs",
+    "idempotent_write",
+]
+"""What is done with a resource: docs/security.md says which call needs what."""
+ResourceType: TypeAlias = Literal["topic", "group", "transactional_id", "subject", "cluster"]
+PasswordMechanism: TypeAlias = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
+"""How a Kafka client proves that it knows a password."""
 
-    async def identity(self) -> Identity:
-        """Return who this client is to the cluster. Everybody may ask."""
-        request = pb.GetIdentityRequest()
-        return identity_of(await self._read(lambda c: c.access.GetIdentity, request, pb.GetIdentityResponse))
+CLUSTER_NAME = "kafka-cluster"
+"""The name of the one resource of type cluster."""
 
-    # -- users
 
-    async def list_users(self) -> list[UserDescription]:
-        """Return all users, sorted by name. Those that have only a certificate need not be among them."""
-        users: list[UserDescription] = []
-        request = pb.ListUsersRequest(page_size=PAGE_SIZE, min_metadata_version=self._version)
-        while True:
-            answer = await self._read(lambda c: c.access.ListUsers, request, pb.ListUsersResponse)
-            users += map(user_of, answer.users)
-            request.page_token = answer.next_page_token
-            if not request.page_token:
-                return users
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Who the caller is to the cluster."""
 
-    async def alter_user(
-        self,
-        name: str,
-        *,
-        password: str | None = None,
-        remove_password: bool = False,
-        administrator: bool | None = None,
-        roles: Iterable[str] | None = None,
-    ) -> UserDescription:
-        """Change a user, or create it. What is None stays as it is.
+    user: str
+    """`ANONYMOUS`: nobody that the cluster knows."""
+    roles: tuple[str, ...]
+    administrator: bool
+    """It may do everything."""
+    method: Literal["certificate", "token", "password"] | str | None
+    """How the node knows. None: it does not."""
+    host: str
+    """The caller's address, as the node sees it."""
+    access_control: bool
+    """False: everybody may do everything at the node that answered."""
 
-        The password never leaves this process: the cluster gets only what it needs to check it. An administrator may do
-        everything. `roles` replaces all roles that the user has. Raises InvalidRequestError and AccessLimitError.
-        """
-        if password is not None and remove_password:
-            raise invalid("a new password is given, and remove_password too; leave one of them out")
-        if isinstance(roles, str):
-            raise invalid(f"roles is the text {roles!r}, not a list of names")
-        request = pb.AlterUserRequest(name=name, administrator=administrator, remove_passwords=remove_password)
-        if password is not None:
-            salts = {mechanism: self._open_session().unique().encode() for mechanism in MECHANISMS}
-            request.passwords.extend(passwords_of(password, salts))
-        if roles is not None:
-            request.roles.SetInParent()
-            request.roles.names.extend(roles)
-        answer = await self._change(lambda c: c.access.AlterUser, request, pb.AlterUserResponse, repeatable=True)
-        return user_of(answer.user)
 
-    async def delete_user(self, name: str) -> None:
-        """Delete a user with its password and tokens. ACLs that name it stay.
+@dataclass(frozen=True, slots=True)
+class TokenDescription:
+    """A token, without its secret."""
 
-        Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
-        """
-        request = pb.DeleteUserRequest(name=name)
-        await self._change(lambda c: c.access.DeleteUser, request, pb.DeleteUserResponse, repeatable=False)
+    token_id: str
+    description: str
+    created_ms: int
+    expires_ms: int | None
+    """None: it is valid until it is revoked."""
 
-    # -- tokens
 
-    async def create_token(
-        self, user: str | None = None, *, lifetime_ms: int | None = None, description: str = ""
-    ) -> CreatedToken:
-        """Make a token, with which a program says that it is this user. None: the one that this client is.
+@dataclass(frozen=True, slots=True)
+class CreatedToken:
+    """A new token."""
 
-        The user is created if it does not exist. `lifetime_ms`: None is until the token is revoked. Raises
-        OutcomeUnknownError if the answer was lost: then there may be a token that nobody has.
-        """
-        request = pb.CreateTokenRequest(user=user or "", description=description)
-        if lifetime_ms is not None:
-            request.lifetime.FromMilliseconds(lifetime_ms)
-        answer = await self._change(lambda c: c.access.CreateToken, request, pb.CreateTokenResponse, repeatable=False)
-        return CreatedToken(answer.token, answer.user, token_of(answer.created))
+    token: str = field(repr=False)
+    """The secret with which a program says that it is this user. Nobody can read it again."""
+    user: str
+    details: TokenDescription
 
-    async def revoke_token(self, token_id: str, user: str | None = None) -> None:
-        """End what the holder of a token may do, also in streams that are open. `user`: as in `create_token`.
 
-        Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
-        """
-        request = pb.RevokeTokenRequest(user=user or "", token_id=token_id)
-        await self._change(lambda c: c.access.RevokeToken, request, pb.RevokeTokenResponse, repeatable=False)
+@dataclass(frozen=True, slots=True)
+class UserDescription:
+    """A user."""
 
-    # -- ACLs
+    name: str
+    administrator: bool
+    """It may do everything."""
+    roles: tuple[str, ...]
+    """ACLs can name them, as `Role:writers`."""
+    passwords: tuple[PasswordMechanism | str, ...]
+    """For which mechanisms it has a password."""
+    tokens: tuple[TokenDescription, ...]
 
-    async def list_acls(self, matching: Acl | AclFilter | None = None) -> list[Acl]:
-        """Return the ACLs that fit, or all, sorted by resource."""
-        acls: list[Acl] = []
-        asked = filter_message(matching or AclFilter())
-        request = pb.ListAclsRequest(filter=asked, page_size=PAGE_SIZE, min_metadata_version=self._version)
-        while True:
-            answer = await self._read(lambda c: c.access.ListAcls, request, pb.ListAclsResponse)
-            acls += map(acl_of, answer.acls)
-            request.page_token = answer.next_page_token
-            if not request.page_token:
-                return acls
 
-    async def add_acls(self, acls: Iterable[Acl]) -> None:
-        """Add ACLs: all of them, or none. Those that exist already stay. Raises InvalidRequestError."""
-        request = pb.AddAclsRequest(acls=map(acl_message, acls))
-        await self._change(lambda c: c.access.AddAcls, request, pb.AddAclsResponse, repeatable=True)
+@dataclass(frozen=True, slots=True)
+class Acl:
+    """A rule that allows something, or denies it. What no ACL allows is denied, and one that denies wins."""
 
-    async def remove_acls(self, matching: Iterable[Acl | AclFilter], *, validate_only: bool = False) -> list[Acl]:
-        """Remove these ACLs and all that fit one of the filters. Return those that were there.
+    principal: str
+    """`User:alice`, `Role:writers` for all users with this role, or `User:*` for everybody."""
+    operation: Operation | str
+    resource_type: ResourceType | str
+    resource_name: str
+    """`*`: all of this type. The cluster is `kafka-cluster`."""
+    _: KW_ONLY
+    prefixed: bool = False
+    """It is for all resources whose names begin with `resource_name`."""
+    denies: bool = False
+    host: str = "*"
+    """The address of the client. `*`: any."""
 
-        With `validate_only` they stay. Raises OutcomeUnknownError if the answer was lost.
-        """
-        request = pb.RemoveAclsRequest(filters=map(filter_message, matching), validate_only=validate_only)
-        answer = await self._change(lambda c: c.access.RemoveAcls, request, pb.RemoveAclsResponse, repeatable=False)
-        return list(map(acl_of, answer.removed))
 
-    async def check_access(
-        self,
-        operation: Operation,
-        resource_type: ResourceType,
-        resource_name: str,
-        *,
-        user: str | None = None,
-        host: str | None = None,
-    ) -> AccessCheck:
-        """Say whether a user may do something, and which ACL decides that. None: the user that this client is.
+@dataclass(frozen=True, slots=True)
+class AccessCheck:
+    """Whether a user may do something, and why."""
 
-        `host`: the address of the user. None: without the ACLs that are for one address.
-        """
-        asked = acl_message(Acl("", operation, resource_type, resource_name))
-        request = pb.CheckAccessRequest(
-            user=user or "",
-            operation=asked.operation,
-            resource_type=asked.resource_type,
-            resource_name=resource_name,
-            host=host or "",
-            min_metadata_version=self._version,
-        )
-        answer = await self._read(lambda c: c.access.CheckAccess, request, pb.CheckAccessResponse)
-        decided_by = acl_of(answer.decided_by) if answer.HasField("decided_by") else None
-        return AccessCheck(answer.allowed, answer.administrator, decided_by)
+    allowed: bool
+    administrator: bool
+    """The user may do everything."""
+    decided_by: Acl | None
+    """None: the user is an administrator, or no ACL allows it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AclFilter:
+    """Fits the ACLs that have all these values. None: any."""
+
+    principal: str | None = None
+    operation: Operation | None = None
+    resource_type: ResourceType | None = None
+    resource_name: str | None = None
+    prefixed: bool | None = None
+    denies: bool | None = None
+    host: str | None = None
+    affecting: bool = False
+    """Also the ACLs that concern the resource `resource_name` by the beginning of its name or by `*`."""
+
+
+# ---- Turns users and ACLs into the API's messages and back. Pure, besides the time that a password takes.
+
+MAX_PASSWORD = 1_000
+"""Characters. Nodes refuse longer ones."""
+
+OPERATIONS: dict[Operation, "pb.Operation.ValueType"] = {
+    "all": pb.OPERATION_ALL,
+    "read": pb.OPERATION_READ,
+    "write": pb.OPERATION_WRITE,
+    "create": pb.OPERATION_CREATE,
+    "delete": pb.OPERATION_DELETE,
+    "alter": pb.OPERATION_ALTER,
+    "describe": pb.OPERATION_DESCRIBE,
+    "cluster_action": pb.OPERATION_CLUSTER_ACTION,
+    "describe_configs": pb.OPERATION_DESCRIBE_CONFIGS,
+    "alter_configs": pb.OPERATION_ALTER_CONFIGS,
+    "idempotent_write": pb.OPERATION_IDEMPOTENT_WRITE,
+}
+RESOURCE_TYPES: dict[ResourceType, "pb.ResourceType.ValueType"] = {
+    "topic": pb.RESOURCE_TYPE_TOPIC,
+    "group": pb.RESOURCE_TYPE_GROUP,
+    "transactional_id": pb.RESOURCE_TYPE_TRANSACTIONAL_ID,
+    "subject": pb.RESOURCE_TYPE_SUBJECT,
+    "cluster": pb.RESOURCE_TYPE_CLUSTER,
+}
+MECHANISMS: dict[PasswordMechanism, "pb.ScramMechanism.ValueType"] = {
+    "SCRAM-SHA-256": pb.SCRAM_MECHANISM_SHA_256,
+    "SCRAM-SHA-512": pb.SCRAM_MECHANISM_SHA_512,
+}
+_OPERATION_NAMES: dict[int, Operation] = {int(number): name for name, number in OPERATIONS.items()}
+_TYPE_NAMES: dict[int, ResourceType] = {int(number): name for name, number in RESOURCE_TYPES.items()}
+_MECHANISM_NAMES: dict[int, PasswordMechanism] = {int(number): name for name, number in MECHANISMS.items()}
+
+
+def passwords_of(password: str, salts: dict[PasswordMechanism, bytes]) -> list[pb.ScramCredential]:
+    """Return what the cluster keeps of a password, for each mechanism with a salt. Takes some milliseconds each.
+
+    Raises InvalidRequestError, which never has the password in it.
+    """
+    if not 0 < len(password) <= MAX_PASSWORD:
+        raise invalid(f"a password has 1 to {MAX_PASSWORD:,} characters, not {len(password):,}")
+    return [_credential(password, MECHANISMS[name], salt) for name, salt in salts.items()]
+
+
+def _credential(password: str, mechanism: "pb.ScramMechanism.ValueType", salt: bytes) -> pb.ScramCredential:
+    proof = proof_of(password, mechanism, salt, ITERATIONS)
+    return pb.ScramCredential(
+        mechanism=mechanism,
+        salt=salt,
+        iterations=ITERATIONS,
+        stored_key=proof.stored_key,
+        server_key=proof.server_key,
+    )
+
+
+def acl_message(acl: Acl) -> pb.Acl:
+    """Return an ACL as the API has it. Raises InvalidRequestError."""
+    one_of("operation", acl.operation, OPERATIONS)
+    one_of("resource_type", acl.resource_type, RESOURCE_TYPES)
+    return pb.Acl(
+        principal=acl.principal,
+        host=acl.host,
+        operation=OPERATIONS[acl.operation],  # type: ignore[index]  # it is one of them
+        resource_type=RESOURCE_TYPES[acl.resource_type],  # type: ignore[index]  # it is one of them
+        resource_name=acl.resource_name,
+        prefixed=acl.prefixed,
+        denies=acl.denies,
+    )
+
+
+def filter_message(asked: Acl | AclFilter) -> pb.AclFilter:
+    """Return a filter as the API has it. An ACL fits itself alone. Raises InvalidRequestError."""
+    message = pb.AclFilter(
+        principal=asked.principal,
+        host=asked.host,
+        resource_name=asked.resource_name,
+        prefixed=asked.prefixed,
+        denies=asked.denies,
+        affecting=isinstance(asked, AclFilter) and asked.affecting,
+    )
+    if asked.operation is not None:
+        one_of("operation", asked.operation, OPERATIONS)
+        message.operation = OPERATIONS[asked.operation]  # type: ignore[index]  # it is one of them
+    if asked.resource_type is not None:
+        one_of("resource_type", asked.resource_type, RESOURCE_TYPES)
+        message.resource_type = RESOURCE_TYPES[asked.resource_type]  # type: ignore[index]  # it is one of them
+    return message
+
+
+def acl_of(message: pb.Acl) -> Acl:
+    """Return an ACL of the API."""
+    return Acl(
+        message.principal,
+        _OPERATION_NAMES.get(message.operation, str(message.operation)),
+        _TYPE_NAMES.get(message.resource_type, str(message.resource_type)),
+        message.resource_name,
+        prefixed=message.prefixed,
+        denies=message.denies,
+        host=message.host,
+    )
+
+
+def identity_of(message: pb.GetIdentityResponse) -> Identity:
+    """Return who the caller is."""
+    return Identity(
+        user=message.user,
+        roles=tuple(message.roles),
+        administrator=message.administrator,
+        method=message.method or None,
+        host=message.host,
+        access_control=message.access_control,
+    )
+
+
+def user_of(message: pb.User) -> UserDescription:
+    """Return a user of the API."""
+    return UserDescription(
+        name=message.name,
+        administrator=message.administrator,
+        roles=tuple(message.roles),
+        passwords=tuple(_MECHANISM_NAMES.get(number, str(number)) for number in message.passwords),
+        tokens=tuple(map(token_of, message.tokens)),
+    )
+
+
+def token_of(message: pb.Token) -> TokenDescription:
+    """Return a token of the API."""
+    return TokenDescription(message.token_id, message.description, message.created_ms, message.expires_ms or None)
+
+
+# ---- Requests.
+
+
+async def list_users(caller: AdminCaller) -> list[UserDescription]:
+    """See `Admin.list_users`."""
+    users: list[UserDescription] = []
+    request = pb.ListUsersRequest(page_size=PAGE_SIZE, min_metadata_version=caller.version)
+    while True:
+        answer = await caller.read(lambda c: c.access.ListUsers, request, pb.ListUsersResponse)
+        users += map(user_of, answer.users)
+        request.page_token = answer.next_page_token
+        if not request.page_token:
+            return users
+
+
+async def alter_user(
+    caller: AdminCaller,
+    name: str,
+    *,
+    password: str | None,
+    remove_password: bool,
+    administrator: bool | None,
+    roles: Iterable[str] | None,
+) -> UserDescription:
+    """See `Admin.alter_user`."""
+    if password is not None and remove_password:
+        raise invalid("a new password is given, and remove_password too; leave one of them out")
+    if isinstance(roles, str):
+        raise invalid(f"roles is the text {roles!r}, not a list of names")
+    request = pb.AlterUserRequest(name=name, administrator=administrator, remove_passwords=remove_password)
+    if password is not None:
+        salts = {mechanism: caller.open_session().unique().encode() for mechanism in MECHANISMS}
+        request.passwords.extend(passwords_of(password, salts))
+    if roles is not None:
+        request.roles.SetInParent()
+        request.roles.names.extend(roles)
+    answer = await caller.change(lambda c: c.access.AlterUser, request, pb.AlterUserResponse, repeatable=True)
+    return user_of(answer.user)
+
+
+async def list_acls(caller: AdminCaller, matching: Acl | AclFilter | None) -> list[Acl]:
+    """See `Admin.list_acls`."""
+    acls: list[Acl] = []
+    asked = filter_message(matching or AclFilter())
+    request = pb.ListAclsRequest(filter=asked, page_size=PAGE_SIZE, min_metadata_version=caller.version)
+    while True:
+        answer = await caller.read(lambda c: c.access.ListAcls, request, pb.ListAclsResponse)
+        acls += map(acl_of, answer.acls)
+        request.page_token = answer.next_page_token
+        if not request.page_token:
+            return acls
+
+
+async def check_access(
+    caller: AdminCaller,
+    operation: Operation,
+    resource_type: ResourceType,
+    resource_name: str,
+    *,
+    user: str | None,
+    host: str | None,
+) -> AccessCheck:
+    """See `Admin.check_access`."""
+    asked = acl_message(Acl("", operation, resource_type, resource_name))
+    request = pb.CheckAccessRequest(
+        user=user or "",
+        operation=asked.operation,
+        resource_type=asked.resource_type,
+        resource_name=resource_name,
+        host=host or "",
+        min_metadata_version=caller.version,
+    )
+    answer = await caller.read(lambda c: c.access.CheckAccess, request, pb.CheckAccessResponse)
+    decided_by = acl_of(answer.decided_by) if answer.HasField("decided_by") else None
+    return AccessCheck(answer.allowed, answer.administrator, decided_by)

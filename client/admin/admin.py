@@ -1,76 +1,150 @@
-"""The asyncio admin client for topics, brokers and the cluster. Its base classes in `groups` and
-`transactions` are for those.
+"""The asyncio admin client: all its methods with their contracts.
 
 A call goes to any broker that answers, and has a timeout. It is retried when that is harmless: reads, calls with a
 request id, and changes to absolute values. Later reads of the same Admin see the changes that it made.
+
+A short method is written out here. A longer one calls a function in the module of its subject, which also has the types
+that it returns. `make blocking` generates the blocking Admin from this class.
 """
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
-from typing import Literal
+from functools import partial
+from typing import Any, Literal, Self
 
-from penstock.client.admin.calls import PAGE_SIZE
+import grpc
+
+from penstock.client.admin import access, cluster, groups, quotas, reassignments, schemas, topic_requests, transactions
+from penstock.client.admin.access import (
+    AccessCheck,
+    Acl,
+    AclFilter,
+    CreatedToken,
+    Identity,
+    Operation,
+    ResourceType,
+    UserDescription,
+)
+from penstock.client.admin.calls import TIMEOUT_MS, AdminCaller
 from penstock.client.admin.clients import BrokerClients, list_clients
+from penstock.client.admin.cluster import USAGE_TIMEOUT_MS
 from penstock.client.admin.descriptions import (
     BrokerDescription,
     BrokerLogs,
     BrokerUsage,
     ClusterDescription,
-    HealthProblem,
     HealthReport,
-    PartitionDescription,
     StoreRoom,
     TopicDescription,
     TrimmedPartition,
 )
-from penstock.client.admin.downtime import judged
-from penstock.client.admin.partition_logs import LogSelection, list_logs
-from penstock.client.admin.plans.balance import balanced
-from penstock.client.admin.plans.load import Load, PlacedPartition, hindrances, placed_partitions, racks_of
-from penstock.client.admin.plans.plan import MovePlan
-from penstock.client.admin.plans.replication import with_replication_factor, without_node
-from penstock.client.admin.quotas import QuotaAdmin
-from penstock.client.admin.reassignment_descriptions import DowntimeCheck, Reassignment
-from penstock.client.admin.reassignments import ReassignmentAdmin, reassignments_of
-from penstock.client.admin.topic_config import ConfigValue, config_message, config_of, names_of_none, reset_names
+from penstock.client.admin.groups import (
+    AlteredOffset,
+    GroupDescription,
+    GroupEvent,
+    GroupLag,
+    GroupState,
+    GroupSummary,
+    OffsetReset,
+    ResetPoint,
+)
+from penstock.client.admin.move_plans import (
+    BrokerLoads,
+    MovePlan,
+    PartitionPlacement,
+    balanced,
+    hindrances,
+    placed_partitions,
+    racks_of,
+    with_replication_factor,
+    without_node,
+    without_nodes,
+)
+from penstock.client.admin.partition_logs import ListLogsFilter, list_logs
+from penstock.client.admin.quotas import Quota
+from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
+from penstock.client.admin.schemas import Compatibility, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
+from penstock.client.admin.topic_config import ConfigValue
+from penstock.client.admin.transactions import TransactionDescription, TransactionList, TransactionState
 from penstock.client.admin.trimming import TrimPoint, points_of, trim
-from penstock.client.admin.voters import VoterAdmin, change_of
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
-from penstock.client.network.addressee import for_node
-from penstock.client.network.failures import UnknownCallError
-from penstock.client.network.find_places import find_places
-from penstock.client.network.retry import CallPolicy
+from penstock.client.network.connection import parse_bootstrap
+from penstock.client.network.dependencies import ClientDependencies
+from penstock.client.network.list_offsets import find_places
+from penstock.client.network.session import ClientSession
 from penstock.client.places import FoundPlace, named
-from penstock.client.records import BeforeEnd, Isolation, PartitionOffset, Timestamp, TopicPartition
+from penstock.client.records import (
+    BeforeEnd,
+    CommitPoint,
+    CommittedOffset,
+    Isolation,
+    PartitionOffset,
+    Timestamp,
+    TopicPartition,
+)
+from penstock.client.schemas.codec import Format
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.versions import NodeVersion
-from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
-
-USAGE_TIMEOUT_MS = 5_000
-"""How long a node may take to report its usage. Then it counts as not answering."""
-_DURABILITY = {
-    common_pb2.DURABILITY_COMMIT: "commit",
-    common_pb2.DURABILITY_INTERVAL: "interval",
-    common_pb2.DURABILITY_OS: "os",
-}
-_STORE_STATES = {
-    common_pb2.STORE_STATE_OK: "ok",
-    common_pb2.STORE_STATE_NEARLY_FULL: "nearly-full",
-    common_pb2.STORE_STATE_FULL: "full",
-}
+from penstock.protocol.topology import ClusterTopology
+from penstock.v1 import access_service_pb2 as access_pb
+from penstock.v1 import cluster_service_pb2 as cluster_pb
+from penstock.v1 import group_service_pb2 as group_pb
+from penstock.v1 import quota_service_pb2 as quota_pb
+from penstock.v1 import schema_service_pb2 as schema_pb
+from penstock.v1 import topic_service_pb2 as topic_pb
+from penstock.v1 import transaction_service_pb2 as transaction_pb
 
 
-class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
-    """Creates, changes and describes topics, groups, transactions, schemas, limits, brokers and the cluster.
+class Admin:
+    """The client that manages topics, groups, transactions, schemas, users, quotas, brokers and the cluster.
 
     Use it as an async context manager.
 
     The settings of topics have the names of TopicConfig's fields; Kafka's names work too. `timeout_ms` is for each
     call, retries included. None: 30,000, but only about 1,000 while the cluster refuses connections and was never
     reached.
+
+    Methods that need a group raise UnknownGroupError if it does not exist. Voters change one node at a time:
+    `describe_cluster` shows the change until it is complete.
     """
+
+    def __init__(
+        self,
+        bootstrap: str | Sequence[str],
+        *,
+        timeout_ms: int | None = None,
+        credentials: grpc.ChannelCredentials | None = None,
+        address_map: Mapping[str, str] | None = None,
+    ) -> None:
+        self._bootstrap = parse_bootstrap(bootstrap)
+        self._caller = AdminCaller(TIMEOUT_MS if timeout_ms is None else timeout_ms)
+        self.waits_for_start = timeout_ms is not None
+        """Calls wait for a cluster that refuses connections, also where it was never reached."""
+        self._credentials = credentials
+        self._address_map = address_map
+        self._dependencies = ClientDependencies()
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def open(self) -> None:
+        """Start. This needs no broker."""
+        session = ClientSession(
+            self._bootstrap,
+            self._credentials,
+            self._dependencies,
+            self._address_map,
+            waits_for_start=self.waits_for_start,
+        )
+        self._caller.open(session)
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._caller.close()
 
     # -- topics
 
@@ -89,58 +163,31 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         `assignments` names the nodes of each partition's replicas instead. The call has a request id, so it is retried
         after a lost answer. Raises TopicExistsError and InvalidRequestError.
         """
-        request = topic_service_pb2.CreateTopicRequest(
-            name=name,
-            partitions=partitions or 0,
-            replication_factor=replication_factor or 0,
-            config=config_message(config),
-            assignments=[topic_service_pb2.ReplicaAssignment(replicas=replicas) for replicas in assignments or ()],
-            request_id=self._open_session().unique(),
-            validate_only=validate_only,
+        return await topic_requests.create_topic(
+            self._caller, name, partitions, replication_factor, config, assignments, validate_only=validate_only
         )
-        policy = CallPolicy(self._timeout_ms, write=True)
-        answer = await self._call_any_cluster(
-            lambda c: c.topics.CreateTopic, request, topic_service_pb2.CreateTopicResponse, policy
-        )
-        return _topic(answer.topic)
 
     async def delete_topic(self, name: str, *, validate_only: bool = False) -> None:
         """Delete a topic and its records. Raises UnknownTopicError, and OutcomeUnknownError if the answer was lost."""
-        await self._change(
+        await self._caller.change(
             lambda c: c.topics.DeleteTopic,
-            topic_service_pb2.DeleteTopicRequest(name=name, validate_only=validate_only),
-            topic_service_pb2.DeleteTopicResponse,
+            topic_pb.DeleteTopicRequest(name=name, validate_only=validate_only),
+            topic_pb.DeleteTopicResponse,
             repeatable=False,
         )
 
     async def list_topics(self, *, include_internal: bool = False) -> list[TopicDescription]:
         """Return all topics, sorted by name."""
-        topics: list[TopicDescription] = []
-        token = ""
-        while True:
-            answer = await self._read(
-                lambda c: c.topics.ListTopics,
-                topic_service_pb2.ListTopicsRequest(
-                    page_size=PAGE_SIZE,
-                    page_token=token,
-                    include_internal=include_internal,
-                    min_metadata_version=self._version,
-                ),
-                topic_service_pb2.ListTopicsResponse,
-            )
-            topics += [_topic(topic) for topic in answer.topics]
-            token = answer.next_page_token
-            if not token:
-                return topics
+        return await topic_requests.list_topics(self._caller, include_internal=include_internal)
 
     async def describe_topic(self, name: str) -> TopicDescription:
         """Return one topic. Raises UnknownTopicError."""
-        answer = await self._read(
+        answer = await self._caller.read(
             lambda c: c.topics.DescribeTopic,
-            topic_service_pb2.DescribeTopicRequest(name=name, min_metadata_version=self._version),
-            topic_service_pb2.DescribeTopicResponse,
+            topic_pb.DescribeTopicRequest(name=name, min_metadata_version=self._caller.version),
+            topic_pb.DescribeTopicResponse,
         )
-        return _topic(answer.topic)
+        return topic_requests.topic_of(answer.topic)
 
     async def alter_topic(
         self,
@@ -151,87 +198,17 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         validate_only: bool = False,
     ) -> TopicDescription:
         """Change the settings in `config`, and set those named in `reset` to their defaults. Keep the others."""
-        request = topic_service_pb2.AlterTopicRequest(
-            name=name,
-            config=config_message(config),
-            reset=[*reset_names(reset), *names_of_none(config)],
-            validate_only=validate_only,
-        )
-        answer = await self._change(
-            lambda c: c.topics.AlterTopic, request, topic_service_pb2.AlterTopicResponse, repeatable=True
-        )
-        return _topic(answer.topic)
+        return await topic_requests.alter_topic(self._caller, name, config, reset=reset, validate_only=validate_only)
 
     async def add_partitions(self, name: str, partitions: int, *, validate_only: bool = False) -> TopicDescription:
         """Increase the number of partitions to `partitions`. This changes the partitions of keys."""
-        answer = await self._change(
+        answer = await self._caller.change(
             lambda c: c.topics.AddPartitions,
-            topic_service_pb2.AddPartitionsRequest(name=name, partitions=partitions, validate_only=validate_only),
-            topic_service_pb2.AddPartitionsResponse,
+            topic_pb.AddPartitionsRequest(name=name, partitions=partitions, validate_only=validate_only),
+            topic_pb.AddPartitionsResponse,
             repeatable=False,
         )
-        return _topic(answer.topic)
-
-    # -- cluster
-
-    async def describe_cluster(self) -> ClusterDescription:
-        """Return the brokers and topics at one metadata version."""
-        answer = await self._read(
-            lambda c: c.cluster.GetMetadata,
-            cluster_service_pb2.GetMetadataRequest(min_metadata_version=self._version),
-            cluster_service_pb2.GetMetadataResponse,
-        )
-        metadata = answer.metadata
-        return ClusterDescription(
-            metadata.cluster_id,
-            metadata.metadata_version,
-            metadata.controller if metadata.HasField("controller") else None,
-            metadata.feature_level,
-            tuple(_broker(broker) for broker in metadata.brokers),
-            tuple(_topic(topic) for topic in metadata.topics),
-            change_of(metadata),
-            metadata.cluster_uuid,
-        )
-
-    async def cluster_id(self) -> str:
-        """Return the id of the cluster that answers."""
-        request = cluster_service_pb2.GetMetadataRequest(topics=cluster_service_pb2.TopicSelection())
-        answer = await self._read(lambda c: c.cluster.GetMetadata, request, cluster_service_pb2.GetMetadataResponse)
-        return answer.metadata.cluster_id
-
-    async def list_brokers(self) -> list[BrokerDescription]:
-        """Return all registered nodes, sorted by id."""
-        brokers: list[BrokerDescription] = []
-        token = ""
-        while True:
-            answer = await self._read(
-                lambda c: c.cluster.ListBrokers,
-                cluster_service_pb2.ListBrokersRequest(page_size=PAGE_SIZE, page_token=token),
-                cluster_service_pb2.ListBrokersResponse,
-            )
-            brokers += [_broker(broker) for broker in answer.brokers]
-            token = answer.next_page_token
-            if not token:
-                return brokers
-
-    async def health(self) -> HealthReport:
-        """Return whether all partitions are served and fully replicated, and the problems if not."""
-        answer = await self._read(
-            lambda c: c.cluster.GetHealth,
-            cluster_service_pb2.GetHealthRequest(min_metadata_version=self._version),
-            cluster_service_pb2.GetHealthResponse,
-        )
-        problems, warnings = (tuple(map(HealthProblem.of, found)) for found in (answer.problems, answer.warnings))
-        return HealthReport(answer.healthy, problems, answer.metadata_version, warnings)
-
-    async def broker_usage(self) -> list[BrokerUsage]:
-        """Return what each registered node's process uses, sorted by id. A node that does not answer has an `error`."""
-        return list(await asyncio.gather(*map(self._usage, await self.list_brokers())))
-
-    async def list_clients(self, *, measure_ms: int = 1_000) -> list[BrokerClients]:
-        """Measure for so long who uses each node, and how much. A node that does not answer has an `error`."""
-        timeout_ms = min(self._timeout_ms, USAGE_TIMEOUT_MS)
-        return await list_clients(self._open_session(), await self.list_brokers(), measure_ms, timeout_ms)
+        return topic_requests.topic_of(answer.topic)
 
     async def list_offsets(
         self,
@@ -245,14 +222,14 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
 
         A position can be a text like "-100", "-2h" or "2026-01-31", but no offset.
         """
-        session = self._open_session()
+        session = self._caller.open_session()
         place = named(position, session.clock.wall_ms()) if isinstance(position, str) else position
         if isinstance(place, int):
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{position!r} is an offset already")
-        known = await session.metadata.topic(topic, self._timeout_ms)
+        known = await session.metadata.topic(topic, self._caller.timeout_ms)
         chosen = range(len(known.partitions)) if partitions is None else sorted(set(partitions))
         wanted: dict[TopicPartition, FoundPlace] = {TopicPartition(topic, index): place for index in chosen}
-        found = await find_places(session, wanted, isolation, self._timeout_ms)
+        found = await find_places(session, wanted, isolation, self._caller.timeout_ms)
         return [found[partition] for partition in wanted]
 
     async def trim_topic(
@@ -266,11 +243,40 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
         single partitions. An error that is raised came before any deletion.
         """
-        session = self._open_session()
+        session = self._caller.open_session()
         with session.connections.cluster.unchanged():
-            known = await session.metadata.topic(topic, self._timeout_ms)
+            known = await session.metadata.topic(topic, self._caller.timeout_ms)
         wanted = points_of(topic, len(known.partitions), before, partitions)
-        return list((await trim(session, wanted, self._timeout_ms)).values())
+        return list((await trim(session, wanted, self._caller.timeout_ms)).values())
+
+    # -- the cluster and its brokers
+
+    async def describe_cluster(self) -> ClusterDescription:
+        """Return the brokers and topics at one metadata version."""
+        return await cluster.describe_cluster(self._caller)
+
+    async def cluster_id(self) -> str:
+        """Return the id of the cluster that answers."""
+        request = cluster_pb.GetMetadataRequest(topics=cluster_pb.TopicSelection())
+        answer = await self._caller.read(lambda c: c.cluster.GetMetadata, request, cluster_pb.GetMetadataResponse)
+        return answer.metadata.cluster_id
+
+    async def list_brokers(self) -> list[BrokerDescription]:
+        """Return all registered nodes, sorted by id."""
+        return await cluster.list_brokers(self._caller)
+
+    async def health(self) -> HealthReport:
+        """Return whether all partitions are served and fully replicated, and the problems if not."""
+        return await cluster.health(self._caller)
+
+    async def broker_usage(self) -> list[BrokerUsage]:
+        """Return what each registered node's process uses, sorted by id. A node that does not answer has an `error`."""
+        return list(await asyncio.gather(*(cluster.usage_of(self._caller, one) for one in await self.list_brokers())))
+
+    async def list_clients(self, *, measure_ms: int = 1_000) -> list[BrokerClients]:
+        """Measure for so long who uses each node, and how much. A node that does not answer has an `error`."""
+        timeout_ms = min(self._caller.timeout_ms, USAGE_TIMEOUT_MS)
+        return await list_clients(self._caller.open_session(), await self.list_brokers(), measure_ms, timeout_ms)
 
     async def list_logs(
         self,
@@ -284,66 +290,29 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         `topics` selects the logs of these topics. Raises UnknownTopicError, and for an unknown node
         InvalidRequestError.
         """
-        cluster = await self.describe_cluster()
-        selection = LogSelection.of(cluster, node_ids, topics, strays_only=strays_only)
-        return await list_logs(self._open_session(), selection, self._timeout_ms)
-
-    async def list_reassignments(self) -> list[Reassignment]:
-        """Return the reassignments in progress with what is copied so far, by topic and partition."""
-        cluster = await self.describe_cluster()
-        moving = {topic.name: topic for topic in cluster.topics if any(one.target for one in topic.partitions)}
-        if not moving:
-            return []
-        nodes = {node for topic in moving.values() for one in topic.partitions if one.target for node in one.replicas}
-        return reassignments_of(cluster, await self.list_logs(nodes, topics=moving))
-
-    async def plan_replication_factor(self, topic: str, replication_factor: int) -> MovePlan:
-        """Plan another number of replicas for a topic. Raises UnknownTopicError, and InvalidRequestError if impossible.
-
-        Racks are used evenly, then the nodes with the fewest bytes. The preferred leaders stay.
-        """
-        partitions, racks = await self._placed()
-        own = [one for one in partitions if one.name.topic == topic]
-        if not own:
-            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {topic!r} does not exist", {"topic": topic})
-        load = Load.of(racks, partitions)
-        return MovePlan.of(own, with_replication_factor(own, replication_factor, load))
-
-    async def plan_balance(self) -> MovePlan:
-        """Plan an even spread of bytes and preferred leaders over the nodes, with as little copying as possible.
-
-        No partition gets fewer copies or racks. Reassignments in progress count as complete.
-        """
-        partitions, racks = await self._placed()
-        return MovePlan.of(partitions, balanced(partitions, Load.of(racks, partitions)))
-
-    async def plan_without_node(self, node_id: int, successor: int | None = None) -> MovePlan:
-        """Plan to move every replica of a node to other nodes, the successor first. The node may be down.
-
-        Raises InvalidRequestError if a partition needs more nodes than are left, or a node is unknown or down.
-        """
-        cluster = await self.describe_cluster()
-        partitions, racks = placed_partitions(cluster, await self.list_logs()), racks_of(cluster, [node_id])
-        if successor is not None and successor not in racks:
-            text = f"node {successor} cannot take partitions, only {sorted(racks)} can{hindrances(cluster, node_id)}"
-            raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
-        try:
-            return MovePlan.of(partitions, without_node(partitions, node_id, Load.of(racks, partitions), successor))
-        except InvalidRequestError as error:
-            raise InvalidRequestError(error.reason, error.message + hindrances(cluster, node_id)) from None
+        described = await self.describe_cluster()
+        selection = ListLogsFilter.of(described, node_ids, topics, strays_only=strays_only)
+        return await list_logs(self._caller.open_session(), selection, self._caller.timeout_ms)
 
     async def check_downtime(self, node_id: int) -> DowntimeCheck:
         """Return whether a node may go offline for a while, as for a restart. Raises InvalidRequestError."""
-        request = cluster_service_pb2.CheckDowntimeRequest(node_id=node_id, min_metadata_version=self._version)
+        request = cluster_pb.CheckDowntimeRequest(node_id=node_id, min_metadata_version=self._caller.version)
         try:
-            answer = await self._read(
-                lambda c: c.cluster.CheckDowntime, request, cluster_service_pb2.CheckDowntimeResponse
+            answer = await self._caller.read(
+                lambda c: c.cluster.CheckDowntime, request, cluster_pb.CheckDowntimeResponse
             )
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise
-            return judged(await self.describe_cluster(), await self.health(), node_id)
+            return cluster.judged(await self.describe_cluster(), await self.health(), node_id)
         return DowntimeCheck(node_id, tuple(answer.objections), tuple(answer.single_replicas))
+
+    async def check_machine_downtime(self, machine: str) -> DowntimeCheck:
+        """Return whether all nodes of a machine may go offline at once. Raises InvalidRequestError if it has none."""
+        node_ids = cluster.nodes_on_machine(await self.describe_cluster(), machine)
+        request = cluster_pb.CheckDowntimeRequest(machine=machine, min_metadata_version=self._caller.version)
+        answer = await self._caller.read(lambda c: c.cluster.CheckDowntime, request, cluster_pb.CheckDowntimeResponse)
+        return DowntimeCheck(0, tuple(answer.objections), tuple(answer.single_replicas), tuple(node_ids))
 
     async def retire_broker(self, node_id: int, *, unregister: bool = False, validate_only: bool = False) -> None:
         """Take all leaderships from a node, and give it no new partition until `undrain_broker` or its next start.
@@ -351,12 +320,10 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         With `unregister`, the cluster forgets the node: it must have stopped, have no partitions, and be no voter.
         Raises InvalidRequestError.
         """
-        await self._change(
+        await self._caller.change(
             lambda c: c.cluster.RetireBroker,
-            cluster_service_pb2.RetireBrokerRequest(
-                node_id=node_id, unregister=unregister, validate_only=validate_only
-            ),
-            cluster_service_pb2.RetireBrokerResponse,
+            cluster_pb.RetireBrokerRequest(node_id=node_id, unregister=unregister, validate_only=validate_only),
+            cluster_pb.RetireBrokerResponse,
             repeatable=not unregister,
         )
 
@@ -367,31 +334,131 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         OutcomeUnknownError: then repeat the call. A node of an older version refuses with UNSUPPORTED.
         """
         address = await self._address_of(node_id)
-        request = cluster_service_pb2.UndrainBrokerRequest(
-            node_id=node_id, validate_only=validate_only, min_metadata_version=self._version
-        )
-        try:
-            answer = await self._open_session().caller.once(
-                for_node(node_id, lambda c: c.cluster.UndrainBroker),
-                request,
-                cluster_service_pb2.UndrainBrokerResponse,
-                address,
-                self._timeout_ms,
-                write=not validate_only,
-            )
-        except UnknownCallError:
-            text = f"the version of node {node_id} cannot do this: start the node again, which also ends its drain"
-            raise UnknownCallError(Reason.UNSUPPORTED, text) from None
-        self._version = max(self._version, answer.metadata_version)
-        return answer.was_draining
+        return await cluster.undrain_broker(self._caller, node_id, address, validate_only=validate_only)
+
+    async def compact_store(self, node_id: int, *, validate_only: bool = False) -> StoreRoom:
+        """Start to compact a node's store, so that it returns unused space to the disk. Return the sizes from before.
+
+        The node leaves the cluster, copies its store, comes back with a higher node_epoch and catches up. Raises
+        InvalidRequestError if there is no such node. Raises UnavailableError if the cluster needs the node now, if the
+        disk has no space for the copy, or if the node does not serve. Raises OutcomeUnknownError if the answer was
+        lost.
+        """
+        address = await self._address_of(node_id)
+        return await cluster.compact_store(self._caller, node_id, address, validate_only=validate_only)
 
     async def _address_of(self, node_id: int) -> str:
-        with self._open_session().connections.cluster.unchanged():
-            brokers = {broker.node_id: broker for broker in await self.list_brokers()}
-        if node_id not in brokers:
-            text = f"no node {node_id} is registered, only {sorted(brokers)}"
+        with self._caller.open_session().connections.cluster.unchanged():
+            return cluster.address_of(await self.list_brokers(), node_id)
+
+    async def store_room(self, node_id: int) -> StoreRoom:
+        """Return the size of a node's store, also if it cannot be compacted now. Raises as `compact_store` does."""
+        try:
+            return await self.compact_store(node_id, validate_only=True)
+        except PenstockError as error:
+            try:
+                return StoreRoom(node_id, int(error.metadata["used_bytes"]), int(error.metadata["disk_bytes"]))
+            except KeyError:
+                raise error from None
+
+    async def add_voter(self, node_id: int, *, validate_only: bool = False) -> None:
+        """Begin to make a running node a voter. A node that is one already stays one.
+
+        Raises InvalidRequestError: the node is unknown or down, its machine has a voter, there are 5 voters, or another
+        one is being changed.
+        """
+        await cluster.change_voters(self._caller, node_id, voter=True, validate_only=validate_only)
+
+    async def remove_voter(self, node_id: int, *, validate_only: bool = False) -> None:
+        """Begin to take a node's vote. The node may be down. It keeps its partitions.
+
+        Raises InvalidRequestError: the node is unknown, the other voters would have no majority, or another one is
+        being changed.
+        """
+        await cluster.change_voters(self._caller, node_id, voter=False, validate_only=validate_only)
+
+    # -- reassignments
+
+    async def reassign_partitions(
+        self, replicas: Mapping[TopicPartition, Sequence[int] | None], *, validate_only: bool = False
+    ) -> list[ChangedPartition]:
+        """Give partitions to other nodes while they are used. Return a result for each when the moves have begun.
+
+        The first node is the preferred leader. The number of nodes becomes the replication factor. None turns a
+        reassignment in progress back. A partition always has at least as many copies as before, or as it will have. The
+        moves go on without this client; `list_reassignments` shows them. Raises UnknownTopicError, and
+        OutcomeUnknownError if the answer was lost; reading the partitions again shows what was done.
+        """
+        return await reassignments.reassign_partitions(self._caller, replicas, validate_only=validate_only)
+
+    async def list_reassignments(self) -> list[Reassignment]:
+        """Return the reassignments in progress with what is copied so far, by topic and partition."""
+        described = await self.describe_cluster()
+        moving = {topic.name: topic for topic in described.topics if any(one.target for one in topic.partitions)}
+        if not moving:
+            return []
+        nodes = {node for topic in moving.values() for one in topic.partitions if one.target for node in one.replicas}
+        return reassignments.reassignments_of(described, await self.list_logs(nodes, topics=moving))
+
+    async def elect_preferred_leaders(
+        self, partitions: Iterable[TopicPartition] | None = None
+    ) -> list[ChangedPartition]:
+        """Make the first replica of each partition its leader, if it is in sync. Return a result for each.
+
+        None means all partitions, and returns those that had another leader. The controller does the same by itself
+        some time after a node has returned. Raises UnknownTopicError.
+        """
+        return await reassignments.elect_preferred_leaders(self._caller, partitions)
+
+    async def plan_replication_factor(self, topic: str, replication_factor: int) -> MovePlan:
+        """Plan another number of replicas for a topic. Raises UnknownTopicError, and InvalidRequestError if impossible.
+
+        Racks are used evenly, then the nodes with the fewest bytes. The preferred leaders stay.
+        """
+        partitions, load = await self._placed()
+        own = [one for one in partitions if one.name.topic == topic]
+        if not own:
+            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {topic!r} does not exist", {"topic": topic})
+        return MovePlan.of(own, with_replication_factor(own, replication_factor, load))
+
+    async def plan_balance(self, *, mend_spread: bool = False) -> MovePlan:
+        """Plan an even spread of bytes and preferred leaders over the nodes, with as little copying as possible.
+
+        No partition gets fewer copies. With `mend_spread`, or if nodes name machines, each first gets as many machines
+        and racks as it can; otherwise none gets fewer racks. Reassignments in progress count as complete.
+        """
+        partitions, load = await self._placed()
+        return MovePlan.of(partitions, balanced(partitions, load, mend_spread=mend_spread))
+
+    async def plan_without_node(self, node_id: int, successor: int | None = None) -> MovePlan:
+        """Plan to move every replica of a node to other nodes, the successor first. The node may be down.
+
+        Raises InvalidRequestError if a partition needs more nodes than are left, or a node is unknown or down.
+        """
+        described = await self.describe_cluster()
+        partitions, racks = placed_partitions(described, await self.list_logs()), racks_of(described, [node_id])
+        if successor is not None and successor not in racks:
+            text = f"node {successor} cannot take partitions, only {sorted(racks)} can{hindrances(described, node_id)}"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
-        return f"{brokers[node_id].host}:{brokers[node_id].port}"
+        load = BrokerLoads.of(racks, partitions, ClusterTopology.of(described.brokers))
+        try:
+            return MovePlan.of(partitions, without_node(partitions, node_id, load, successor))
+        except InvalidRequestError as error:
+            raise InvalidRequestError(error.reason, error.message + hindrances(described, node_id)) from None
+
+    async def plan_without_machine(self, machine: str) -> MovePlan:
+        """Plan to move every replica of a machine's nodes to other machines. The nodes may be down.
+
+        Raises InvalidRequestError if a partition needs more machines than are left, or the machine has no nodes.
+        """
+        described = await self.describe_cluster()
+        node_ids = cluster.nodes_on_machine(described, machine)
+        partitions = placed_partitions(described, await self.list_logs())
+        load = BrokerLoads.of(racks_of(described, node_ids), partitions, ClusterTopology.of(described.brokers))
+        try:
+            return MovePlan.of(partitions, without_nodes(partitions, node_ids, load))
+        except InvalidRequestError as error:
+            raise InvalidRequestError(error.reason, error.message + hindrances(described, *node_ids)) from None
 
     async def plan_replicas(self, replicas: Mapping[TopicPartition, Sequence[int]]) -> MovePlan:
         """Say what moving partitions to these nodes would mean. Partitions that are there already are left out.
@@ -406,104 +473,348 @@ class Admin(QuotaAdmin, ReassignmentAdmin, VoterAdmin):
         changed = {name: tuple(wanted) for name, wanted in replicas.items() if placed[name].replicas != tuple(wanted)}
         return MovePlan.of(placed.values(), changed)
 
-    async def _placed(self) -> tuple[list[PlacedPartition], dict[int, str]]:
+    async def _placed(self) -> tuple[list[PartitionPlacement], BrokerLoads]:
         """Return all partitions with their sizes, and the nodes that can take replicas."""
-        cluster = await self.describe_cluster()
-        return placed_partitions(cluster, await self.list_logs()), racks_of(cluster)
+        described = await self.describe_cluster()
+        partitions = placed_partitions(described, await self.list_logs())
+        return partitions, BrokerLoads.of(racks_of(described), partitions, ClusterTopology.of(described.brokers))
 
-    async def compact_store(self, node_id: int, *, validate_only: bool = False) -> StoreRoom:
-        """Start to compact a node's store, so that it returns unused space to the disk. Return the sizes from before.
+    # -- consumer groups
 
-        The node leaves the cluster, copies its store, comes back with a higher node_epoch and catches up. Raises
-        InvalidRequestError if there is no such node. Raises UnavailableError if the cluster needs the node now, if the
-        disk has no space for the copy, or if the node does not serve. Raises OutcomeUnknownError if the answer was
-        lost.
+    async def list_groups(self, states: Iterable[GroupState] | None = None) -> list[GroupSummary]:
+        """Return all groups, or those in one of the `states`, sorted by id."""
+        return await groups.list_groups(self._caller, states)
+
+    async def describe_group(self, group_id: str, *, lag: bool = True) -> GroupDescription:
+        """Return a group's members and partitions. With `lag`, the leaders of the partitions are asked for their ends.
+
+        A partition whose leader does not answer has an `error` and no lag.
         """
-        address = await self._address_of(node_id)
-        answer = await self._open_session().caller.once(
-            for_node(node_id, lambda c: c.cluster.CompactStore),
-            cluster_service_pb2.CompactStoreRequest(validate_only=validate_only),
-            cluster_service_pb2.CompactStoreResponse,
-            address,
-            self._timeout_ms,
-            write=not validate_only,
+        answer = await self._caller.read(
+            lambda c: c.groups.DescribeGroup,
+            group_pb.DescribeGroupRequest(group_id=group_id, include_lag=lag),
+            group_pb.DescribeGroupResponse,
         )
-        return StoreRoom(answer.node_id, answer.used_bytes, answer.disk_bytes)
+        return groups.description_of(answer)
 
-    async def store_room(self, node_id: int) -> StoreRoom:
-        """Return the size of a node's store, also if it cannot be compacted now. Raises as `compact_store` does."""
-        try:
-            return await self.compact_store(node_id, validate_only=True)
-        except PenstockError as error:
-            try:
-                return StoreRoom(node_id, int(error.metadata["used_bytes"]), int(error.metadata["disk_bytes"]))
-            except KeyError:
-                raise error from None
+    async def group_lag(self, group_id: str) -> GroupLag:
+        """Return how far a group is behind, in offsets and in time. The group may have no members."""
+        return (await self.describe_group(group_id)).lag
 
-    # -- inside
+    async def group_history(self, group_id: str, limit: int = 100) -> list[GroupEvent]:
+        """Return the latest `limit` commits and rebalances that __offsets still has, the oldest first."""
+        return await groups.group_history(self._caller, group_id, limit)
 
-    async def _usage(self, broker: BrokerDescription) -> BrokerUsage:
-        try:
-            answer = await self._open_session().caller.once(
-                for_node(broker.node_id, lambda c: c.cluster.GetBrokerUsage),
-                cluster_service_pb2.GetBrokerUsageRequest(),
-                cluster_service_pb2.GetBrokerUsageResponse,
-                f"{broker.host}:{broker.port}",
-                min(self._timeout_ms, USAGE_TIMEOUT_MS),
+    async def delete_group(self, group_id: str, *, validate_only: bool = False) -> None:
+        """Delete a group without members, and its offsets.
+
+        Raises GroupNotEmptyError, and OutcomeUnknownError if the answer was lost.
+        """
+        await self._caller.change(
+            lambda c: c.groups.DeleteGroup,
+            group_pb.DeleteGroupRequest(group_id=group_id, validate_only=validate_only),
+            group_pb.DeleteGroupResponse,
+            repeatable=validate_only,
+        )
+
+    async def group_offsets(
+        self, group_id: str, partitions: Iterable[TopicPartition] | None = None
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """Return the committed offsets of a group, for all partitions or for `partitions`, as far as there are any."""
+        return await groups.group_offsets(self._caller, group_id, partitions)
+
+    async def alter_offsets(
+        self, group_id: str, offsets: Mapping[TopicPartition, int | CommitPoint]
+    ) -> list[AlteredOffset]:
+        """Commit offsets for a group without members. Create the group if needed. Return the results in order.
+
+        While the group has members, each result has a GroupNotEmptyError. The call can be repeated without harm.
+        """
+        return await groups.alter_offsets(self._caller, group_id, offsets)
+
+    async def reset_offsets(
+        self,
+        group_id: str,
+        to: ResetPoint,
+        *,
+        topics: Iterable[str] | None = None,
+        partitions: Iterable[TopicPartition] | None = None,
+        validate_only: bool = False,
+    ) -> list[OffsetReset]:
+        """Move the committed offsets of a group without members. Return the results by topic and partition.
+
+        This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all partitions with
+        a committed offset. `validate_only` returns what would happen, and changes nothing. Raises GroupNotEmptyError.
+        Raises OutcomeUnknownError if the answer to a Shift was lost: a Shift cannot be repeated without harm.
+        """
+        point = groups.reset_point(to, self._caller.open_session().clock.wall_ms())
+        names = None if topics is None else list(topics)
+        if not isinstance(point, BeforeEnd):
+            return await groups.reset_offsets(
+                self._caller, group_id, point, names, partitions, validate_only=validate_only
             )
-        except PenstockError as error:
-            return BrokerUsage(broker.node_id, None, None, None, error)
-        used = BrokerUsage(broker.node_id, answer.cpu_time_ms, answer.resident_bytes, answer.uptime_ms)
-        if answer.store_state == common_pb2.STORE_STATE_UNSPECIFIED:  # an older version
-            return used
-        return replace(
-            used,
-            store_state=_STORE_STATES.get(answer.store_state, str(answer.store_state)),
-            store_used_bytes=answer.store_used_bytes,
-            store_capacity_bytes=answer.store_capacity_bytes,
-            store_disk_bytes=answer.store_disk_bytes,
-            disk_free_bytes=answer.disk_free_bytes,
-            retention_paused=answer.retention_paused,
+        # The coordinator cannot count back from the end.
+        wanted = None if partitions is None else list(partitions)
+        find = partial(self.reset_offsets, group_id, topics=names, partitions=wanted, validate_only=True)
+        resets = groups.before_end(await find("earliest"), await find("latest"), point.offsets)
+        return resets if validate_only else await groups.commit_resets(resets, partial(self.alter_offsets, group_id))
+
+    # -- transactions
+
+    async def list_transactions(
+        self, states: Iterable[TransactionState] | None = None, *, min_duration_ms: int | None = None
+    ) -> TransactionList:
+        """Return all transactional ids, or those in one of the `states`.
+
+        `min_duration_ms`: only transactions that have been open or ending for at least this long.
+        """
+        return await transactions.list_transactions(self._caller, states, min_duration_ms=min_duration_ms)
+
+    async def describe_transaction(self, transactional_id: str) -> TransactionDescription:
+        """Return a transactional id with the partitions and groups of its transaction."""
+        return await transactions.describe_transaction(self._caller, transactional_id)
+
+    async def abort_transaction(self, transactional_id: str) -> bool:
+        """Abort the open transaction of a program, which is told so and may begin the next one.
+
+        Nothing happens if no transaction is open. Return whether all partitions and groups show the end already.
+        Raises OutcomeUnknownError if the answer was lost.
+        """
+        answer = await self._caller.change(
+            lambda c: c.transactions.AbortTransaction,
+            transaction_pb.AbortTransactionRequest(transactional_id=transactional_id),
+            transaction_pb.AbortTransactionResponse,
+            repeatable=False,
+        )
+        return answer.visible
+
+    # -- schemas
+
+    async def register_schema(
+        self,
+        subject: str,
+        schema: Any,
+        *,
+        format: Format | None = None,  # noqa: A002 - as in Schema
+        references: Sequence[SchemaReference] = (),
+        normalize: bool = False,
+    ) -> SchemaVersion:
+        """Add a version to a subject. One that the subject has already keeps its number.
+
+        With `normalize`, schemas that differ only in how they are written count as the same. Raises
+        IncompatibleSchemaError and InvalidSchemaError.
+
+        `schema` is the text of a schema, a dictionary, the path of a file (.avsc, .json, .proto), or a class as for
+        `Producer(value_schema=...)`. `format` is needed only where it is not clear, as with .proto text. `references`
+        are the schemas that a text uses. The same holds for `check_schema`.
+        """
+        return await schemas.register_schema(
+            self._caller, subject, schema, format_=format, references=references, normalize=normalize
         )
 
+    async def get_schema(
+        self, subject: str | int, version: int | None = None, *, include_deleted: bool = False
+    ) -> SchemaVersion:
+        """Return a version of a subject, or the latest one. `subject` may also be the id of a schema.
 
-def _topic(topic: topic_service_pb2.Topic) -> TopicDescription:
-    return TopicDescription(
-        topic.topic_id,
-        topic.name,
-        topic.replication_factor,
-        config_of(topic.config),
-        tuple(map(_partition, topic.partitions)),
-    )
+        Raises UnknownSchemaError.
+        """
+        return await schemas.get_schema(self._caller, subject, version, include_deleted=include_deleted)
 
+    async def list_subjects(self, prefix: str = "", *, include_deleted: bool = False) -> SubjectList:
+        """Return the subjects whose names begin with `prefix`, and their versions."""
+        return await schemas.list_subjects(self._caller, prefix, include_deleted=include_deleted)
 
-def _partition(partition: topic_service_pb2.Partition) -> PartitionDescription:
-    return PartitionDescription(
-        partition=partition.partition,
-        leader=partition.leader if partition.HasField("leader") else None,
-        leader_epoch=partition.leader_epoch,
-        partition_epoch=partition.partition_epoch,
-        replicas=tuple(partition.replicas),
-        isr=tuple(partition.isr),
-        elr=tuple(partition.elr),
-        target=tuple(partition.target),
-        adding=tuple(partition.adding),
-    )
+    async def check_schema(
+        self,
+        subject: str,
+        schema: Any,
+        *,
+        version: int | None = None,
+        format: Format | None = None,  # noqa: A002 - as in Schema
+        references: Sequence[SchemaReference] = (),
+    ) -> SchemaCheck:
+        """Say what would keep a schema from being registered, and register nothing.
 
+        `version`: compare with this version alone. None: with those that the subject's compatibility names. Raises
+        InvalidSchemaError.
+        """
+        return await schemas.check_schema(
+            self._caller, subject, schema, version=version, format_=format, references=references
+        )
 
-def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
-    version, commit = NodeVersion.of(broker.version)  # an older node passes on what a newer one has registered
-    return BrokerDescription(
-        node_id=broker.node_id,
-        host=broker.host,
-        port=broker.port,
-        rack=broker.rack,
-        node_epoch=broker.node_epoch,
-        fenced=broker.fenced,
-        durability=_DURABILITY.get(broker.durability, str(broker.durability)),
-        voter=broker.voter,
-        version=version,
-        store_state=_STORE_STATES.get(broker.store_state),
-        draining=broker.draining,
-        commit=broker.commit or commit or None,
-    )
+    async def set_compatibility(self, subject: str | None, level: Compatibility | None) -> None:
+        """Say what new versions of a subject may change. None: as the cluster says.
+
+        With `subject` None this is the level of the cluster, for all subjects that have none of their own.
+        """
+        await schemas.set_compatibility(self._caller, subject, level)
+
+    async def delete_schemas(self, subject: str, version: int | None = None, *, permanent: bool = False) -> list[int]:
+        """Delete a version of a subject, or all. Return their numbers.
+
+        Records that were written with them can still be read. With `permanent` they are deleted for good, and such
+        records cannot be read any more. That is possible only after they were deleted. Raises UnknownSchemaError.
+        """
+        answer = await self._caller.change(
+            lambda c: c.schemas.DeleteSchemas,
+            schema_pb.DeleteSchemasRequest(subject=subject, version=version or 0, permanent=permanent),
+            schema_pb.DeleteSchemasResponse,
+            repeatable=False,
+        )
+        return list(answer.versions)
+
+    # -- users, tokens and ACLs
+
+    async def identity(self) -> Identity:
+        """Return who this client is to the cluster. Everybody may ask."""
+        request = access_pb.GetIdentityRequest()
+        return access.identity_of(
+            await self._caller.read(lambda c: c.access.GetIdentity, request, access_pb.GetIdentityResponse)
+        )
+
+    async def list_users(self) -> list[UserDescription]:
+        """Return all users, sorted by name. Those that have only a certificate need not be among them."""
+        return await access.list_users(self._caller)
+
+    async def alter_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        remove_password: bool = False,
+        administrator: bool | None = None,
+        roles: Iterable[str] | None = None,
+    ) -> UserDescription:
+        """Change a user, or create it. What is None stays as it is.
+
+        The password never leaves this process: the cluster gets only what it needs to check it. An administrator may do
+        everything. `roles` replaces all roles that the user has. Raises InvalidRequestError and AccessLimitError.
+        """
+        return await access.alter_user(
+            self._caller,
+            name,
+            password=password,
+            remove_password=remove_password,
+            administrator=administrator,
+            roles=roles,
+        )
+
+    async def delete_user(self, name: str) -> None:
+        """Delete a user with its password and tokens. ACLs that name it stay.
+
+        Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
+        """
+        request = access_pb.DeleteUserRequest(name=name)
+        await self._caller.change(
+            lambda c: c.access.DeleteUser, request, access_pb.DeleteUserResponse, repeatable=False
+        )
+
+    async def create_token(
+        self, user: str | None = None, *, lifetime_ms: int | None = None, description: str = ""
+    ) -> CreatedToken:
+        """Make a token, with which a program says that it is this user. None: the one that this client is.
+
+        The user is created if it does not exist. `lifetime_ms`: None is until the token is revoked. Raises
+        OutcomeUnknownError if the answer was lost: then there may be a token that nobody has.
+        """
+        request = access_pb.CreateTokenRequest(user=user or "", description=description)
+        if lifetime_ms is not None:
+            request.lifetime.FromMilliseconds(lifetime_ms)
+        answer = await self._caller.change(
+            lambda c: c.access.CreateToken, request, access_pb.CreateTokenResponse, repeatable=False
+        )
+        return CreatedToken(answer.token, answer.user, access.token_of(answer.created))
+
+    async def revoke_token(self, token_id: str, user: str | None = None) -> None:
+        """End what the holder of a token may do, also in streams that are open. `user`: as in `create_token`.
+
+        Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
+        """
+        request = access_pb.RevokeTokenRequest(user=user or "", token_id=token_id)
+        await self._caller.change(
+            lambda c: c.access.RevokeToken, request, access_pb.RevokeTokenResponse, repeatable=False
+        )
+
+    async def list_acls(self, matching: Acl | AclFilter | None = None) -> list[Acl]:
+        """Return the ACLs that fit, or all, sorted by resource."""
+        return await access.list_acls(self._caller, matching)
+
+    async def add_acls(self, acls: Iterable[Acl]) -> None:
+        """Add ACLs: all of them, or none. Those that exist already stay. Raises InvalidRequestError."""
+        request = access_pb.AddAclsRequest(acls=map(access.acl_message, acls))
+        await self._caller.change(lambda c: c.access.AddAcls, request, access_pb.AddAclsResponse, repeatable=True)
+
+    async def remove_acls(self, matching: Iterable[Acl | AclFilter], *, validate_only: bool = False) -> list[Acl]:
+        """Remove these ACLs and all that fit one of the filters. Return those that were there.
+
+        With `validate_only` they stay. Raises OutcomeUnknownError if the answer was lost.
+        """
+        request = access_pb.RemoveAclsRequest(filters=map(access.filter_message, matching), validate_only=validate_only)
+        answer = await self._caller.change(
+            lambda c: c.access.RemoveAcls, request, access_pb.RemoveAclsResponse, repeatable=False
+        )
+        return list(map(access.acl_of, answer.removed))
+
+    async def check_access(
+        self,
+        operation: Operation,
+        resource_type: ResourceType,
+        resource_name: str,
+        *,
+        user: str | None = None,
+        host: str | None = None,
+    ) -> AccessCheck:
+        """Say whether a user may do something, and which ACL decides that. None: the user that this client is.
+
+        `host`: the address of the user. None: without the ACLs that are for one address.
+        """
+        return await access.check_access(self._caller, operation, resource_type, resource_name, user=user, host=host)
+
+    # -- quotas, which each broker enforces for itself
+
+    async def list_quotas(self) -> list[Quota]:
+        """Return all limits, sorted by whose they are."""
+        return await quotas.list_quotas(self._caller)
+
+    async def set_quota(
+        self,
+        limits: Mapping[str, float],
+        *,
+        user: str | None = None,
+        client_id: str | None = None,
+        ip: str | None = None,
+        validate_only: bool = False,
+    ) -> None:
+        """Set limits, as {"producer_byte_rate": 1_000_000}. Others of the same user or client stay.
+
+        An empty name stands for everybody who has no limits of their own. Raises InvalidRequestError.
+        """
+        entity = quota_pb.QuotaEntity(user=user, client_id=client_id, ip=ip)
+        await quotas.alter_quota(
+            self._caller, quota_pb.QuotaChange(entity=entity, put=limits), validate_only=validate_only
+        )
+
+    async def remove_quota(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        user: str | None = None,
+        client_id: str | None = None,
+        ip: str | None = None,
+        validate_only: bool = False,
+    ) -> list[str]:
+        """Remove limits by name; None: all that there are. Return the names of those that there were."""
+        present: set[str] = set()
+        with self._caller.open_session().connections.cluster.unchanged():
+            listed = await self.list_quotas()
+        for quota in listed:
+            if (quota.user, quota.client_id, quota.ip) == (user, client_id, ip):
+                present.update(quota.limits)
+        asked = present if names is None else set(names)
+        if asked:
+            entity = quota_pb.QuotaEntity(user=user, client_id=client_id, ip=ip)
+            await quotas.alter_quota(
+                self._caller, quota_pb.QuotaChange(entity=entity, removed=sorted(asked)), validate_only=validate_only
+            )
+        return sorted(present & asked)

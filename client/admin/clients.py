@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from penstock.client.admin.descriptions import BrokerDescription
 from penstock.client.network.addressee import for_node
 from penstock.client.network.session import ClientSession
+from penstock.protocol.address import address_text
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import cluster_service_pb2 as pb
 
@@ -61,7 +62,7 @@ async def _of_one(session: ClientSession, broker: BrokerDescription, measure_ms:
             for_node(broker.node_id, lambda c: c.cluster.ListClients),
             pb.ListClientsRequest(measure_ms=measure_ms, page_size=PAGE_SIZE),
             pb.ListClientsResponse,
-            f"{broker.host}:{broker.port}",
+            address_text(broker.host, broker.port),
             measure_ms + timeout_ms,
         )
     except PenstockError as error:

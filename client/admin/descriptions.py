@@ -4,43 +4,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Self
 
+from penstock.client.admin.topic_config_fields import TopicConfig as TopicConfig
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import cluster_service_pb2
-
-
-@dataclass(frozen=True, slots=True)
-class TopicConfig:
-    """The settings of a topic, including defaults."""
-
-    min_insync_replicas: int
-    cleanup_policy: str
-    """ "delete", "compact" or "compact,delete"."""
-    retention_ms: int | None
-    """None: records are not deleted because of their age."""
-    retention_bytes: int
-    """0: unlimited."""
-    max_batch_bytes: int
-    timestamp_type: str
-    """ "create" or "append"."""
-    unclean_leader_election: bool
-    delete_retention_ms: int
-    """How long a compacted topic keeps a tombstone, at least."""
-    min_compaction_lag_ms: int
-    """Newer records are not compacted."""
-    max_compaction_lag_ms: int | None
-    """Older records are compacted at any dirty ratio. None: there is no such limit."""
-    min_dirty_ratio: float
-    """A log is compacted when this part of its bytes, from 0 to 1, is not compacted yet."""
-    timestamp_before_max_ms: int | None
-    """Batches whose first timestamp is older are refused. None: no limit. Has no effect with "append" timestamps."""
-    timestamp_after_max_ms: int
-    """Batches with a timestamp further in the future are refused. Has no effect with "append" timestamps."""
-    key_schema_validation: bool = False
-    """Keys must be written with a schema of the subject `<topic>-key`."""
-    value_schema_validation: bool = False
-    """Values must be written with a schema of the subject `<topic>-value`."""
-    restoring: str = ""
-    """The backup from which the topic is being restored. Producers cannot write to it until that is complete."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +61,8 @@ class BrokerDescription:
     """The node is about to stop, or to leave. It gets no leadership and no new partition; see `undrain_broker`."""
     commit: str | None = None
     """The first digits of the git commit that it was built from. None: that is not known."""
+    machine: str = ""
+    """Nodes of one machine fail together. Empty: it names none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from penstock.client.admin.descriptions import BrokerDescription, BrokerLogs, Cl
 from penstock.client.errors import InvalidRequestError, UnknownTopicError
 from penstock.client.network.addressee import for_node
 from penstock.client.network.session import ClientSession
+from penstock.protocol.address import address_text
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2 as pb
@@ -19,7 +20,7 @@ PAGE_TIMEOUT_MS = 5_000
 
 
 @dataclass(frozen=True, slots=True)
-class LogSelection:
+class ListLogsFilter:
     """The nodes to ask, and the logs to ask for."""
 
     brokers: tuple[BrokerDescription, ...]
@@ -57,7 +58,7 @@ def _ids(names: Mapping[bytes, str], topics: Iterable[str]) -> frozenset[bytes]:
     return frozenset(ids[name] for name in wanted)
 
 
-async def list_logs(session: ClientSession, selection: LogSelection, timeout_ms: int) -> list[BrokerLogs]:
+async def list_logs(session: ClientSession, selection: ListLogsFilter, timeout_ms: int) -> list[BrokerLogs]:
     """Ask all selected nodes at the same time. Return their logs by node."""
     if selection.topic_ids is not None and not selection.topic_ids:  # an empty list in the request would mean all
         return [BrokerLogs(broker.node_id, ()) for broker in selection.brokers]
@@ -66,7 +67,7 @@ async def list_logs(session: ClientSession, selection: LogSelection, timeout_ms:
 
 
 async def _of_one(
-    session: ClientSession, broker: BrokerDescription, selection: LogSelection, timeout_ms: int
+    session: ClientSession, broker: BrokerDescription, selection: ListLogsFilter, timeout_ms: int
 ) -> BrokerLogs:
     request = pb.ListLogsRequest(
         page_size=PAGE_SIZE, topic_ids=sorted(selection.topic_ids or ()), strays_only=selection.strays_only
@@ -78,7 +79,7 @@ async def _of_one(
                 for_node(broker.node_id, lambda c: c.cluster.ListLogs),
                 request,
                 pb.ListLogsResponse,
-                f"{broker.host}:{broker.port}",
+                address_text(broker.host, broker.port),
                 min(timeout_ms, PAGE_TIMEOUT_MS),
             )
         except PenstockError as error:
@@ -105,3 +106,7 @@ def _described(node_id: int, info: pb.LogInfo, names: Mapping[bytes, str]) -> Lo
         cleaned_offset=info.cleaned_offset,
         dirty_bytes=info.dirty_bytes,
     )
+
+
+# Former names, which programs may still import.
+LogSelection = ListLogsFilter

@@ -1,18 +1,17 @@
-"""The part of the admin client for limits of users, clients and addresses. Any broker answers."""
+"""Quotas of users, clients and addresses, for `Admin`. Any broker answers."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from penstock.client.admin.calls import PAGE_SIZE
-from penstock.client.admin.schemas import SchemaAdmin
+from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.v1 import quota_service_pb2 as pb
 from penstock.v1 import quota_service_pb2_grpc as services
 
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """Limits, and whose they are. An empty name stands for everybody who has no limits of their own."""
+    """The quotas of a user, a client or an address. An empty name stands for everybody who has none of their own."""
 
     user: str | None = None
     client_id: str | None = None
@@ -23,67 +22,28 @@ class Quota:
     """By name, as `producer_byte_rate`: docs/security.md."""
 
 
-class QuotaAdmin(SchemaAdmin):
-    """Sets, removes and lists limits. Each broker keeps them for itself."""
-
-    async def list_quotas(self) -> list[Quota]:
-        """Return all limits, sorted by whose they are."""
-        quotas: list[Quota] = []
-        request = pb.ListQuotasRequest(page_size=PAGE_SIZE, min_metadata_version=self._version)
-        while True:
-            answer = await self._read(
-                lambda c: services.QuotaServiceStub(c.channel).ListQuotas, request, pb.ListQuotasResponse
-            )
-            quotas += map(_quota, answer.quotas)
-            request.page_token = answer.next_page_token
-            if not request.page_token:
-                return quotas
-
-    async def set_quota(
-        self,
-        limits: Mapping[str, float],
-        *,
-        user: str | None = None,
-        client_id: str | None = None,
-        ip: str | None = None,
-        validate_only: bool = False,
-    ) -> None:
-        """Set limits, as {"producer_byte_rate": 1_000_000}. Others of the same user or client stay.
-
-        An empty name stands for everybody who has no limits of their own. Raises InvalidRequestError.
-        """
-        entity = pb.QuotaEntity(user=user, client_id=client_id, ip=ip)
-        await self._alter(pb.QuotaChange(entity=entity, put=limits), validate_only=validate_only)
-
-    async def remove_quota(
-        self,
-        names: Iterable[str] | None = None,
-        *,
-        user: str | None = None,
-        client_id: str | None = None,
-        ip: str | None = None,
-        validate_only: bool = False,
-    ) -> list[str]:
-        """Remove limits by name; None: all that there are. Return the names of those that there were."""
-        present: set[str] = set()
-        with self._open_session().connections.cluster.unchanged():
-            quotas = await self.list_quotas()
-        for quota in quotas:
-            if (quota.user, quota.client_id, quota.ip) == (user, client_id, ip):
-                present.update(quota.limits)
-        asked = present if names is None else set(names)
-        if asked:
-            entity = pb.QuotaEntity(user=user, client_id=client_id, ip=ip)
-            await self._alter(pb.QuotaChange(entity=entity, removed=sorted(asked)), validate_only=validate_only)
-        return sorted(present & asked)
-
-    async def _alter(self, change: pb.QuotaChange, *, validate_only: bool) -> None:
-        await self._change(
-            lambda c: services.QuotaServiceStub(c.channel).AlterQuotas,
-            pb.AlterQuotasRequest(changes=[change], validate_only=validate_only),
-            pb.AlterQuotasResponse,
-            repeatable=True,
+async def list_quotas(caller: AdminCaller) -> list[Quota]:
+    """See `Admin.list_quotas`."""
+    quotas: list[Quota] = []
+    request = pb.ListQuotasRequest(page_size=PAGE_SIZE, min_metadata_version=caller.version)
+    while True:
+        answer = await caller.read(
+            lambda c: services.QuotaServiceStub(c.channel).ListQuotas, request, pb.ListQuotasResponse
         )
+        quotas += map(_quota, answer.quotas)
+        request.page_token = answer.next_page_token
+        if not request.page_token:
+            return quotas
+
+
+async def alter_quota(caller: AdminCaller, change: pb.QuotaChange, *, validate_only: bool) -> None:
+    """Set and remove quotas of one user, client or address."""
+    await caller.change(
+        lambda c: services.QuotaServiceStub(c.channel).AlterQuotas,
+        pb.AlterQuotasRequest(changes=[change], validate_only=validate_only),
+        pb.AlterQuotasResponse,
+        repeatable=True,
+    )
 
 
 def _quota(found: pb.Quota) -> Quota:

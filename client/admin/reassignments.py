@@ -1,83 +1,118 @@
-"""The part of the admin client that moves partitions to other nodes, and leaderships back to preferred leaders."""
+"""Moves of partitions to other nodes, and of leaderships back to preferred leaders, for `Admin`."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 
+from penstock.client.admin.calls import AdminCaller
 from penstock.client.admin.descriptions import BrokerLogs, ClusterDescription, PartitionDescription, TopicDescription
-from penstock.client.admin.reassignment_descriptions import ChangedPartition, Reassignment
-from penstock.client.admin.schemas import SchemaAdmin
 from penstock.client.errors import error_of
 from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2, topic_service_pb2
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedPartition:
+    """The result of `Admin.reassign_partitions` or `Admin.elect_preferred_leaders` for a partition."""
+
+    topic: str
+    partition: int
+    error: PenstockError | None = None
+    """None: the reassignment has begun or was not needed, or the preferred leader leads."""
+
+
+@dataclass(frozen=True, slots=True)
+class DowntimeCheck:
+    """Whether a node, or a machine, may go offline for a while."""
+
+    node_id: int
+    """0 for a machine."""
+    objections: tuple[str, ...]
+    """Why it should not. Empty: it may."""
+    single_replicas: tuple[str, ...]
+    """Partitions with a single replica, which are unavailable meanwhile. They are no objection."""
+    machine_nodes: tuple[int, ...] = ()
+    """For a machine: the ids of its nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reassignment:
+    """A reassignment in progress."""
+
+    topic: str
+    partition: int
+    replicas: tuple[int, ...]
+    """The nodes that have the partition now, with those in `adding`."""
+    target: tuple[int, ...]
+    """The nodes that will have it. The first one is the preferred leader."""
+    adding: tuple[int, ...]
+    """The nodes that copy it, or that have done so."""
+    waiting_for: tuple[int, ...]
+    """The nodes of `target` that are not in sync yet. The reassignment is complete when there are none."""
+    copied_bytes: int | None
+    """Of all nodes in `waiting_for`. None, here and below: a node does not answer."""
+    total_bytes: int | None
+    """What they will have together, as large as the leader's log is now."""
+
 
 PARTITIONS_PER_CALL = 10_000
 """The limit of the servers."""
 
 
-class ReassignmentAdmin(SchemaAdmin):
-    """Moves partitions and leaderships."""
-
-    async def reassign_partitions(
-        self, replicas: Mapping[TopicPartition, Sequence[int] | None], *, validate_only: bool = False
-    ) -> list[ChangedPartition]:
-        """Give partitions to other nodes while they are used. Return a result for each when the moves have begun.
-
-        The first node is the preferred leader. The number of nodes becomes the replication factor. None turns a
-        reassignment in progress back. A partition always has at least as many copies as before, or as it will have. The
-        moves go on without this client; `list_reassignments` shows them. Raises UnknownTopicError, and
-        OutcomeUnknownError if the answer was lost; reading the partitions again shows what was done.
-        """
-        topic_ids = await self._topic_ids(partition.topic for partition in replicas)
-        found: list[ChangedPartition] = []
-        for part in _parts(list(replicas)):
-            request = topic_service_pb2.ReassignPartitionsRequest(
-                partitions=[
-                    topic_service_pb2.PartitionReassignment(
-                        topic_id=topic_ids[one.topic],
-                        partition=one.partition,
-                        replicas=replicas[one] or (),
-                        cancel=replicas[one] is None,
-                    )
-                    for one in part
-                ],
-                validate_only=validate_only,
-            )
-            answer = await self._change(
-                lambda c: c.topics.ReassignPartitions,
-                request,
-                topic_service_pb2.ReassignPartitionsResponse,
-                repeatable=validate_only or None not in replicas.values(),
-            )
-            found += [_changed(one, result) for one, result in zip(part, answer.results, strict=True)]
-        return found
-
-    async def elect_preferred_leaders(
-        self, partitions: Iterable[TopicPartition] | None = None
-    ) -> list[ChangedPartition]:
-        """Make the first replica of each partition its leader, if it is in sync. Return a result for each.
-
-        None means all partitions, and returns those that had another leader. The controller does the same by itself
-        some time after a node has returned. Raises UnknownTopicError.
-        """
-        if partitions is None:
-            return [_changed(TopicPartition(one.topic, one.partition), one) for one in await self._elect([])]
-        wanted = list(dict.fromkeys(partitions))
-        topic_ids = await self._topic_ids(partition.topic for partition in wanted)
-        found: list[ChangedPartition] = []
-        for part in _parts(wanted):
-            asked = [common_pb2.TopicPartition(topic_id=topic_ids[one.topic], partition=one.partition) for one in part]
-            found += [_changed(one, result) for one, result in zip(part, await self._elect(asked), strict=True)]
-        return found
-
-    async def _elect(
-        self, asked: Sequence[common_pb2.TopicPartition]
-    ) -> Sequence[topic_service_pb2.PreferredLeaderResult]:
-        answer = await self._change(
-            lambda c: c.topics.ElectPreferredLeaders,
-            topic_service_pb2.ElectPreferredLeadersRequest(partitions=asked),
-            topic_service_pb2.ElectPreferredLeadersResponse,
-            repeatable=True,
+async def reassign_partitions(
+    caller: AdminCaller, replicas: Mapping[TopicPartition, Sequence[int] | None], *, validate_only: bool
+) -> list[ChangedPartition]:
+    """See `Admin.reassign_partitions`."""
+    topic_ids = await caller.topic_ids(partition.topic for partition in replicas)
+    found: list[ChangedPartition] = []
+    for part in _parts(list(replicas)):
+        request = topic_service_pb2.ReassignPartitionsRequest(
+            partitions=[
+                topic_service_pb2.PartitionReassignment(
+                    topic_id=topic_ids[one.topic],
+                    partition=one.partition,
+                    replicas=replicas[one] or (),
+                    cancel=replicas[one] is None,
+                )
+                for one in part
+            ],
+            validate_only=validate_only,
         )
-        return answer.results
+        answer = await caller.change(
+            lambda c: c.topics.ReassignPartitions,
+            request,
+            topic_service_pb2.ReassignPartitionsResponse,
+            repeatable=validate_only or None not in replicas.values(),
+        )
+        found += [_changed(one, result) for one, result in zip(part, answer.results, strict=True)]
+    return found
+
+
+async def elect_preferred_leaders(
+    caller: AdminCaller, partitions: Iterable[TopicPartition] | None
+) -> list[ChangedPartition]:
+    """See `Admin.elect_preferred_leaders`."""
+    if partitions is None:
+        return [_changed(TopicPartition(one.topic, one.partition), one) for one in await _elect(caller, [])]
+    wanted = list(dict.fromkeys(partitions))
+    topic_ids = await caller.topic_ids(partition.topic for partition in wanted)
+    found: list[ChangedPartition] = []
+    for part in _parts(wanted):
+        asked = [common_pb2.TopicPartition(topic_id=topic_ids[one.topic], partition=one.partition) for one in part]
+        found += [_changed(one, result) for one, result in zip(part, await _elect(caller, asked), strict=True)]
+    return found
+
+
+async def _elect(
+    caller: AdminCaller, asked: Sequence[common_pb2.TopicPartition]
+) -> Sequence[topic_service_pb2.PreferredLeaderResult]:
+    answer = await caller.change(
+        lambda c: c.topics.ElectPreferredLeaders,
+        topic_service_pb2.ElectPreferredLeadersRequest(partitions=asked),
+        topic_service_pb2.ElectPreferredLeadersResponse,
+        repeatable=True,
+    )
+    return answer.results
 
 
 def _parts(partitions: Sequence[TopicPartition]) -> Iterator[Sequence[TopicPartition]]:

@@ -1,149 +1,36 @@
 """Converts topic settings between the form that users write and the API's messages. Pure.
 
-The names are the fields of descriptions.TopicConfig; Kafka's dotted names work too. Values may be text.
+The names are those of penstock.protocol.topic_settings; Kafka's dotted names work too. Values may be text.
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping
-from typing import Literal, TypeAlias, TypeVar
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, TypeAlias, TypeVar
 
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.errors import InvalidRequestError
 from penstock.protocol.limits import (
-    DEFAULT_DELETE_RETENTION_MS,
-    DEFAULT_MIN_DIRTY_RATIO,
-    DEFAULT_TIMESTAMP_AFTER_MAX_MS,
     MAX_DURATION_MS,
 )
 from penstock.protocol.reasons import Reason
-from penstock.v1 import common_pb2
+from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.v1 import topic_service_pb2 as pb
 
 ConfigValue: TypeAlias = str | int | float | bool | None
-DurationField: TypeAlias = Literal[
-    "retention_time",
-    "delete_retention_time",
-    "min_compaction_lag",
-    "max_compaction_lag",
-    "timestamp_before_max",
-    "timestamp_after_max",
-]
+DurationField: TypeAlias = str
+"""The name of a Duration in v1.TopicConfig."""
 T = TypeVar("T")
 
-_ALIASES = {
-    "min.insync.replicas": "min_insync_replicas",
-    "cleanup.policy": "cleanup_policy",
-    "retention.ms": "retention_ms",
-    "retention.bytes": "retention_bytes",
-    "max.message.bytes": "max_batch_bytes",
-    "max_message_bytes": "max_batch_bytes",
-    "message.timestamp.type": "timestamp_type",
-    "unclean.leader.election.enable": "unclean_leader_election",
-    "delete.retention.ms": "delete_retention_ms",
-    "min.compaction.lag.ms": "min_compaction_lag_ms",
-    "max.compaction.lag.ms": "max_compaction_lag_ms",
-    "min.cleanable.dirty.ratio": "min_dirty_ratio",
-    "min_cleanable_dirty_ratio": "min_dirty_ratio",
-    "message.timestamp.before.max.ms": "timestamp_before_max_ms",
-    "message.timestamp.after.max.ms": "timestamp_after_max_ms",
-    "confluent.key.schema.validation": "key_schema_validation",
-    "confluent.value.schema.validation": "value_schema_validation",
+_SETTINGS = {
+    name: one for one in TOPIC_SETTINGS for name in (one.name, one.field, one.kafka_name, *one.aliases) if name
 }
-_DURATIONS = {
-    "retention_ms": "retention_time",
-    "delete_retention_ms": "delete_retention_time",
-    "min_compaction_lag_ms": "min_compaction_lag",
-    "max_compaction_lag_ms": "max_compaction_lag",
-    "timestamp_before_max_ms": "timestamp_before_max",
-    "timestamp_after_max_ms": "timestamp_after_max",
-}
-"""Settings in ms, and their names in the API, where they are durations."""
-_ALIASES |= {api_name: name for name, api_name in _DURATIONS.items()}
+"""By each name that a user may write."""
 _NONE = frozenset({"none", "unlimited", "-1"})
-_MAY_BE_NONE = frozenset({"retention_ms", "max_compaction_lag_ms", "timestamp_before_max_ms"})
 _KAFKA_FOR_EVER = 2**63 - 1
 """Kafka's value for an unlimited time."""
-_POLICIES = {
-    "delete": common_pb2.CLEANUP_POLICY_DELETE,
-    "compact": common_pb2.CLEANUP_POLICY_COMPACT,
-    "compact,delete": common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE,
-}
-_STAMPS = {
-    "create": common_pb2.TIMESTAMP_TYPE_CREATE,
-    "createtime": common_pb2.TIMESTAMP_TYPE_CREATE,
-    "append": common_pb2.TIMESTAMP_TYPE_APPEND,
-    "logappendtime": common_pb2.TIMESTAMP_TYPE_APPEND,
-}
 _TRUTH = {"true": True, "1": True, "yes": True, "on": True, "false": False, "0": False, "no": False, "off": False}
-
-
-def _set_min_insync(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    config.min_insync_replicas = _integer(name, value, 1, 2**32 - 1)
-
-
-def _set_cleanup(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    in_order = ",".join(sorted(part.strip() for part in str(value).split(",")))
-    config.cleanup_policy = _choice(name, in_order, _POLICIES)
-
-
-def _set_duration(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    if str(value).strip() == str(_KAFKA_FOR_EVER):  # the setting cannot be unlimited: use the longest time
-        value = MAX_DURATION_MS
-    getattr(config, _DURATIONS[name]).FromMilliseconds(_integer(name, value, 0, MAX_DURATION_MS))
-
-
-def _set_retention_bytes(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    config.retention_bytes = 0 if str(value).strip() == "-1" else _integer(name, value, 0, 2**63 - 1)
-
-
-def _set_max_batch(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    config.max_batch_bytes = _integer(name, value, 1, 2**31 - 1)
-
-
-def _set_timestamp_type(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    config.timestamp_type = _choice(name, value, _STAMPS)
-
-
-def _set_truth(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    truth = _TRUTH.get(str(value).strip().lower())
-    if truth is None:
-        raise _invalid(name, value, "true or false")
-    setattr(config, name, truth)
-
-
-def _set_restoring(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    del name
-    config.restoring = str(value)
-
-
-def _set_dirty_ratio(config: pb.TopicConfig, name: str, value: ConfigValue) -> None:
-    try:
-        ratio = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else math.nan
-    except ValueError:
-        ratio = math.nan
-    if not 0 <= ratio <= 1:
-        raise _invalid(name, value, "a number from 0 to 1")
-    config.min_dirty_ratio = ratio
-
-
-_SETTERS: dict[str, Callable[[pb.TopicConfig, str, ConfigValue], None]] = {
-    "min_insync_replicas": _set_min_insync,
-    "cleanup_policy": _set_cleanup,
-    "retention_ms": _set_duration,
-    "retention_bytes": _set_retention_bytes,
-    "max_batch_bytes": _set_max_batch,
-    "timestamp_type": _set_timestamp_type,
-    "unclean_leader_election": _set_truth,
-    "delete_retention_ms": _set_duration,
-    "min_compaction_lag_ms": _set_duration,
-    "max_compaction_lag_ms": _set_duration,
-    "min_dirty_ratio": _set_dirty_ratio,
-    "timestamp_before_max_ms": _set_duration,
-    "timestamp_after_max_ms": _set_duration,
-    "key_schema_validation": _set_truth,
-    "value_schema_validation": _set_truth,
-    "restoring": _set_restoring,
-}
 
 
 def config_message(config: Mapping[str, ConfigValue] | None) -> pb.TopicConfig:
@@ -153,66 +40,87 @@ def config_message(config: Mapping[str, ConfigValue] | None) -> pb.TopicConfig:
     """
     message = pb.TopicConfig()
     for name, value in (config or {}).items():
-        known = _known(name)
-        if not _is_none(known, value):
-            _SETTERS[known](message, known, value)
+        setting = _known(name)
+        if setting.type is not SettingType.DURATION:
+            setattr(message, setting.field, _parsed(setting, value))
+        elif not _is_none(setting, value):
+            getattr(message, setting.field).FromMilliseconds(_parsed(setting, value))
     return message
 
 
-def names_of_none(config: Mapping[str, ConfigValue] | None) -> list[str]:
+@contextmanager
+def named_as(names: Iterable[str]) -> Iterator[None]:
+    """Let a refusal of settings call them by these names, which the caller has used."""
+    known = [(_SETTINGS[name], name) for name in names if name in _SETTINGS]
+    used = {own: name for setting, name in known for own in (setting.name, setting.field)}
+    try:
+        yield
+    except InvalidRequestError as error:
+        message = re.sub(r"'[^']*'|\w+", lambda word: used.get(word[0], word[0]), error.message)
+        if error.reason is not Reason.INVALID_CONFIG or message == error.message:
+            raise
+        raise InvalidRequestError(error.reason, message, error.metadata) from None
+
+
+def names_of_none(config: Mapping[str, ConfigValue] | None) -> list[DurationField]:
     """Return the API's names of the settings with the value none. It is their default, so a change must reset them."""
     named = [(_known(name), value) for name, value in (config or {}).items()]
-    return [_DURATIONS[name] for name, value in named if _is_none(name, value)]
+    return [setting.field for setting, value in named if _is_none(setting, value)]
 
 
-def _is_none(name: str, value: ConfigValue) -> bool:
+def _is_none(setting: TopicSetting, value: ConfigValue) -> bool:
     """Return whether the value means none, also in Kafka's notation."""
     text = str(value).strip().lower()
-    return name in _MAY_BE_NONE and (text in _NONE or text == str(_KAFKA_FOR_EVER))
+    return setting.default is None and (text in _NONE or text == str(_KAFKA_FOR_EVER))
 
 
 def reset_names(names: Iterable[str]) -> list[str]:
     """Return the API's names of settings that are reset to their defaults."""
-    known = [_known(name) for name in ([names] if isinstance(names, str) else names)]
-    return [_DURATIONS.get(name, name) for name in known]
+    return [_known(name).field for name in ([names] if isinstance(names, str) else names)]
 
 
 def config_of(message: pb.TopicConfig) -> TopicConfig:
     """Make a description of the settings. An older server leaves out some, and uses the defaults for them."""
-    ratio = message.min_dirty_ratio if message.HasField("min_dirty_ratio") else DEFAULT_MIN_DIRTY_RATIO
-    return TopicConfig(
-        min_insync_replicas=message.min_insync_replicas,
-        cleanup_policy=_name_of(message.cleanup_policy, _POLICIES),
-        retention_ms=_milliseconds(message, "retention_time", None),
-        retention_bytes=message.retention_bytes,
-        max_batch_bytes=message.max_batch_bytes,
-        timestamp_type=_name_of(message.timestamp_type, _STAMPS),
-        unclean_leader_election=message.unclean_leader_election,
-        delete_retention_ms=_milliseconds(message, "delete_retention_time", DEFAULT_DELETE_RETENTION_MS),
-        min_compaction_lag_ms=_milliseconds(message, "min_compaction_lag", 0),
-        max_compaction_lag_ms=_milliseconds(message, "max_compaction_lag", None),
-        min_dirty_ratio=ratio,
-        timestamp_before_max_ms=_milliseconds(message, "timestamp_before_max", None),
-        timestamp_after_max_ms=_milliseconds(message, "timestamp_after_max", DEFAULT_TIMESTAMP_AFTER_MAX_MS),
-        key_schema_validation=message.key_schema_validation,
-        value_schema_validation=message.value_schema_validation,
-        restoring=message.restoring,
-    )
+    present = {field.name: value for field, value in message.ListFields()}
+    return TopicConfig(**{one.name: _described(one, message, present.get(one.field)) for one in TOPIC_SETTINGS})
 
 
-def _milliseconds(message: pb.TopicConfig, field: DurationField, absent: T) -> int | T:
-    return getattr(message, field).ToMilliseconds() if message.HasField(field) else absent
+def _described(setting: TopicSetting, message: pb.TopicConfig, value: Any) -> Any:
+    """`value`: None if the message lacks the field."""
+    if setting.type is SettingType.DURATION:
+        return setting.default if value is None else value.ToMilliseconds()
+    if value is None:  # every server knows the settings of the first level
+        value = getattr(message, setting.field) if setting.feature_level == 1 else setting.default
+    return setting.choice_name(value) if setting.choices else value
 
 
-def _known(name: str) -> str:
-    known = _ALIASES.get(name, name)
-    if known not in _SETTERS:
-        raise InvalidRequestError(
-            Reason.INVALID_CONFIG,
-            f"setting {name!r} is unknown; the settings are {', '.join(_SETTERS)}",
-            {"name": name},
-        )
-    return known
+def _known(name: str) -> TopicSetting:
+    if name not in _SETTINGS:
+        text = f"setting {name!r} is unknown; the settings are {', '.join(one.name for one in TOPIC_SETTINGS)}"
+        raise InvalidRequestError(Reason.INVALID_CONFIG, text, {"name": name})
+    return _SETTINGS[name]
+
+
+def _parsed(setting: TopicSetting, value: ConfigValue) -> int | float | str:
+    """Check only the range of the type. The setting's own limits are left to the server, whose version decides them."""
+    name, text = setting.name, str(value).strip()
+    match setting.type:
+        case SettingType.DURATION:  # where it cannot be unlimited, Kafka's "for ever" is the longest time
+            return MAX_DURATION_MS if text == str(_KAFKA_FOR_EVER) else _integer(name, value, 0, MAX_DURATION_MS)
+        case SettingType.REPLICA_COUNT:
+            return _integer(name, value, setting.least, 2**32 - 1)
+        case SettingType.CHOICE:
+            return _choice(setting, value)
+        case SettingType.INTEGER:
+            return _integer(name, value, min(setting.least, 1), 2**31 - 1)
+        case SettingType.BYTE_LIMIT:
+            return 0 if text == "-1" else _integer(name, value, 0, 2**63 - 1)
+        case SettingType.TEXT:
+            return str(value)
+        case SettingType.RATIO:
+            return _ratio(name, value)
+        case SettingType.BOOLEAN:
+            return _word(name, value, _TRUTH, "true or false")
 
 
 def _invalid(name: str, value: ConfigValue, expected: str) -> InvalidRequestError:
@@ -229,12 +137,25 @@ def _integer(name: str, value: ConfigValue, low: int, high: int) -> int:
     return number
 
 
-def _choice(name: str, value: ConfigValue, choices: Mapping[str, T]) -> T:
-    chosen = choices.get(str(value).strip().lower())
+def _ratio(name: str, value: ConfigValue) -> float:
+    try:
+        ratio = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else math.nan
+    except ValueError:
+        ratio = math.nan
+    if not 0 <= ratio <= 1:
+        raise _invalid(name, value, "a number from 0 to 1")
+    return ratio
+
+
+def _choice(setting: TopicSetting, value: ConfigValue) -> int:
+    words = {word: one.number for one in setting.choices for word in (one.name, one.kafka_name.lower()) if word}
+    if any("," in word for word in words):  # a list, in any order
+        value = ",".join(sorted(part.strip() for part in str(value).split(",")))
+    return _word(setting.name, value, words, "one of " + ", ".join(words))
+
+
+def _word(name: str, value: ConfigValue, words: Mapping[str, T], expected: str) -> T:
+    chosen = words.get(str(value).strip().lower())
     if chosen is None:
-        raise _invalid(name, value, "one of " + ", ".join(choices))
+        raise _invalid(name, value, expected)
     return chosen
-
-
-def _name_of(value: int, names: Mapping[str, int]) -> str:
-    return next((name for name, known in names.items() if known == value), str(value))

@@ -1,11 +1,10 @@
-"""The part of the admin client for transactions. Any broker answers for any transactional id."""
+"""Transactions for `Admin`: their descriptions and requests. Any broker answers for any transactional id."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
-from penstock.client.admin.calls import PAGE_SIZE
-from penstock.client.admin.groups import GroupAdmin
+from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.errors import InvalidRequestError, error_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -84,60 +83,41 @@ class TransactionDescription:
     participants: tuple[TransactionParticipant, ...]
 
 
-class TransactionAdmin(GroupAdmin):
-    """Lists, describes and aborts transactions."""
+async def list_transactions(
+    caller: AdminCaller, states: Iterable[TransactionState] | None, *, min_duration_ms: int | None
+) -> TransactionList:
+    """See `Admin.list_transactions`."""
+    wanted = None if states is None else [_state(state) for state in states]
+    found: list[TransactionSummary] = []
+    errors: dict[str, PenstockError] = {}
+    request = pb.ListTransactionsRequest(page_size=PAGE_SIZE, states=wanted)
+    if min_duration_ms is not None:
+        request.min_duration.FromMilliseconds(min_duration_ms)
+    while wanted != []:  # an empty list in the request would mean all
+        answer = await caller.read(lambda c: c.transactions.ListTransactions, request, pb.ListTransactionsResponse)
+        found += map(_summary, answer.transactions)
+        errors |= {one.message: error_of(one) for one in answer.errors}
+        if not answer.next_page_token:
+            break
+        request.page_token = answer.next_page_token
+    return TransactionList(tuple(found), tuple(errors.values()))
 
-    async def list_transactions(
-        self, states: Iterable[TransactionState] | None = None, *, min_duration_ms: int | None = None
-    ) -> TransactionList:
-        """Return all transactional ids, or those in one of the `states`.
 
-        `min_duration_ms`: only transactions that have been open or ending for at least this long.
-        """
-        wanted = None if states is None else [_state(state) for state in states]
-        found: list[TransactionSummary] = []
-        errors: dict[str, PenstockError] = {}
-        request = pb.ListTransactionsRequest(page_size=PAGE_SIZE, states=wanted)
-        if min_duration_ms is not None:
-            request.min_duration.FromMilliseconds(min_duration_ms)
-        while wanted != []:  # an empty list in the request would mean all
-            answer = await self._read(lambda c: c.transactions.ListTransactions, request, pb.ListTransactionsResponse)
-            found += map(_summary, answer.transactions)
-            errors |= {one.message: error_of(one) for one in answer.errors}
-            if not answer.next_page_token:
-                break
-            request.page_token = answer.next_page_token
-        return TransactionList(tuple(found), tuple(errors.values()))
-
-    async def describe_transaction(self, transactional_id: str) -> TransactionDescription:
-        """Return a transactional id with the partitions and groups of its transaction."""
-        answer = await self._read(
-            lambda c: c.transactions.DescribeTransaction,
-            pb.DescribeTransactionRequest(transactional_id=transactional_id),
-            pb.DescribeTransactionResponse,
-        )
-        return TransactionDescription(
-            summary=_summary(answer.transaction),
-            instance_id=answer.instance_id,
-            started_ms=answer.started_ms or None,
-            updated_ms=answer.updated_ms,
-            cause=answer.cause,
-            participants=tuple(map(_participant, answer.participants)),
-        )
-
-    async def abort_transaction(self, transactional_id: str) -> bool:
-        """Abort the open transaction of a program, which is told so and may begin the next one.
-
-        Nothing happens if no transaction is open. Return whether all partitions and groups show the end already.
-        Raises OutcomeUnknownError if the answer was lost.
-        """
-        answer = await self._change(
-            lambda c: c.transactions.AbortTransaction,
-            pb.AbortTransactionRequest(transactional_id=transactional_id),
-            pb.AbortTransactionResponse,
-            repeatable=False,
-        )
-        return answer.visible
+async def describe_transaction(caller: AdminCaller, transactional_id: str) -> TransactionDescription:
+    """See `Admin.describe_transaction`."""
+    answer = await caller.read(
+        lambda c: c.transactions.DescribeTransaction,
+        pb.DescribeTransactionRequest(transactional_id=transactional_id),
+        pb.DescribeTransactionResponse,
+    )
+    return TransactionDescription(
+        summary=_summary(answer.transaction),
+        instance_id=answer.instance_id,
+        started_ms=answer.started_ms or None,
+        updated_ms=answer.updated_ms,
+        cause=answer.cause,
+        participants=tuple(map(_participant, answer.participants)),
+    )
 
 
 def _state(state: TransactionState) -> "pb.TransactionState.ValueType":

@@ -17,8 +17,7 @@ from penstock.client.errors import (
     is_retriable,
     is_unknown,
 )
-from penstock.client.network.find_places import find_places
-from penstock.client.network.list_offsets import Led, by_leader, refresh_leaders
+from penstock.client.network.list_offsets import PartitionWithLeaderEpoch, by_leader, find_places, refresh_leaders
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.places import FoundPlace, Place, named
@@ -84,7 +83,7 @@ async def trim(
         for topic in dict.fromkeys(partition.topic for partition in wanted):
             topic_ids[topic] = (await session.metadata.topic(topic, timeout_ms)).topic_id
         by_leader(session, wanted)  # raises if a partition does not exist, before any deletion
-        trimming = _Trimming(session, topic_ids, await offsets_of(session, wanted, timeout_ms))
+        trimming = _LogTrimProgress(session, topic_ids, await offsets_of(session, wanted, timeout_ms))
     backoff = Backoff(session.rng)
     while True:
         trimming.end_deleted()
@@ -99,7 +98,7 @@ async def trim(
             await refresh_leaders(session, deadline - session.clock.monotonic_ms())
 
 
-class _Trimming:
+class _LogTrimProgress:
     """The progress of one call: results and unfinished partitions."""
 
     def __init__(
@@ -141,7 +140,7 @@ class _Trimming:
         groups = by_leader(self._session, self.missing())
         await asyncio.gather(*(self._ask(address, group, left_ms) for address, group in groups.items()))
 
-    async def _ask(self, address: str, group: Sequence[Led], left_ms: int) -> None:
+    async def _ask(self, address: str, group: Sequence[PartitionWithLeaderEpoch], left_ms: int) -> None:
         timeout_ms = max(1, min(left_ms, ATTEMPT_TIMEOUT_MS))
         request = pb.TrimPartitionsRequest(
             partitions=[
@@ -169,7 +168,7 @@ class _Trimming:
             else:
                 self.done[led.partition] = TrimmedPartition(*led.partition, result.log_start_offset)
 
-    def _failed(self, led: Led, error: PenstockError) -> None:
+    def _failed(self, led: PartitionWithLeaderEpoch, error: PenstockError) -> None:
         """Note an error. It is a result, unless a retry may help. A retry is harmless after an unknown outcome too."""
         partition, catalog = led.partition, self._session.metadata.catalog
         catalog.learn_leader(led.topic_id, partition.partition, error.metadata)

@@ -1,31 +1,274 @@
-"""The cluster that is backed up or restored: what `Admin` does not offer to applications."""
+"""The calls to the cluster that is backed up or restored, which `Admin` does not offer to applications.
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal
+They read and restore its metadata, and the batches of its logs as they are stored.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from typing import Any, Literal
+
+import grpc
 
 from penstock.client.admin import Admin
+from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.log_reader import LogReader
-from penstock.client.backup.log_writer import LogWriter
-from penstock.client.network.list_offsets import list_offsets
+from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable, is_unknown
+from penstock.client.network.connection import BrokerConnection
+from penstock.client.network.failures import fault_of_stream
+from penstock.client.network.list_offsets import by_leader, list_offsets, refresh_leaders
+from penstock.client.network.retry import Backoff
+from penstock.client.network.session import ClientSession
 from penstock.client.records import Isolation, TopicPartition
+from penstock.internal.v1 import data_pb2
+from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.payload import check_payload
 from penstock.protocol.printable import command_line
-from penstock.v1 import access_service_pb2
+from penstock.protocol.reasons import Reason
+from penstock.v1 import access_service_pb2, common_pb2
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
+from penstock.v1 import consumer_service_pb2 as consume_pb
+
+# ---- Reading a log.
+
+CONSUME_METHOD = "/penstock.v1.ConsumerService/Consume"
+WINDOW_BYTES = 4 * 1024 * 1024
+"""What the leader may send ahead."""
+_CHANGED = {Reason.DIVERGED, Reason.OFFSET_BELOW_START, Reason.OFFSET_ABOVE_END}
+
+
+class LogChangedError(Exception):
+    """The log no longer continues what was read: retention, compaction or an unclean election has changed it."""
+
+
+class BackupLogReader:
+    """A reader of a log's batches as they are stored, which follows the partition to its new leader.
+
+    They are what readers of committed records get: markers and aborted batches have become empty ones.
+    """
+
+    def __init__(self, session: ClientSession, partition: TopicPartition, topic_id: bytes, timeout_ms: int) -> None:
+        """`timeout_ms`: how long to wait without any progress."""
+        self._session = session
+        self._partition = partition
+        self._topic_id = topic_id
+        self._timeout_ms = timeout_ms
+        self._progress_ms = 0.0
+
+    async def read(self, position: ResumePosition, end: int) -> AsyncGenerator[data_pb2.StoredBatch]:
+        """Yield the batches from a position to the one that reaches `end`, each after its check.
+
+        Only the first batch from a position without epoch may begin below its offset. Raises LogChangedError,
+        RequestTimeoutError and errors of the leaders.
+        """
+        clock, backoff = self._session.clock, Backoff(self._session.rng)
+        self._progress_ms = clock.monotonic_ms()
+        last: PenstockError | None = None
+        while position.offset < end:
+            try:
+                async with aclosing(self._read_from_leader(position, end)) as batches:
+                    async for batch in batches:
+                        if batch.base_offset != position.offset and position.leader_epoch is not None:
+                            raise LogChangedError
+                        yield batch
+                        position = ResumePosition(batch.last_offset + 1, batch.leader_epoch)
+                        self._progress_ms = clock.monotonic_ms()
+                        backoff.reset()
+            except PenstockError as error:
+                if not is_retriable(error):
+                    raise
+                last = error
+            if position.offset < end:
+                await self._wait(backoff, last)
+
+    async def _wait(self, backoff: Backoff, last: PenstockError | None) -> None:
+        clock = self._session.clock
+        left_ms = self._progress_ms + self._timeout_ms - clock.monotonic_ms()
+        if left_ms <= 0:
+            name = f"partition {self._partition.partition} of {self._partition.topic!r}"
+            text = f"{name} cannot be read; last error: {last or 'the connection broke'}"
+            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text)
+        await clock.sleep_ms(backoff.next_ms())
+        await refresh_leaders(self._session, left_ms)
+
+    async def _read_from_leader(self, position: ResumePosition, end: int) -> AsyncGenerator[data_pb2.StoredBatch]:
+        """Read until the end, or until the connection breaks."""
+        await self._session.metadata.topic(self._partition.topic, self._timeout_ms)
+        address = next(iter(by_leader(self._session, [self._partition])), None)
+        if address is None:
+            raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
+        call = _consume(await self._session.connections.ready(address))
+        try:
+            await call.write(self._start())
+            await call.write(
+                consume_pb.ConsumeRequest(assign=consume_pb.ConsumeAssign(positions=[self._place(position)]))
+            )
+            credit = WINDOW_BYTES
+            while position.offset < end:
+                if credit:
+                    asked = consume_pb.ConsumeCredit(records=1 << 40, bytes=credit)
+                    await call.write(consume_pb.ConsumeRequest(credit=asked))
+                response = await call.read()
+                if response is grpc.aio.EOF:
+                    return
+                credit = 0
+                for batch in self._batches(response):
+                    credit += len(batch.kafka_batch or batch.batch)
+                    if position.offset >= end:
+                        return
+                    yield batch
+                    position = ResumePosition(batch.last_offset + 1)
+        except grpc.aio.AioRpcError as failure:
+            fault = fault_of_stream(failure)
+            if fault is not None:
+                raise fault from None
+        except asyncio.InvalidStateError:  # a write to a call that has ended meanwhile
+            return
+        finally:
+            call.cancel()
+
+    @staticmethod
+    def _start() -> consume_pb.ConsumeRequest:
+        committed = common_pb2.ISOLATION_READ_COMMITTED
+        return consume_pb.ConsumeRequest(start=consume_pb.ConsumeStart(isolation=committed, takes_kafka_batches=True))
+
+    def _place(self, position: ResumePosition) -> consume_pb.ConsumePosition:
+        return consume_pb.ConsumePosition(
+            assignment_id=1,
+            topic_id=self._topic_id,
+            partition=self._partition.partition,
+            fetch_offset=position.offset,
+            last_fetched_epoch=position.leader_epoch,
+        )
+
+    def _batches(self, response: data_pb2.ConsumeResponse) -> list[data_pb2.StoredBatch]:
+        found: list[data_pb2.StoredBatch] = []
+        for consumed in response.partitions:
+            if consumed.HasField("error"):
+                error = error_of(consumed.error)
+                if error.reason in _CHANGED:
+                    raise LogChangedError
+                self._session.metadata.catalog.learn_leader(self._topic_id, self._partition.partition, error.metadata)
+                raise error
+            found += consumed.batches
+        for batch in found:
+            _check_batch(batch)
+        return found
+
+
+def _check_batch(batch: data_pb2.StoredBatch) -> None:
+    try:
+        check_payload(batch.kafka_batch or batch.batch)
+    except InvalidBatchError as error:
+        raise PenstockError(Reason.CORRUPT_BATCH, f"the batch at offset {batch.base_offset}: {error}") from error
+
+
+def _consume(connection: BrokerConnection) -> Any:
+    """Call Consume with messages that keep batches as bytes."""
+    method = connection.channel.stream_stream(
+        CONSUME_METHOD, consume_pb.ConsumeRequest.SerializeToString, data_pb2.ConsumeResponse.FromString
+    )
+    return method()
+
+
+# ---- Restoring a log.
+
+RESTORE_METHOD = "/penstock.v1.BackupService/RestoreBatches"
+ATTEMPT_TIMEOUT_MS = 30_000
+LATE_MS = 10_000
+"""For so long a leader may not have heard yet that the topic is being restored from this backup."""
+
+
+class RestoreLogWriter:
+    """A writer of a backup's batches to a partition that is being restored, which follows it to its new leader."""
+
+    def __init__(
+        self, session: ClientSession, partition: TopicPartition, target: tuple[bytes, str], timeout_ms: int
+    ) -> None:
+        """`target`: the topic's id, and the backup from which it is restored. `timeout_ms`: for one call of `write`."""
+        self._session = session
+        self._partition = partition
+        self._topic_id, self._backup = target
+        self._timeout_ms = timeout_ms
+
+    async def write(self, batches: Sequence[data_pb2.StoredBatch]) -> int:
+        """Append those of the batches that the log does not have yet. Return where it ends.
+
+        Raises RequestTimeoutError and errors of the leader.
+        """
+        clock, backoff = self._session.clock, Backoff(self._session.rng)
+        began = clock.monotonic_ms()
+        deadline = began + self._timeout_ms
+        while True:
+            try:
+                return await self._attempt(batches)
+            except PenstockError as error:
+                left = _left(batches, error)
+                is_late = error.reason is Reason.INVALID_ARGUMENT and clock.monotonic_ms() < began + LATE_MS
+                if left is None and not (is_retriable(error) or is_unknown(error) or is_late):
+                    raise
+                batches = batches if left is None else left
+                left_ms = deadline - clock.monotonic_ms()
+                if left_ms <= 0:
+                    name = f"partition {self._partition.partition} of {self._partition.topic!r}"
+                    text = f"{name} took no records for {self._timeout_ms} ms; last error: {error}"
+                    raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text) from error
+            await clock.sleep_ms(backoff.next_ms())
+            await refresh_leaders(self._session, max(1, left_ms))
+
+    async def _attempt(self, batches: Sequence[data_pb2.StoredBatch]) -> int:
+        session = self._session
+        await session.metadata.topic(self._partition.topic, self._timeout_ms)
+        address = next(iter(by_leader(session, [self._partition])), None)
+        if address is None:
+            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
+        request = data_pb2.RestoreBatchesRequest(
+            topic_id=self._topic_id, partition=self._partition.partition, backup=self._backup, batches=batches
+        )
+        try:
+            answer = await session.caller.once(
+                _restore, request, pb.RestoreBatchesResponse, address, ATTEMPT_TIMEOUT_MS, write=True
+            )
+        except PenstockError as error:
+            session.metadata.catalog.learn_leader(self._topic_id, self._partition.partition, error.metadata)
+            raise
+        return answer.log_end_offset
+
+
+def _left(batches: Sequence[data_pb2.StoredBatch], error: PenstockError) -> list[data_pb2.StoredBatch] | None:
+    """Return what is left if an earlier attempt had an effect. None: the error is about something else."""
+    if error.reason is not Reason.EXPECTED_OFFSET_MISMATCH:
+        return None
+    end = int(error.metadata["log_end_offset"])
+    left = [batch for batch in batches if batch.last_offset >= end]
+    return None if len(left) == len(batches) else left
+
+
+def _restore(connection: BrokerConnection) -> object:
+    """Call RestoreBatches with messages that keep batches as bytes."""
+    return connection.channel.unary_unary(
+        RESTORE_METHOD, data_pb2.RestoreBatchesRequest.SerializeToString, pb.RestoreBatchesResponse.FromString
+    )
+
+
+# ---- Metadata and offsets.
 
 ENTRIES = 200
 """Of metadata in one request."""
 ENTRIES_BYTES = 4 * 1024 * 1024
 
 
-class Cluster(Admin):
-    """See the module. Raises the errors of `Admin`."""
+class BackupAdmin(Admin):
+    """The admin calls that backups and restores need beyond those of `Admin`. Raises the errors of `Admin`."""
 
     async def check_administrator(self) -> None:
         """Raise BackupError unless the user may see everything. A backup of a part would look like a whole one."""
         request = access_service_pb2.GetIdentityRequest()
-        identity = await self._read(lambda c: c.access.GetIdentity, request, access_service_pb2.GetIdentityResponse)
+        identity = await self._caller.read(
+            lambda c: c.access.GetIdentity, request, access_service_pb2.GetIdentityResponse
+        )
         if identity.access_control and not identity.administrator:
             text = f"user {identity.user!r} is no administrator, and might not see everything"
             command = command_line("penstock user alter", identity.user, options="--administrator")
@@ -33,13 +276,13 @@ class Cluster(Admin):
 
     def now_ms(self) -> int:
         """Return the time, in ms since the Unix epoch."""
-        return self._open_session().clock.wall_ms()
+        return self._caller.open_session().clock.wall_ms()
 
     async def read_metadata(self) -> Sequence[bytes]:
         """Return users, ACLs, limits and schemas as entries for `restore_metadata`."""
-        answer = await self._read(
+        answer = await self._caller.read(
             lambda c: services.BackupServiceStub(c.channel).ReadMetadata,
-            pb.ReadMetadataRequest(min_metadata_version=self._version),
+            pb.ReadMetadataRequest(min_metadata_version=self._caller.version),
             pb.ReadMetadataResponse,
         )
         return answer.entries
@@ -48,7 +291,7 @@ class Cluster(Admin):
         """Add what the cluster does not have. Return what it has, and otherwise."""
         kept: list[str] = []
         for portion in _portions(entries):
-            answer = await self._change(
+            answer = await self._caller.change(
                 lambda c: services.BackupServiceStub(c.channel).RestoreMetadata,
                 pb.RestoreMetadataRequest(entries=portion, validate_only=validate_only),
                 pb.RestoreMetadataResponse,
@@ -61,21 +304,21 @@ class Cluster(Admin):
         self, partitions: Mapping[str, int], position: Literal["earliest", "latest"], isolation: Isolation
     ) -> dict[TopicPartition, int]:
         """Return offsets of all partitions at about the same time. `partitions`: how many each topic has."""
-        session = self._open_session()
+        session = self._caller.open_session()
         session.metadata.want(partitions)
         wanted = {
             TopicPartition(topic, index): position for topic, count in partitions.items() for index in range(count)
         }
-        found = await list_offsets(session, wanted, isolation, self._timeout_ms)
+        found = await list_offsets(session, wanted, isolation, self._caller.timeout_ms)
         return {partition: one.offset for partition, one in found.items()}
 
-    def reader(self, partition: TopicPartition, topic_id: bytes) -> LogReader:
+    def reader(self, partition: TopicPartition, topic_id: bytes) -> BackupLogReader:
         """Return a reader of a partition's log."""
-        return LogReader(self._open_session(), partition, topic_id, self._timeout_ms)
+        return BackupLogReader(self._caller.open_session(), partition, topic_id, self._caller.timeout_ms)
 
-    def writer(self, partition: TopicPartition, topic_id: bytes, backup: str) -> LogWriter:
+    def writer(self, partition: TopicPartition, topic_id: bytes, backup: str) -> RestoreLogWriter:
         """Return a writer for the log of a partition that is being restored."""
-        return LogWriter(self._open_session(), partition, (topic_id, backup), self._timeout_ms)
+        return RestoreLogWriter(self._caller.open_session(), partition, (topic_id, backup), self._caller.timeout_ms)
 
 
 def _portions(entries: Iterable[bytes]) -> Iterable[list[bytes]]:
@@ -87,3 +330,7 @@ def _portions(entries: Iterable[bytes]) -> Iterable[list[bytes]]:
         portion.append(entry)
     if portion:
         yield portion
+
+
+# Former names, which programs may still import.
+Cluster = BackupAdmin

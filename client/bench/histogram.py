@@ -9,7 +9,7 @@ _EXACT = 256
 _STEP_BITS = 7
 
 
-class Histogram:
+class LatencyHistogram:
     """Counts of durations in microseconds."""
 
     def __init__(self, rows: Iterable[tuple[int, int]] = ()) -> None:
@@ -29,7 +29,7 @@ class Histogram:
         self.counts[key] = self.counts.get(key, 0) + count
         self.count += count
 
-    def merge(self, other: "Histogram") -> None:
+    def merge(self, other: "LatencyHistogram") -> None:
         """Add the counts of another histogram."""
         for key, count in other.counts.items():
             self.counts[key] = self.counts.get(key, 0) + count
@@ -62,7 +62,7 @@ class Histogram:
         return [(1 << power, counts.get(power, 0)) for power in range(min(counts), max(counts) + 1)] if counts else []
 
     def to_json(self) -> list[tuple[int, int]]:
-        """Return rows (upper bound in us, count), ascending. `Histogram(rows)` restores the histogram."""
+        """Return rows (upper bound in us, count), ascending. `LatencyHistogram(rows)` restores the histogram."""
         return [(min(_upper(key), self.max_us), self.counts[key]) for key in sorted(self.counts)]
 
 
@@ -72,3 +72,7 @@ def _upper(key: int) -> int:
         return key
     shift = (key >> _STEP_BITS) - 1
     return (((key & ((1 << _STEP_BITS) - 1)) + (1 << _STEP_BITS) + 1) << shift) - 1
+
+
+# Former names, which programs may still import.
+Histogram = LatencyHistogram

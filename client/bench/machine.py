@@ -1,26 +1,23 @@
 """Clock, resource use of this process, and garbage collection during a benchmark."""
 
 import gc
-import os
-import resource
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Self
+
+from penstock import _system
 
 GC_THRESHOLD = 50_000
 """Number of new objects between garbage collections. A producer creates many objects that live only briefly."""
-_STATM = Path("/proc/self/statm")
 
 now_ns = time.monotonic_ns
 """The same clock in all processes of the machine."""
 
 
 @dataclass(frozen=True, slots=True)
-class ProcessUsage:
+class ClientResourceUsage:
     """Resource use of a process."""
 
     cpu_s: float
@@ -31,19 +28,11 @@ class ProcessUsage:
     @classmethod
     def now(cls) -> Self:
         """Return the use of this process so far."""
-        return cls(time.process_time(), _resident_bytes())
+        return cls(time.process_time(), _system.resident_bytes())
 
-    def since(self, before: "ProcessUsage") -> "ProcessUsage":
+    def since(self, before: "ClientResourceUsage") -> "ClientResourceUsage":
         """Return the use since an earlier measurement."""
-        return ProcessUsage(self.cpu_s - before.cpu_s, self.resident_bytes)
-
-
-def _resident_bytes() -> int:
-    try:
-        return int(_STATM.read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
-    except OSError:  # not Linux
-        most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return most if sys.platform == "darwin" else most * 1024
+        return ClientResourceUsage(self.cpu_s - before.cpu_s, self.resident_bytes)
 
 
 @contextmanager
@@ -55,3 +44,7 @@ def patient_gc() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*before)
+
+
+# Former names, which programs may still import.
+ProcessUsage = ClientResourceUsage

@@ -1,23 +1,95 @@
-"""The results of a benchmark, as figures and as a JSON document. Pure."""
+"""The results of a benchmark: the counters of each phase, and the report as figures and as a JSON document. Pure."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal, TypeAlias
 
 from penstock.client.admin.descriptions import BrokerUsage
-from penstock.client.bench.histogram import Histogram
-from penstock.client.bench.machine import ProcessUsage
-from penstock.client.bench.plan import Plan
-from penstock.client.bench.tally import Tally
-from penstock.protocol.reasons import Reason
+from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.machine import ClientResourceUsage
+from penstock.client.bench.workload import BenchmarkPlan
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Outcome, Reason
+
+
+@dataclass(slots=True)
+class BenchmarkCounters:
+    """The outcomes of the records in a phase, of one producer or consumer, or of several together.
+
+    Times are nanoseconds of the monotonic clock.
+    """
+
+    sent: int = 0
+    """Records handed to the producer; 0 for a reader."""
+    done: int = 0
+    """Records acknowledged, or read."""
+    bytes: int = 0
+    """Size of the values of these records. With form "batches": size of the batches as received, maybe compressed."""
+    failures: Counter[str] = field(default_factory=Counter)
+    """Failed records by reason, without those whose outcome is unknown."""
+    unknown: int = 0
+    """Records whose outcome is unknown."""
+    first_ns: int = 0
+    """Start of the phase; 0: it has not started."""
+    last_ns: int = 0
+    """Time of the last record in `done`; if there is none, the end of the phase."""
+    latency: LatencyHistogram = field(default_factory=LatencyHistogram)
+
+    @property
+    def failed(self) -> int:
+        """Records that were definitely not appended."""
+        return self.failures.total()
+
+    @property
+    def seconds(self) -> float:
+        """Time from the start to the last record."""
+        return max(0, self.last_ns - self.first_ns) / 1e9
+
+    @property
+    def missing(self) -> int:
+        """Records without an outcome so far."""
+        return max(0, self.sent - self.done - self.failed - self.unknown)
+
+    def fail(self, error: PenstockError, count: int) -> None:
+        """Count records that were not acknowledged."""
+        if error.outcome is Outcome.UNKNOWN:
+            self.unknown += count
+        elif count:
+            self.failures[error.reason.name] += count
+
+    def add_tally(self, other: "BenchmarkCounters") -> None:
+        """Add the counts of another tally."""
+        self.sent += other.sent
+        self.done += other.done
+        self.bytes += other.bytes
+        self.failures += other.failures
+        self.unknown += other.unknown
+        begun = [tally.first_ns for tally in (self, other) if tally.first_ns]
+        self.first_ns = min(begun, default=0)
+        self.last_ns = max(self.last_ns, other.last_ns)
+        self.latency.merge(other.latency)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the tally as a JSON object."""
+        plain = ("sent", "done", "bytes", "unknown", "first_ns", "last_ns")
+        document: dict[str, Any] = {name: getattr(self, name) for name in plain}
+        return document | {"failures": dict(self.failures), "latency": self.latency.to_json()}
+
+    @classmethod
+    def from_json(cls, content: dict[str, Any]) -> "BenchmarkCounters":
+        """Create a tally from the output of `to_json`."""
+        made = {"failures": Counter(content["failures"]), "latency": LatencyHistogram(content["latency"])}
+        return cls(**{**content, **made})
+
 
 Verb: TypeAlias = Literal["produce", "consume", "e2e"]
-NOTHING_USED = ProcessUsage(0.0, 0)
+NOTHING_USED = ClientResourceUsage(0.0, 0)
 PERCENTILES = {"p50": 50.0, "p99": 99.0, "p99_9": 99.9}
 
 
 @dataclass(frozen=True, slots=True)
-class NodeUse:
+class NodeResourceUsage:
     """Resource use of a node in the measured time. None: unknown, and `note` says why."""
 
     node_id: int
@@ -30,32 +102,32 @@ class NodeUse:
 
 
 @dataclass(frozen=True, slots=True)
-class Latency:
+class LatencyMeasurement:
     """Time between two events of a record."""
 
     start: str
     """ "due" or "sent"."""
     end: str
     """ "acknowledged", "written" (with acks none) or "consumed"."""
-    histogram: Histogram
+    histogram: LatencyHistogram
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class BenchmarkReport:
     """Results of one run."""
 
     verb: Verb
-    plan: Plan
+    plan: BenchmarkPlan
     replication: int
     is_fresh: bool
     """The topic was created for the run."""
-    tally: Tally
+    tally: BenchmarkCounters
     form: str = ""
     """What the consumer has processed: "records" or "batches"."""
-    latencies: Sequence[Latency] = ()
+    latencies: Sequence[LatencyMeasurement] = ()
     """The last one is the main result of the verb."""
-    nodes: Sequence[NodeUse] = ()
-    client: ProcessUsage = NOTHING_USED
+    nodes: Sequence[NodeResourceUsage] = ()
+    client: ClientResourceUsage = NOTHING_USED
     """Resource use of all client processes."""
     watched_s: float = 0.0
     """Time in which the resource use was measured. It lasts until the last answer, maybe long after the last record."""
@@ -76,7 +148,7 @@ class Report:
 
     @property
     def bytes_per_s(self) -> float:
-        """Bytes per second; see Tally.bytes."""
+        """Bytes per second; see BenchmarkCounters.bytes."""
         return _per(self.tally.bytes, self.tally.seconds)
 
     @property
@@ -85,25 +157,25 @@ class Report:
         return _per(self.client.cpu_s, self.watched_s)
 
 
-def node_uses(before: Sequence[BrokerUsage], after: Sequence[BrokerUsage], seconds: float) -> list[NodeUse]:
+def node_uses(before: Sequence[BrokerUsage], after: Sequence[BrokerUsage], seconds: float) -> list[NodeResourceUsage]:
     """Return the resource use of each node between two measurements, which are `seconds` apart."""
     first = {used.node_id: used for used in before}
     return [_node_use(first.get(used.node_id), used, seconds) for used in after]
 
 
-def _node_use(before: BrokerUsage | None, after: BrokerUsage, seconds: float) -> NodeUse:
+def _node_use(before: BrokerUsage | None, after: BrokerUsage, seconds: float) -> NodeResourceUsage:
     if after.error is not None or after.cpu_time_ms is None or after.uptime_ms is None:
         old = after.error is not None and after.error.reason is Reason.UNSUPPORTED
-        return NodeUse(after.node_id, None, None, None, "unknown: an older version" if old else "unreachable")
+        return NodeResourceUsage(after.node_id, None, None, None, "unknown: an older version" if old else "unreachable")
     if before is None or before.cpu_time_ms is None or before.uptime_ms is None:
-        return NodeUse(after.node_id, None, None, after.resident_bytes, "was unreachable at the start")
+        return NodeResourceUsage(after.node_id, None, None, after.resident_bytes, "was unreachable at the start")
     if after.uptime_ms < before.uptime_ms:
-        return NodeUse(after.node_id, None, None, after.resident_bytes, "was restarted")
+        return NodeResourceUsage(after.node_id, None, None, after.resident_bytes, "was restarted")
     cpu_s = (after.cpu_time_ms - before.cpu_time_ms) / 1000
-    return NodeUse(after.node_id, cpu_s, _per(cpu_s, seconds), after.resident_bytes)
+    return NodeResourceUsage(after.node_id, cpu_s, _per(cpu_s, seconds), after.resident_bytes)
 
 
-def latency_document(latency: Latency) -> dict[str, Any]:
+def latency_document(latency: LatencyMeasurement) -> dict[str, Any]:
     """Return a latency as a JSON object. The histogram has rows with an upper bound in us and a count."""
     histogram = latency.histogram
     figures: dict[str, Any] = {"from": latency.start, "to": latency.end, "samples": histogram.count}
@@ -113,7 +185,7 @@ def latency_document(latency: Latency) -> dict[str, Any]:
     return figures | {"histogram_us": histogram.to_json()}
 
 
-def document(report: Report) -> dict[str, Any]:
+def document(report: BenchmarkReport) -> dict[str, Any]:
     """Return a report as a JSON object."""
     tally, client = report.tally, report.client
     nodes = [{**asdict(use), "cpus": _rounded(use.cpus)} for use in report.nodes]
@@ -143,7 +215,7 @@ def document(report: Report) -> dict[str, Any]:
     }
 
 
-def options_document(report: Report) -> dict[str, Any]:
+def options_document(report: BenchmarkReport) -> dict[str, Any]:
     """Return the options of the run, with defaults filled in."""
     plan, options = report.plan, dict(report.plan.options)
     asked: dict[str, Any] = {
@@ -169,3 +241,9 @@ def _per(amount: float, seconds: float) -> float:
 
 def _rounded(number: float | None) -> float | None:
     return None if number is None else round(number, 3)
+
+
+# Former names, which programs may still import.
+Latency = LatencyMeasurement
+NodeUse = NodeResourceUsage
+Report = BenchmarkReport

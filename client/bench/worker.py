@@ -1,7 +1,7 @@
 """Runs a producer of a benchmark in a separate process: `python -m penstock.client.bench.worker`.
 
 Standard input: one line of JSON (`servers`, `plan`). Then "go" starts the measured phase; "stop", or the end of the
-input, ends it early. Standard output: lines of JSON, each with one of `progress` (a Tally, each second), `warmed` (the
+input, ends it early. Standard output: lines of JSON, each with one of `progress` (a tally, each second), `warmed` (the
 tally of the warm-up), `done` (the tally of the measured phase, with `usage`) or `error`. Ignores Ctrl-C: the parent
 process handles it.
 """
@@ -15,9 +15,9 @@ from dataclasses import asdict
 from typing import Any
 
 from penstock.client import PenstockError
-from penstock.client.bench.machine import ProcessUsage, patient_gc
-from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.send import Sender
+from penstock.client.bench.machine import ClientResourceUsage, patient_gc
+from penstock.client.bench.producers import LoadGenerator
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 
 PROGRESS_S = 1.0
 
@@ -34,32 +34,32 @@ async def _listen(commands: asyncio.StreamReader, go: asyncio.Event, stop: async
     go.set()
 
 
-async def _report(sender: Sender) -> None:
+async def _report(generator: LoadGenerator) -> None:
     while True:
         await asyncio.sleep(PROGRESS_S)
-        _tell(progress=sender.tally.to_json())
+        _tell(progress=generator.tally.to_json())
 
 
-async def _work(sender: Sender, plan: Plan, go: asyncio.Event) -> None:
-    warmed = await sender.run(Phase(seconds=plan.warmup_s)) if plan.warmup_s else sender.tally
+async def _work(generator: LoadGenerator, plan: BenchmarkPlan, go: asyncio.Event) -> None:
+    warmed = await generator.run(BenchmarkPhase(seconds=plan.warmup_s)) if plan.warmup_s else generator.tally
     _tell(warmed=warmed.to_json())
     await go.wait()
-    before = ProcessUsage.now()
-    tally = await sender.run(plan.phase)
-    _tell(done=tally.to_json(), usage=asdict(ProcessUsage.now().since(before)))
+    before = ClientResourceUsage.now()
+    tally = await generator.run(plan.phase)
+    _tell(done=tally.to_json(), usage=asdict(ClientResourceUsage.now().since(before)))
 
 
 async def _serve() -> int:
     loop, commands = asyncio.get_running_loop(), asyncio.StreamReader(limit=1 << 20)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(commands), sys.stdin)
     job = json.loads(await commands.readline())
-    plan = Plan.from_json(job["plan"])
+    plan = BenchmarkPlan.from_json(job["plan"])
     go, stop = asyncio.Event(), asyncio.Event()
     tasks = [asyncio.create_task(_listen(commands, go, stop))]
     try:
-        async with Sender(job["servers"], plan, stop) as sender:
-            tasks.append(asyncio.create_task(_report(sender)))
-            await _work(sender, plan, go)
+        async with LoadGenerator(job["servers"], plan, stop) as generator:
+            tasks.append(asyncio.create_task(_report(generator)))
+            await _work(generator, plan, go)
     except PenstockError as error:
         _tell(error={"reason": error.reason.name, "message": error.message, "metadata": dict(error.metadata)})
         return 1

@@ -1,11 +1,21 @@
-"""The blocking admin client."""
+"""The blocking admin client, generated from the asyncio one by `make blocking`: do not edit."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal, Self
+from typing import Any, Literal, Self
 
 import grpc
 
 from penstock.client.admin import admin as _admin
+from penstock.client.admin.access import (
+    AccessCheck,
+    Acl,
+    AclFilter,
+    CreatedToken,
+    Identity,
+    Operation,
+    ResourceType,
+    UserDescription,
+)
 from penstock.client.admin.clients import BrokerClients
 from penstock.client.admin.descriptions import (
     BrokerDescription,
@@ -17,15 +27,38 @@ from penstock.client.admin.descriptions import (
     TopicDescription,
     TrimmedPartition,
 )
+from penstock.client.admin.groups import (
+    AlteredOffset,
+    GroupDescription,
+    GroupEvent,
+    GroupLag,
+    GroupState,
+    GroupSummary,
+    OffsetReset,
+    ResetPoint,
+)
+from penstock.client.admin.move_plans import MovePlan
+from penstock.client.admin.quotas import Quota
+from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
+from penstock.client.admin.schemas import Compatibility, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
 from penstock.client.admin.topic_config import ConfigValue
+from penstock.client.admin.transactions import TransactionDescription, TransactionList, TransactionState
 from penstock.client.admin.trimming import TrimPoint
-from penstock.client.blocking.quotas import QuotaAdmin
-from penstock.client.blocking.reassignments import ReassignmentAdmin
-from penstock.client.records import BeforeEnd, Isolation, PartitionOffset, Timestamp
+from penstock.client.blocking.base import BlockingClient
+from penstock.client.records import (
+    BeforeEnd,
+    CommitPoint,
+    CommittedOffset,
+    Isolation,
+    PartitionOffset,
+    Timestamp,
+    TopicPartition,
+)
+from penstock.client.schemas.codec import Format
 
 
-class Admin(QuotaAdmin, ReassignmentAdmin):
-    """For topics, groups, transactions, schemas, limits, brokers and the cluster. See penstock.client.Admin."""
+class Admin(BlockingClient):
+    """The blocking admin client. Use it in `with`. Threads may share it. See penstock.client.Admin."""
 
     def __init__(
         self,
@@ -70,7 +103,11 @@ class Admin(QuotaAdmin, ReassignmentAdmin):
         *,
         validate_only: bool = False,
     ) -> TopicDescription:
-        """See penstock.client.Admin.create_topic."""
+        """Create a topic. The default `partitions` and `replication_factor` are the cluster's.
+
+        `assignments` names the nodes of each partition's replicas instead. The call has a request id, so it is retried
+        after a lost answer. Raises TopicExistsError and InvalidRequestError.
+        """
         return self._run(
             self._inner.create_topic(
                 name, partitions, replication_factor, config, assignments, validate_only=validate_only
@@ -78,15 +115,15 @@ class Admin(QuotaAdmin, ReassignmentAdmin):
         )
 
     def delete_topic(self, name: str, *, validate_only: bool = False) -> None:
-        """See penstock.client.Admin.delete_topic."""
+        """Delete a topic and its records. Raises UnknownTopicError, and OutcomeUnknownError if the answer was lost."""
         self._run(self._inner.delete_topic(name, validate_only=validate_only))
 
     def list_topics(self, *, include_internal: bool = False) -> list[TopicDescription]:
-        """See penstock.client.Admin.list_topics."""
+        """Return all topics, sorted by name."""
         return self._run(self._inner.list_topics(include_internal=include_internal))
 
     def describe_topic(self, name: str) -> TopicDescription:
-        """See penstock.client.Admin.describe_topic."""
+        """Return one topic. Raises UnknownTopicError."""
         return self._run(self._inner.describe_topic(name))
 
     def alter_topic(
@@ -97,60 +134,12 @@ class Admin(QuotaAdmin, ReassignmentAdmin):
         reset: Iterable[str] = (),
         validate_only: bool = False,
     ) -> TopicDescription:
-        """See penstock.client.Admin.alter_topic."""
+        """Change the settings in `config`, and set those named in `reset` to their defaults. Keep the others."""
         return self._run(self._inner.alter_topic(name, config, reset=reset, validate_only=validate_only))
 
     def add_partitions(self, name: str, partitions: int, *, validate_only: bool = False) -> TopicDescription:
-        """See penstock.client.Admin.add_partitions."""
+        """Increase the number of partitions to `partitions`. This changes the partitions of keys."""
         return self._run(self._inner.add_partitions(name, partitions, validate_only=validate_only))
-
-    def describe_cluster(self) -> ClusterDescription:
-        """See penstock.client.Admin.describe_cluster."""
-        return self._run(self._inner.describe_cluster())
-
-    def cluster_id(self) -> str:
-        """See penstock.client.Admin.cluster_id."""
-        return self._run(self._inner.cluster_id())
-
-    def list_brokers(self) -> list[BrokerDescription]:
-        """See penstock.client.Admin.list_brokers."""
-        return self._run(self._inner.list_brokers())
-
-    def health(self) -> HealthReport:
-        """See penstock.client.Admin.health."""
-        return self._run(self._inner.health())
-
-    def broker_usage(self) -> list[BrokerUsage]:
-        """See penstock.client.Admin.broker_usage."""
-        return self._run(self._inner.broker_usage())
-
-    def list_clients(self, *, measure_ms: int = 1_000) -> list[BrokerClients]:
-        """See penstock.client.Admin.list_clients."""
-        return self._run(self._inner.list_clients(measure_ms=measure_ms))
-
-    def trim_topic(
-        self, topic: str, before: TrimPoint | Mapping[int, TrimPoint], *, partitions: Iterable[int] | None = None
-    ) -> list[TrimmedPartition]:
-        """See penstock.client.Admin.trim_topic."""
-        return self._run(self._inner.trim_topic(topic, before, partitions=partitions))
-
-    def list_logs(
-        self,
-        node_ids: Iterable[int] | None = None,
-        *,
-        topics: Iterable[str] | None = None,
-        strays_only: bool = False,
-    ) -> list[BrokerLogs]:
-        """See penstock.client.Admin.list_logs."""
-        return self._run(self._inner.list_logs(node_ids, topics=topics, strays_only=strays_only))
-
-    def compact_store(self, node_id: int, *, validate_only: bool = False) -> StoreRoom:
-        """See penstock.client.Admin.compact_store."""
-        return self._run(self._inner.compact_store(node_id, validate_only=validate_only))
-
-    def store_room(self, node_id: int) -> StoreRoom:
-        """See penstock.client.Admin.store_room."""
-        return self._run(self._inner.store_room(node_id))
 
     def list_offsets(
         self,
@@ -160,5 +149,435 @@ class Admin(QuotaAdmin, ReassignmentAdmin):
         partitions: Iterable[int] | None = None,
         isolation: Isolation = "read_uncommitted",
     ) -> list[PartitionOffset]:
-        """See penstock.client.Admin.list_offsets."""
+        """Return the offsets at a position in all or some partitions of a topic. The leaders answer.
+
+        A position can be a text like "-100", "-2h" or "2026-01-31", but no offset.
+        """
         return self._run(self._inner.list_offsets(topic, position, partitions=partitions, isolation=isolation))
+
+    def trim_topic(
+        self, topic: str, before: TrimPoint | Mapping[int, TrimPoint], *, partitions: Iterable[int] | None = None
+    ) -> list[TrimmedPartition]:
+        """Permanently delete the oldest records of all or some partitions of a topic. Return a result for each.
+
+        `before` is the first offset to keep, at most the high watermark. Or it is a Timestamp: the first record at that
+        time or later is kept. Or it is "everything": all records that were committed when the call began. Or it is the
+        text of any other place, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call can
+        be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
+        single partitions. An error that is raised came before any deletion.
+        """
+        return self._run(self._inner.trim_topic(topic, before, partitions=partitions))
+
+    def describe_cluster(self) -> ClusterDescription:
+        """Return the brokers and topics at one metadata version."""
+        return self._run(self._inner.describe_cluster())
+
+    def cluster_id(self) -> str:
+        """Return the id of the cluster that answers."""
+        return self._run(self._inner.cluster_id())
+
+    def list_brokers(self) -> list[BrokerDescription]:
+        """Return all registered nodes, sorted by id."""
+        return self._run(self._inner.list_brokers())
+
+    def health(self) -> HealthReport:
+        """Return whether all partitions are served and fully replicated, and the problems if not."""
+        return self._run(self._inner.health())
+
+    def broker_usage(self) -> list[BrokerUsage]:
+        """Return what each registered node's process uses, sorted by id. A node that does not answer has an `error`."""
+        return self._run(self._inner.broker_usage())
+
+    def list_clients(self, *, measure_ms: int = 1_000) -> list[BrokerClients]:
+        """Measure for so long who uses each node, and how much. A node that does not answer has an `error`."""
+        return self._run(self._inner.list_clients(measure_ms=measure_ms))
+
+    def list_logs(
+        self,
+        node_ids: Iterable[int] | None = None,
+        *,
+        topics: Iterable[str] | None = None,
+        strays_only: bool = False,
+    ) -> list[BrokerLogs]:
+        """Return the logs in the stores of all or some nodes, by node. A node that does not answer has an `error`.
+
+        `topics` selects the logs of these topics. Raises UnknownTopicError, and for an unknown node
+        InvalidRequestError.
+        """
+        return self._run(self._inner.list_logs(node_ids, topics=topics, strays_only=strays_only))
+
+    def check_downtime(self, node_id: int) -> DowntimeCheck:
+        """Return whether a node may go offline for a while, as for a restart. Raises InvalidRequestError."""
+        return self._run(self._inner.check_downtime(node_id))
+
+    def check_machine_downtime(self, machine: str) -> DowntimeCheck:
+        """Return whether all nodes of a machine may go offline at once. Raises InvalidRequestError if it has none."""
+        return self._run(self._inner.check_machine_downtime(machine))
+
+    def retire_broker(self, node_id: int, *, unregister: bool = False, validate_only: bool = False) -> None:
+        """Take all leaderships from a node, and give it no new partition until `undrain_broker` or its next start.
+
+        With `unregister`, the cluster forgets the node: it must have stopped, have no partitions, and be no voter.
+        Raises InvalidRequestError.
+        """
+        self._run(self._inner.retire_broker(node_id, unregister=unregister, validate_only=validate_only))
+
+    def undrain_broker(self, node_id: int, *, validate_only: bool = False) -> bool:
+        """Undo `retire_broker` for a running node. Return whether it was draining. Moves of partitions go on.
+
+        Raises InvalidRequestError if there is no such node, UnavailableError if it is down or stopping, and
+        OutcomeUnknownError: then repeat the call. A node of an older version refuses with UNSUPPORTED.
+        """
+        return self._run(self._inner.undrain_broker(node_id, validate_only=validate_only))
+
+    def compact_store(self, node_id: int, *, validate_only: bool = False) -> StoreRoom:
+        """Start to compact a node's store, so that it returns unused space to the disk. Return the sizes from before.
+
+        The node leaves the cluster, copies its store, comes back with a higher node_epoch and catches up. Raises
+        InvalidRequestError if there is no such node. Raises UnavailableError if the cluster needs the node now, if the
+        disk has no space for the copy, or if the node does not serve. Raises OutcomeUnknownError if the answer was
+        lost.
+        """
+        return self._run(self._inner.compact_store(node_id, validate_only=validate_only))
+
+    def store_room(self, node_id: int) -> StoreRoom:
+        """Return the size of a node's store, also if it cannot be compacted now. Raises as `compact_store` does."""
+        return self._run(self._inner.store_room(node_id))
+
+    def add_voter(self, node_id: int, *, validate_only: bool = False) -> None:
+        """Begin to make a running node a voter. A node that is one already stays one.
+
+        Raises InvalidRequestError: the node is unknown or down, its machine has a voter, there are 5 voters, or another
+        one is being changed.
+        """
+        self._run(self._inner.add_voter(node_id, validate_only=validate_only))
+
+    def remove_voter(self, node_id: int, *, validate_only: bool = False) -> None:
+        """Begin to take a node's vote. The node may be down. It keeps its partitions.
+
+        Raises InvalidRequestError: the node is unknown, the other voters would have no majority, or another one is
+        being changed.
+        """
+        self._run(self._inner.remove_voter(node_id, validate_only=validate_only))
+
+    def reassign_partitions(
+        self, replicas: Mapping[TopicPartition, Sequence[int] | None], *, validate_only: bool = False
+    ) -> list[ChangedPartition]:
+        """Give partitions to other nodes while they are used. Return a result for each when the moves have begun.
+
+        The first node is the preferred leader. The number of nodes becomes the replication factor. None turns a
+        reassignment in progress back. A partition always has at least as many copies as before, or as it will have. The
+        moves go on without this client; `list_reassignments` shows them. Raises UnknownTopicError, and
+        OutcomeUnknownError if the answer was lost; reading the partitions again shows what was done.
+        """
+        return self._run(self._inner.reassign_partitions(replicas, validate_only=validate_only))
+
+    def list_reassignments(self) -> list[Reassignment]:
+        """Return the reassignments in progress with what is copied so far, by topic and partition."""
+        return self._run(self._inner.list_reassignments())
+
+    def elect_preferred_leaders(self, partitions: Iterable[TopicPartition] | None = None) -> list[ChangedPartition]:
+        """Make the first replica of each partition its leader, if it is in sync. Return a result for each.
+
+        None means all partitions, and returns those that had another leader. The controller does the same by itself
+        some time after a node has returned. Raises UnknownTopicError.
+        """
+        return self._run(self._inner.elect_preferred_leaders(partitions))
+
+    def plan_replication_factor(self, topic: str, replication_factor: int) -> MovePlan:
+        """Plan another number of replicas for a topic. Raises UnknownTopicError, and InvalidRequestError if impossible.
+
+        Racks are used evenly, then the nodes with the fewest bytes. The preferred leaders stay.
+        """
+        return self._run(self._inner.plan_replication_factor(topic, replication_factor))
+
+    def plan_balance(self, *, mend_spread: bool = False) -> MovePlan:
+        """Plan an even spread of bytes and preferred leaders over the nodes, with as little copying as possible.
+
+        No partition gets fewer copies. With `mend_spread`, or if nodes name machines, each first gets as many machines
+        and racks as it can; otherwise none gets fewer racks. Reassignments in progress count as complete.
+        """
+        return self._run(self._inner.plan_balance(mend_spread=mend_spread))
+
+    def plan_without_node(self, node_id: int, successor: int | None = None) -> MovePlan:
+        """Plan to move every replica of a node to other nodes, the successor first. The node may be down.
+
+        Raises InvalidRequestError if a partition needs more nodes than are left, or a node is unknown or down.
+        """
+        return self._run(self._inner.plan_without_node(node_id, successor))
+
+    def plan_without_machine(self, machine: str) -> MovePlan:
+        """Plan to move every replica of a machine's nodes to other machines. The nodes may be down.
+
+        Raises InvalidRequestError if a partition needs more machines than are left, or the machine has no nodes.
+        """
+        return self._run(self._inner.plan_without_machine(machine))
+
+    def plan_replicas(self, replicas: Mapping[TopicPartition, Sequence[int]]) -> MovePlan:
+        """Say what moving partitions to these nodes would mean. Partitions that are there already are left out.
+
+        Raises UnknownTopicError and UnknownPartitionError.
+        """
+        return self._run(self._inner.plan_replicas(replicas))
+
+    def list_groups(self, states: Iterable[GroupState] | None = None) -> list[GroupSummary]:
+        """Return all groups, or those in one of the `states`, sorted by id."""
+        return self._run(self._inner.list_groups(states))
+
+    def describe_group(self, group_id: str, *, lag: bool = True) -> GroupDescription:
+        """Return a group's members and partitions. With `lag`, the leaders of the partitions are asked for their ends.
+
+        A partition whose leader does not answer has an `error` and no lag.
+        """
+        return self._run(self._inner.describe_group(group_id, lag=lag))
+
+    def group_lag(self, group_id: str) -> GroupLag:
+        """Return how far a group is behind, in offsets and in time. The group may have no members."""
+        return self._run(self._inner.group_lag(group_id))
+
+    def group_history(self, group_id: str, limit: int = 100) -> list[GroupEvent]:
+        """Return the latest `limit` commits and rebalances that __offsets still has, the oldest first."""
+        return self._run(self._inner.group_history(group_id, limit))
+
+    def delete_group(self, group_id: str, *, validate_only: bool = False) -> None:
+        """Delete a group without members, and its offsets.
+
+        Raises GroupNotEmptyError, and OutcomeUnknownError if the answer was lost.
+        """
+        self._run(self._inner.delete_group(group_id, validate_only=validate_only))
+
+    def group_offsets(
+        self, group_id: str, partitions: Iterable[TopicPartition] | None = None
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """Return the committed offsets of a group, for all partitions or for `partitions`, as far as there are any."""
+        return self._run(self._inner.group_offsets(group_id, partitions))
+
+    def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int | CommitPoint]) -> list[AlteredOffset]:
+        """Commit offsets for a group without members. Create the group if needed. Return the results in order.
+
+        While the group has members, each result has a GroupNotEmptyError. The call can be repeated without harm.
+        """
+        return self._run(self._inner.alter_offsets(group_id, offsets))
+
+    def reset_offsets(
+        self,
+        group_id: str,
+        to: ResetPoint,
+        *,
+        topics: Iterable[str] | None = None,
+        partitions: Iterable[TopicPartition] | None = None,
+        validate_only: bool = False,
+    ) -> list[OffsetReset]:
+        """Move the committed offsets of a group without members. Return the results by topic and partition.
+
+        This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all partitions with
+        a committed offset. `validate_only` returns what would happen, and changes nothing. Raises GroupNotEmptyError.
+        Raises OutcomeUnknownError if the answer to a Shift was lost: a Shift cannot be repeated without harm.
+        """
+        return self._run(
+            self._inner.reset_offsets(group_id, to, topics=topics, partitions=partitions, validate_only=validate_only)
+        )
+
+    def list_transactions(
+        self, states: Iterable[TransactionState] | None = None, *, min_duration_ms: int | None = None
+    ) -> TransactionList:
+        """Return all transactional ids, or those in one of the `states`.
+
+        `min_duration_ms`: only transactions that have been open or ending for at least this long.
+        """
+        return self._run(self._inner.list_transactions(states, min_duration_ms=min_duration_ms))
+
+    def describe_transaction(self, transactional_id: str) -> TransactionDescription:
+        """Return a transactional id with the partitions and groups of its transaction."""
+        return self._run(self._inner.describe_transaction(transactional_id))
+
+    def abort_transaction(self, transactional_id: str) -> bool:
+        """Abort the open transaction of a program, which is told so and may begin the next one.
+
+        Nothing happens if no transaction is open. Return whether all partitions and groups show the end already.
+        Raises OutcomeUnknownError if the answer was lost.
+        """
+        return self._run(self._inner.abort_transaction(transactional_id))
+
+    def register_schema(
+        self,
+        subject: str,
+        schema: Any,
+        *,
+        format: Format | None = None,  # noqa: A002 - as in Schema
+        references: Sequence[SchemaReference] = (),
+        normalize: bool = False,
+    ) -> SchemaVersion:
+        """Add a version to a subject. One that the subject has already keeps its number.
+
+        With `normalize`, schemas that differ only in how they are written count as the same. Raises
+        IncompatibleSchemaError and InvalidSchemaError.
+
+        `schema` is the text of a schema, a dictionary, the path of a file (.avsc, .json, .proto), or a class as for
+        `Producer(value_schema=...)`. `format` is needed only where it is not clear, as with .proto text. `references`
+        are the schemas that a text uses. The same holds for `check_schema`.
+        """
+        return self._run(
+            self._inner.register_schema(subject, schema, format=format, references=references, normalize=normalize)
+        )
+
+    def get_schema(
+        self, subject: str | int, version: int | None = None, *, include_deleted: bool = False
+    ) -> SchemaVersion:
+        """Return a version of a subject, or the latest one. `subject` may also be the id of a schema.
+
+        Raises UnknownSchemaError.
+        """
+        return self._run(self._inner.get_schema(subject, version, include_deleted=include_deleted))
+
+    def list_subjects(self, prefix: str = "", *, include_deleted: bool = False) -> SubjectList:
+        """Return the subjects whose names begin with `prefix`, and their versions."""
+        return self._run(self._inner.list_subjects(prefix, include_deleted=include_deleted))
+
+    def check_schema(
+        self,
+        subject: str,
+        schema: Any,
+        *,
+        version: int | None = None,
+        format: Format | None = None,  # noqa: A002 - as in Schema
+        references: Sequence[SchemaReference] = (),
+    ) -> SchemaCheck:
+        """Say what would keep a schema from being registered, and register nothing.
+
+        `version`: compare with this version alone. None: with those that the subject's compatibility names. Raises
+        InvalidSchemaError.
+        """
+        return self._run(
+            self._inner.check_schema(subject, schema, version=version, format=format, references=references)
+        )
+
+    def set_compatibility(self, subject: str | None, level: Compatibility | None) -> None:
+        """Say what new versions of a subject may change. None: as the cluster says.
+
+        With `subject` None this is the level of the cluster, for all subjects that have none of their own.
+        """
+        self._run(self._inner.set_compatibility(subject, level))
+
+    def delete_schemas(self, subject: str, version: int | None = None, *, permanent: bool = False) -> list[int]:
+        """Delete a version of a subject, or all. Return their numbers.
+
+        Records that were written with them can still be read. With `permanent` they are deleted for good, and such
+        records cannot be read any more. That is possible only after they were deleted. Raises UnknownSchemaError.
+        """
+        return self._run(self._inner.delete_schemas(subject, version, permanent=permanent))
+
+    def identity(self) -> Identity:
+        """Return who this client is to the cluster. Everybody may ask."""
+        return self._run(self._inner.identity())
+
+    def list_users(self) -> list[UserDescription]:
+        """Return all users, sorted by name. Those that have only a certificate need not be among them."""
+        return self._run(self._inner.list_users())
+
+    def alter_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        remove_password: bool = False,
+        administrator: bool | None = None,
+        roles: Iterable[str] | None = None,
+    ) -> UserDescription:
+        """Change a user, or create it. What is None stays as it is.
+
+        The password never leaves this process: the cluster gets only what it needs to check it. An administrator may do
+        everything. `roles` replaces all roles that the user has. Raises InvalidRequestError and AccessLimitError.
+        """
+        return self._run(
+            self._inner.alter_user(
+                name, password=password, remove_password=remove_password, administrator=administrator, roles=roles
+            )
+        )
+
+    def delete_user(self, name: str) -> None:
+        """Delete a user with its password and tokens. ACLs that name it stay.
+
+        Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
+        """
+        self._run(self._inner.delete_user(name))
+
+    def create_token(
+        self, user: str | None = None, *, lifetime_ms: int | None = None, description: str = ""
+    ) -> CreatedToken:
+        """Make a token, with which a program says that it is this user. None: the one that this client is.
+
+        The user is created if it does not exist. `lifetime_ms`: None is until the token is revoked. Raises
+        OutcomeUnknownError if the answer was lost: then there may be a token that nobody has.
+        """
+        return self._run(self._inner.create_token(user, lifetime_ms=lifetime_ms, description=description))
+
+    def revoke_token(self, token_id: str, user: str | None = None) -> None:
+        """End what the holder of a token may do, also in streams that are open. `user`: as in `create_token`.
+
+        Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
+        """
+        self._run(self._inner.revoke_token(token_id, user))
+
+    def list_acls(self, matching: Acl | AclFilter | None = None) -> list[Acl]:
+        """Return the ACLs that fit, or all, sorted by resource."""
+        return self._run(self._inner.list_acls(matching))
+
+    def add_acls(self, acls: Iterable[Acl]) -> None:
+        """Add ACLs: all of them, or none. Those that exist already stay. Raises InvalidRequestError."""
+        self._run(self._inner.add_acls(acls))
+
+    def remove_acls(self, matching: Iterable[Acl | AclFilter], *, validate_only: bool = False) -> list[Acl]:
+        """Remove these ACLs and all that fit one of the filters. Return those that were there.
+
+        With `validate_only` they stay. Raises OutcomeUnknownError if the answer was lost.
+        """
+        return self._run(self._inner.remove_acls(matching, validate_only=validate_only))
+
+    def check_access(
+        self,
+        operation: Operation,
+        resource_type: ResourceType,
+        resource_name: str,
+        *,
+        user: str | None = None,
+        host: str | None = None,
+    ) -> AccessCheck:
+        """Say whether a user may do something, and which ACL decides that. None: the user that this client is.
+
+        `host`: the address of the user. None: without the ACLs that are for one address.
+        """
+        return self._run(self._inner.check_access(operation, resource_type, resource_name, user=user, host=host))
+
+    def list_quotas(self) -> list[Quota]:
+        """Return all limits, sorted by whose they are."""
+        return self._run(self._inner.list_quotas())
+
+    def set_quota(
+        self,
+        limits: Mapping[str, float],
+        *,
+        user: str | None = None,
+        client_id: str | None = None,
+        ip: str | None = None,
+        validate_only: bool = False,
+    ) -> None:
+        """Set limits, as {"producer_byte_rate": 1_000_000}. Others of the same user or client stay.
+
+        An empty name stands for everybody who has no limits of their own. Raises InvalidRequestError.
+        """
+        self._run(self._inner.set_quota(limits, user=user, client_id=client_id, ip=ip, validate_only=validate_only))
+
+    def remove_quota(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        user: str | None = None,
+        client_id: str | None = None,
+        ip: str | None = None,
+        validate_only: bool = False,
+    ) -> list[str]:
+        """Remove limits by name; None: all that there are. Return the names of those that there were."""
+        return self._run(
+            self._inner.remove_quota(names, user=user, client_id=client_id, ip=ip, validate_only=validate_only)
+        )

@@ -1,41 +1,227 @@
 """The blocking consumer. It takes records from the background thread in bulk and gives them out one by one."""
 
+import asyncio
+import inspect
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Any, ClassVar, Literal, Self
+from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar
 
-from penstock.client.blocking.face import Face, soon
-from penstock.client.blocking.group import ITERATION_WAIT_S, LOOKAHEAD_RECORDS, InGroup
+from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.producer import Producer
+from penstock.client.clock import real_monotonic_s
 from penstock.client.consumer.base import ConsumerBase
+from penstock.client.consumer.consumer import Offsets, OnCommit
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.group.face import Offsets, OnCommit
 from penstock.client.consumer.group.options import subscribed
-from penstock.client.consumer.group.reader import GroupMembership
+from penstock.client.consumer.group.reader import ConsumerGroupReader, GroupMembership
+from penstock.client.consumer.group.rebalances import call_listener
 from penstock.client.consumer.listener import RebalanceListener
-from penstock.client.consumer.partitions import PartitionOrMany, partitions_of
-from penstock.client.consumer.polling import Polling
+from penstock.client.consumer.options import PartitionOrMany, partitions_of, positions_of, start_of
+from penstock.client.consumer.polling import RecordPoller
+from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, End, Policy, Retry
-from penstock.client.consumer.processing.statistics import ProcessingStatistics
-from penstock.client.consumer.reading import Reading
-from penstock.client.consumer.start import positions_of, start_of
+from penstock.client.consumer.runtime import ConsumerRuntime
+from penstock.client.errors import UndecodableRecordError
 from penstock.client.records import CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
 
+T = TypeVar("T")
+LOOKAHEAD_RECORDS = 500
+"""How many records iterating takes from the background thread at once."""
+ITERATION_WAIT_S = 60.0
 
-class Consumer(ConsumerBase[V, K], Face):
-    """Reads records. penstock.client.Consumer explains the settings. Iterating never ends by itself."""
+
+class _ThreadedRebalanceListener(RebalanceListener):
+    """A wrapper that calls a blocking application's listener in other threads, where it may wait for its consumer."""
+
+    def __init__(self, listener: RebalanceListener) -> None:
+        self._listener = listener
+
+    async def on_assigned(self, partitions: tuple[TopicPartition, ...]) -> None:
+        """See RebalanceListener."""
+        await _call(self._listener.on_assigned, partitions)
+
+    async def on_revoked(self, partitions: tuple[TopicPartition, ...]) -> None:
+        """See RebalanceListener."""
+        await _call(self._listener.on_revoked, partitions)
+
+    async def on_lost(self, partitions: tuple[TopicPartition, ...]) -> None:
+        """See RebalanceListener."""
+        await _call(self._listener.on_lost, partitions)
+
+
+async def _call(method: Callable[[tuple[TopicPartition, ...]], Any], partitions: tuple[TopicPartition, ...]) -> None:
+    result = await asyncio.to_thread(method, partitions)
+    if inspect.isawaitable(result):
+        await result
+
+
+def in_threads(listener: RebalanceListener | None) -> RebalanceListener | None:
+    """Return a listener that calls this one in other threads. None if there is none."""
+    return None if listener is None else _ThreadedRebalanceListener(listener)
+
+
+class CoroutineRunner(Protocol):
+    """A function that runs a coroutine on the background loop and waits for it."""
+
+    def __call__(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Return its result."""
+
+
+class BlockingGroupPoller:
+    """The poll loop of a blocking consumer in a group. Used from the application's thread.
+
+    That thread calls the listener and hands out the records. The background thread keeps up the membership and sends
+    heartbeats.
+    """
+
+    def __init__(self, reading: ConsumerRuntime, group: ConsumerGroupReader, run: CoroutineRunner) -> None:
+        self._runtime = reading
+        self._group = group
+        self._run = run
+        self._lookahead: deque[Record] = deque()
+        self._cursors: dict[TopicPartition, PartitionCursor] = {}
+        """The cursors that the records of the lookahead come from."""
+        self._version = 0
+        reading.polling.tells_changes = False
+
+    def next(self) -> Record[Any, Any]:
+        """Wait for the next record."""
+        while True:
+            if self._lookahead and self._version == self._group.rebalances.version and self._group.goes_on():
+                record = self._lookahead.popleft()
+                partition = TopicPartition(record.topic, record.partition)
+                self._group.positions.hand_out(partition, record.offset + 1, record.leader_epoch)
+                return record
+            self._run(soon(self._look_again))
+            self.tell_changes()
+            if not self._lookahead:
+                self._run(self._fill())
+
+    def poll(self, read: Callable[[float], Coroutine[Any, Any, list[T]]], timeout_s: float) -> list[T]:
+        """Return what `read` returns within that time. `read` returns early when there is a change to tell."""
+        self._run(soon(self._rewind))  # it also notes that the records handed out so far are done
+        until_s = real_monotonic_s() + timeout_s
+        while True:
+            self.tell_changes()
+            try:
+                found = self._run(read(max(0.0, until_s - real_monotonic_s())))
+            except UndecodableRecordError:
+                raise  # it reaches the application instead of its record
+            except BaseException:
+                self._run(soon(self._take_back))  # the records may have been read, but did not reach the application
+                raise
+            if found or (real_monotonic_s() >= until_s and not self._group.is_pending):
+                return found
+
+    def tell_changes(self) -> None:
+        """Call the listener in this thread for all changes of the partitions."""
+        rebalances = self._group.rebalances
+        while (change := self._run(soon(rebalances.next_change))) is not None:
+            try:
+                waited = call_listener(rebalances.listener, change)
+                if waited is not None:
+                    self._run(waited)
+            except Exception:
+                self._run(rebalances.finish(change))
+                raise
+            except BaseException:
+                self._run(soon(partial(rebalances.put_back, change)))
+                raise
+            self._run(rebalances.finish(change))
+
+    def tell_closing(self) -> None:
+        """Tell the listener that all partitions are given up."""
+        change = self._run(soon(self._group.rebalances.announced))
+        if change is not None:
+            waited = call_listener(self._group.rebalances.listener, change)
+            if waited is not None:
+                self._run(waited)
+
+    @contextmanager
+    def processing(self) -> Iterator[None]:
+        """Call the listener in other threads while process() is running: this one does not poll."""
+        rebalances, polling = self._group.rebalances, self._runtime.polling
+        former, rebalances.listener = rebalances.listener, in_threads(rebalances.listener)
+        polling.tells_changes = True
+        try:
+            yield
+        finally:
+            polling.tells_changes = False
+            rebalances.listener = former
+
+    def first_ahead(self, partition: TopicPartition) -> int | None:
+        """Return the offset of the first record of this partition in the lookahead."""
+        return next((record.offset for record in self._lookahead if record[:2] == tuple(partition)), None)
+
+    def drop(self, partition: TopicPartition) -> None:
+        """Remove the records of this partition from the lookahead."""
+        self._lookahead = deque(record for record in self._lookahead if record[:2] != tuple(partition))
+
+    def forget(self) -> None:
+        """Empty the lookahead: the consumer is closed."""
+        self._lookahead.clear()
+
+    def put_back(self) -> None:
+        """Read the records of the lookahead again, later."""
+        if self._lookahead:
+            self._run(soon(self._rewind))
+
+    # -- on the loop
+
+    async def _fill(self) -> None:
+        """Poll into the lookahead. If the wait is interrupted, the next call hands these records out."""
+        records = await self._runtime.polling.poll_ahead(LOOKAHEAD_RECORDS, ITERATION_WAIT_S)
+        self._cursors = dict(self._runtime.fetcher.cursors)
+        self._version = self._group.rebalances.version
+        self._lookahead.extend(records)
+
+    def _look_again(self) -> None:
+        """Note that the application asks for records. Drop those of partitions that the member has lost."""
+        self._version = self._group.rebalances.version
+        present = self._runtime.fetcher.cursors
+        kept = [record for record in self._lookahead if self._is_from(record, present)]
+        self._lookahead = deque(kept)
+        self._group.positions.send_ahead({TopicPartition(*record[:2]) for record in kept})
+        self._group.ask()
+
+    def _is_from(self, record: Record, present: dict[TopicPartition, PartitionCursor]) -> bool:
+        partition = TopicPartition(record.topic, record.partition)
+        cursor = self._cursors.get(partition)
+        return cursor is not None and present.get(partition) is cursor
+
+    def _take_back(self) -> None:
+        for partition, offset in self._group.positions.take_back().items():
+            self._runtime.fetch_again(partition, offset)
+
+    def _rewind(self) -> None:
+        self._look_again()
+        firsts: dict[TopicPartition, int] = {}
+        for record in self._lookahead:
+            firsts.setdefault(TopicPartition(record.topic, record.partition), record.offset)
+        for partition, offset in firsts.items():
+            self._runtime.fetch_again(partition, offset)
+        self._lookahead.clear()
+        self._group.positions.send_ahead(())
+
+
+class Consumer(ConsumerBase[V, K], BlockingClient):
+    """The blocking client that reads records. See penstock.client.Consumer for the settings.
+
+    Iterating never ends by itself.
+    """
 
     _IS_ASYNC: ClassVar[bool] = False
     _lookahead: deque[Any]
     """Without a group: records that were taken from the background thread and not given out. Made by `open`."""
-    _group: InGroup | None = None
+    _group: BlockingGroupPoller | None = None
 
     @property
-    def _reading(self) -> Reading:
+    def _runtime(self) -> ConsumerRuntime:
         """See ConsumerBase. Raises ClientClosedError after `close`, too."""
         if self._thread is None:
             raise self._not_open()
@@ -50,7 +236,7 @@ class Consumer(ConsumerBase[V, K], Face):
 
     def __iter__(self) -> Iterator[Record[V, K]]:
         """Yield records as they come. Leaving the loop loses none: the position is after the last one yielded."""
-        polling, group = self._reading.polling, self._group
+        polling, group = self._runtime.polling, self._group
         while group is not None:
             yield group.next()
         while True:
@@ -64,8 +250,8 @@ class Consumer(ConsumerBase[V, K], Face):
             return
         self._start(self._open)
         self._lookahead = deque()
-        group = self._reading.group
-        self._group = None if group is None else InGroup(self._reading, group, self._run)
+        group = self._runtime.group
+        self._group = None if group is None else BlockingGroupPoller(self._runtime, group, self._run)
 
     def close(self, *, leave: bool = True) -> None:
         """See penstock.client.Consumer.close."""
@@ -84,7 +270,7 @@ class Consumer(ConsumerBase[V, K], Face):
                         self._group.forget()
 
     def _leave(self, pid: int) -> None:
-        """See Face. The records that were taken ahead are given out in the process that reads."""
+        """See BlockingClient. The records that were taken ahead are given out in the process that reads."""
         super()._leave(pid)
         self._lookahead = deque()
         if self._group is not None:
@@ -94,36 +280,23 @@ class Consumer(ConsumerBase[V, K], Face):
         if self._group is not None:
             self._group.tell_closing()
 
-    def subscribe(
-        self,
-        topics: str | Sequence[str] = (),
-        pattern: str | None = None,
-        listener: RebalanceListener | None = None,
-    ) -> None:
-        """See penstock.client.Consumer.subscribe."""
-        self._run(self._reading.in_group().subscribe(subscribed(topics, pattern), listener))
-
     def assign(
         self,
         partitions: Iterable[TopicPartition] | Mapping[TopicPartition, Position],
         start: Position | None = None,
     ) -> None:
         """See penstock.client.Consumer.assign."""
-        self._run(self._reading.assign(positions_of(partitions, start, self.config.start)))
+        self._run(self._runtime.assign(positions_of(partitions, start, self.config.start)))
         self._lookahead.clear()
 
     def assign_topics(self, topics: Iterable[str], start: Position | None = None) -> None:
         """See penstock.client.Consumer.assign_topics."""
-        self._run(self._reading.assign_topics(topics, start_of(start, self.config.start)))
+        self._run(self._runtime.assign_topics(topics, start_of(start, self.config.start)))
         self._lookahead.clear()
-
-    def assignment(self) -> tuple[TopicPartition, ...]:
-        """See penstock.client.Consumer.assignment."""
-        return () if self._opened is None else self._opened.assignment()
 
     def seek(self, partition: TopicPartition, to: Position) -> None:
         """See penstock.client.Consumer.seek."""
-        self._run(self._reading.seek(partition, to))
+        self._run(self._runtime.seek(partition, to))
         if self._group is not None:
             self._group.drop(partition)
         self._lookahead = deque(record for record in self._lookahead if record[:2] != tuple(partition))
@@ -132,26 +305,26 @@ class Consumer(ConsumerBase[V, K], Face):
         """See penstock.client.Consumer.pause."""
         wanted = partitions_of(*partitions)
         self._put_back()
-        self._run(soon(partial(self._reading.pause, wanted)))
+        self._run(soon(partial(self._runtime.pause, wanted)))
 
     def resume(self, *partitions: PartitionOrMany) -> None:
         """See penstock.client.Consumer.resume."""
-        self._run(soon(partial(self._reading.resume, partitions_of(*partitions))))
+        self._run(soon(partial(self._runtime.resume, partitions_of(*partitions))))
 
     def paused(self) -> tuple[TopicPartition, ...]:
         """See penstock.client.Consumer.paused."""
-        return self._run(soon(self._reading.paused))
+        return self._run(soon(self._runtime.paused))
 
     def position(self, partition: TopicPartition) -> int:
         """See penstock.client.Consumer.position."""
-        reading = self._reading
+        runtime = self._runtime
         ahead = (record.offset for record in self._lookahead if record[:2] == tuple(partition))
         first = next(ahead, None) if self._group is None else self._group.first_ahead(partition)
-        return self._run(soon(partial(reading.position, partition))) if first is None else first
+        return self._run(soon(partial(runtime.position, partition))) if first is None else first
 
     def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record[V, K]]:
         """See penstock.client.Consumer.poll."""
-        polling = self._reading.polling
+        polling = self._runtime.polling
         if self._group is not None:
             return self._group.poll(partial(polling.poll, max_records), timeout)
         if not self._lookahead:
@@ -164,7 +337,7 @@ class Consumer(ConsumerBase[V, K], Face):
 
     def poll_batches(self, max_batches: int = 100, timeout: float = 1.0) -> list[FetchedBatch]:
         """See penstock.client.Consumer.poll_batches."""
-        polling = self._reading.polling
+        polling = self._runtime.polling
         if self._group is not None:
             return self._group.poll(partial(polling.poll_batches, max_batches), timeout)
         self._put_back()
@@ -207,63 +380,78 @@ class Consumer(ConsumerBase[V, K], Face):
         """See penstock.client.Consumer.statistics. Any thread may call it."""
         return self._run(soon(lambda: self.processor.statistics))
 
-    def topic_id(self, topic: str) -> bytes:
-        """See penstock.client.Consumer.topic_id."""
-        return self.processor.topic_id(topic)
-
-    def commit(self, offsets: Offsets | None = None) -> None:
-        """See penstock.client.Consumer.commit."""
-        self._run(self._reading.in_group().commit(offsets))
-
     def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
         """See penstock.client.Consumer.commit_soon; `on_done` is called on the background thread."""
-        self._run(soon(partial(self._reading.in_group().commit_soon, offsets, on_done)))
-
-    def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
-        """See penstock.client.Consumer.committed."""
-        return self._run(self._reading.in_group().fetch_committed(partitions))
+        self._run(soon(partial(self._runtime.in_group().commit_soon, offsets, on_done)))
 
     @property
     def group_member(self) -> GroupMembership | None:
         """See penstock.client.Consumer.group_member."""
         if self._thread is None:
             return None
-        group = self._reading.group
+        group = self._runtime.group
         return None if group is None else self._run(soon(lambda: group.membership))
 
-    async def _fill(self, polling: Polling, max_records: int, timeout_s: float) -> None:
+    async def _fill(self, polling: RecordPoller, max_records: int, timeout_s: float) -> None:
         """Poll into the lookahead. If the wait is interrupted, the next call gives these records out."""
         self._lookahead.extend(await polling.poll(max_records, timeout_s))
 
     def _put_back(self) -> None:
         """Read the records again, later, that were taken from the background thread and not given out."""
-        reading = self._reading
+        runtime = self._runtime
         if self._group is not None:
             self._group.put_back()
         firsts: dict[TopicPartition, int] = {}
         for record in self._lookahead:
             firsts.setdefault(TopicPartition(record.topic, record.partition), record.offset)
         for partition, offset in firsts.items():
-            self._run(reading.seek(partition, offset))
+            self._run(runtime.seek(partition, offset))
         self._lookahead.clear()
 
+    # -- generated from the asyncio Consumer by `make blocking`: do not edit the rest of this class
+
     def earliest_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
-        """See penstock.client.Consumer.earliest_offsets."""
-        return self._run(self._reading.ends_of(partitions, "earliest"))
+        """Ask the leaders for the first offset of each log."""
+        return self._run(self._runtime.ends_of(partitions, "earliest"))
 
     def end_offsets(
         self, partitions: Iterable[TopicPartition], isolation: Isolation | None = None
     ) -> dict[TopicPartition, int]:
-        """See penstock.client.Consumer.end_offsets."""
-        return self._run(self._reading.ends_of(partitions, "latest", isolation))
+        """Ask the leaders for the offset after the last record that may be read with this isolation (None: the own).
+
+        To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
+        there. So nothing is missing that was committed above a transaction that is still open.
+        """
+        return self._run(self._runtime.ends_of(partitions, "latest", isolation))
 
     def lag(self) -> dict[TopicPartition, int]:
-        """See penstock.client.Consumer.lag."""
+        """Return how many offsets each partition's position is behind the end of its log."""
         ends = self.end_offsets(self.assignment())
         present = self.assignment()  # a group may have taken some away meanwhile
         return {
             partition: max(0, end - self.position(partition)) for partition, end in ends.items() if partition in present
         }
+
+    def subscribe(
+        self,
+        topics: str | Sequence[str] = (),
+        pattern: str | None = None,
+        listener: RebalanceListener | None = None,
+    ) -> None:
+        """Subscribe to these topics instead of the present ones. A `listener` replaces the present one."""
+        self._run(self._runtime.in_group().subscribe(subscribed(topics, pattern), listener))
+
+    def commit(self, offsets: Offsets | None = None) -> None:
+        """Commit all records that were handed out, or these offsets. Return when they are durable.
+
+        Raises CommitFailedError if the member has lost some of the partitions: the others are committed. Raises
+        OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
+        """
+        self._run(self._runtime.in_group().commit(offsets))
+
+    def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
+        """Return the group's committed offsets, as its coordinator knows them. None: nothing was committed."""
+        return self._run(self._runtime.in_group().fetch_committed(partitions))
 
 
 def _on_the_loop(policy: Policy) -> Policy:

@@ -1,33 +1,129 @@
 """The event loop that runs the blocking clients, in a background thread. A process has one while a client is open.
 
 Other threads use the loop only through `run` and `call_soon`. An interrupt (Ctrl-C) during a wait cancels the coroutine
-that is waited for, and is raised.
+that is waited for, and is raised. Under gevent and eventlet the thread is a greenlet (see `green`).
 """
 
+import _thread
 import asyncio
 import threading
+import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, ClassVar, TypeVar
+from concurrent.futures import Future
+from contextlib import ExitStack, nullcontext
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
+import grpc
+
+from penstock.client import clock, green, uwsgi
+from penstock.client.network import forks
+
+_shared_conditions: set[weakref.ref[Any]] = set()
 T = TypeVar("T")
 
+# ---- Locks and waits that bear signals.
+#
+# A signal handler runs between any two steps of the main thread, also while that holds a lock which the background
+# thread needs. It may raise there (sys.exit, Ctrl-C), or flush or close a client.
 
-class LoopThread:
-    """See the module. Get it with `acquire`, and give it back with `release`."""
 
-    _lock: ClassVar[threading.Lock] = threading.Lock()
-    _shared: ClassVar["LoopThread | None"] = None
+class SignalSafeCondition(threading.Condition):
+    """A condition whose `with` runs no Python code.
+
+    A signal handler that raises in the `with` of threading.Condition leaves the lock held for ever.
+    """
+
+    if not TYPE_CHECKING:
+        __enter__ = property(attrgetter("_lock.__enter__"))
+        __exit__ = property(attrgetter("_lock.__exit__"))
+
+
+def protect(future: Future[Any]) -> None:
+    """Give a future such a condition."""
+    future._condition.__class__ = SignalSafeCondition  # noqa: SLF001 - there is no setting
+
+
+def shared_condition() -> SignalSafeCondition:
+    """Make a condition that `unlocked` knows."""
+    made = SignalSafeCondition()
+    _shared_conditions.add(weakref.ref(made, _shared_conditions.discard))
+    return made
+
+
+def unlocked() -> ExitStack:
+    """Wait for the background thread in this context. It lets go of the shared conditions that this thread holds."""
+    held = ExitStack()
+    for reference in _shared_conditions.copy():
+        condition = reference()
+        if condition is not None and condition._is_owned():  # noqa: SLF001 - as in Condition.wait
+            held.callback(condition._acquire_restore, condition._release_save())  # noqa: SLF001 - as above
+    return held
+
+
+def refuse_reentry(lock: Any) -> None:
+    """Raise RuntimeError if this thread holds the RLock: a signal handler cannot wait for what it has interrupted."""
+    if lock._is_owned():  # noqa: SLF001 - as in Condition.wait
+        raise RuntimeError("a signal handler cannot start a blocking client in the middle of another start")
+
+
+# ---- The loop and its thread.
+
+
+class _ForkAwareEventLoop(asyncio.SelectorEventLoop):
+    """An event loop that stands still in a forked process. A thread is gone there, but a greenlet would go on."""
+
+    is_orphaned = False
+
+    def _process_events(self, event_list: Any) -> None:
+        if self.is_orphaned:
+            threading.Event().wait()
+        super()._process_events(event_list)  # type: ignore[misc]  # asyncio's stubs leave it out
+
+
+def _new_loop() -> _ForkAwareEventLoop:
+    """Make a loop, and start gRPC's thread now: Python 3.12 starts none if the program exits after one `send`."""
+    forks.check()
+    loop, running = _ForkAwareEventLoop(green.selector()), asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports it
+    clock.keep_running(loop)
+    asyncio._set_running_loop(loop)  # noqa: SLF001 - gRPC serves the loop that it finds here
+    try:
+        with forks.starting_grpc():
+            grpc.aio.init_grpc_aio()
+    except BaseException:
+        loop.close()
+        raise
+    finally:
+        asyncio._set_running_loop(running)  # noqa: SLF001 - as above
+    return loop
+
+
+class EventLoopThread:
+    """The background thread that all blocking clients share. Get it with `acquire`, and give it back with `release`."""
+
+    _lock: ClassVar = threading.RLock()
+    _shared: ClassVar["EventLoopThread | None"] = None
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
         self.users = 0
         """The number of clients that use it. Changed only under the lock."""
-        self._thread = threading.Thread(target=self._run, name="penstock-client", daemon=True)
-        self._thread.start()
+        self._ident: int | None = None
+        self._thread: threading.Thread | None = None
+        """None: it is a greenlet."""
+        self._ended = threading.Event()
+        if green.library() is None:
+            made: Future[_ForkAwareEventLoop] = Future()
+            self._thread = threading.Thread(target=self._make_and_run, args=[made], name="penstock-client", daemon=True)
+            self._thread.start()
+            self.loop = made.result()
+        else:  # without a wait: the callers' locks may be from before the patch, and would stop all greenlets
+            self.loop = _new_loop()
+            _thread.start_new_thread(self._run, ())
 
     @classmethod
-    def acquire(cls) -> "LoopThread":
+    def acquire(cls) -> "EventLoopThread":
         """Return the process's loop thread. Start it if there is none."""
+        refuse_reentry(cls._lock)
         with cls._lock:
             shared = cls._shared
             if shared is None:
@@ -38,29 +134,45 @@ class LoopThread:
     @classmethod
     def forget(cls) -> None:
         """Begin anew in a process that was forked: the thread is not there, and the lock may have been held."""
-        cls._lock, cls._shared = threading.Lock(), None
+        if cls._shared is not None:
+            cls._shared.loop.is_orphaned, cls._shared._ident = True, None  # noqa: SLF001 - of this class
+            forks.keep(cls._shared)
+        cls._lock, cls._shared = threading.RLock(), None
 
     def release(self) -> None:
         """Give it back. The thread ends when its last client does this."""
-        with LoopThread._lock:
+        with EventLoopThread._lock:
             self.users -= 1
             if self.users:
                 return
-            LoopThread._shared = None
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        if threading.current_thread() is not self._thread:
-            self._thread.join()
+            EventLoopThread._shared = None
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        if not self.is_current():
+            with unlocked():
+                self._ended.wait()
+            if self._thread is not None:
+                self._thread.join()
+            if uwsgi.IS_HOST and not uwsgi.is_worker():  # it is about to fork, and does not say so
+                forks.prepare()
+
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Start a coroutine on the loop."""
+        future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        protect(future)
+        return future
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Raises RuntimeError on the loop's own thread."""
         if self.is_current():
             coroutine.close()
         self.check_may_wait()
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        future = self.submit(coroutine)
         try:
-            return future.result()
-        except BaseException:
-            future.cancel()  # no effect if it is done; it is not done only after an interrupt
+            with unlocked():
+                return future.result()
+        except BaseException as error:
+            if future.cancel():  # it was not done, so this is an interrupt
+                error.__traceback__ = None  # the frames of the wait say nothing
             raise
 
     def check_may_wait(self) -> None:
@@ -77,20 +189,52 @@ class LoopThread:
 
     def is_current(self) -> bool:
         """Return whether the caller runs on the loop's thread."""
-        return threading.current_thread() is self._thread
+        return _thread.get_ident() == self._ident
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Call this on the loop."""
-        self._loop.call_soon_threadsafe(callback)
+        self.loop.call_soon_threadsafe(callback)
+
+    def _make_and_run(self, made: Future[_ForkAwareEventLoop]) -> None:
+        """Make the loop in its own thread: if gevent has patched only `select`, no other can use it."""
+        try:
+            self.loop = _new_loop()
+        except Exception as error:  # noqa: BLE001 - the caller raises it
+            made.set_exception(error)
+        else:
+            made.set_result(self.loop)
+            self._run()
 
     def _run(self) -> None:
-        asyncio.set_event_loop(self._loop)
+        self._ident = _thread.get_ident()
         try:
-            self._loop.run_forever()
-            left = asyncio.all_tasks(self._loop)
-            for task in left:
-                task.cancel()
-            self._loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
-            self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+            with nullcontext() if self._thread is not None else green.own_running_loop():
+                self._serve()
+                self.loop.run_until_complete(self._wind_up())
         finally:
-            self._loop.close()
+            self._ident = None
+            self.loop.close()
+            self._ended.set()
+
+    def _serve(self) -> None:
+        """Run the loop until it is stopped. It outlives sys.exit: the clients have yet to flush and to commit."""
+        while True:
+            try:
+                self.loop.run_forever()
+            except (SystemExit, KeyboardInterrupt) as error:
+                if self._thread is None:
+                    green.raise_in_main(error)
+            else:
+                return
+
+    async def _wind_up(self) -> None:
+        left = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in left:
+            task.cancel()
+        await asyncio.gather(*left, return_exceptions=True)
+        await self.loop.shutdown_asyncgens()
+        grpc.aio.shutdown_grpc_aio()
+
+
+# Former names, which programs may still import.
+LoopThread = EventLoopThread

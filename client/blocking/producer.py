@@ -1,28 +1,38 @@
-"""The blocking producer."""
+"""The blocking producer and its transactions. Each wraps its asyncio twin, which runs on the background thread."""
 
 import asyncio
 import contextlib
-import time
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
 import grpc
 
-from penstock.client.blocking.face import soon
-from penstock.client.blocking.sending import HANDOVER_BYTES, HANDOVER_RECORDS, RECORDS_A_TURN, Sending
-from penstock.client.blocking.transaction import Transaction
+from penstock.client import exits, uwsgi
+from penstock.client.blocking.base import BlockingClient, soon
+from penstock.client.blocking.loop_thread import EventLoopThread, unlocked
+from penstock.client.blocking.record_sender import (
+    HANDOVER_BYTES,
+    HANDOVER_RECORDS,
+    RECORDS_A_TURN,
+    BlockingRecordSender,
+    QueuedRecord,
+    size_of,
+)
 from penstock.client.checks import invalid, not_open
+from penstock.client.clock import real_monotonic_s
 from penstock.client.errors import ClientClosedError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.producer import producer as _producer
+from penstock.client.producer import transaction as _transaction
+from penstock.client.producer.deliveries import CLOSED, counted, warn
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
-from penstock.client.producer.staging import TransactionalConsumer
+from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
 from penstock.client.schemas.schema import Schema
-from penstock.client.schemas.writing import writing_of
-from penstock.client.tracing import Tracing
+from penstock.client.schemas.serdes import serializer_of
+from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
 from penstock.protocol.reasons import Reason
@@ -30,8 +40,102 @@ from penstock.protocol.reasons import Reason
 __all__ = ["HANDOVER_BYTES", "HANDOVER_RECORDS", "RECORDS_A_TURN", "Producer"]
 
 
-class Producer(Sending[V, K]):
-    """Appends records; penstock.client.Producer explains the settings. Threads may share it."""
+class Transaction(BlockingRecordSender[V, K]):
+    """One transaction of a blocking producer. See penstock.client.Transaction.
+
+    Made by `Producer.transaction`, and used in `with`. Threads may share it.
+    """
+
+    _inner: _transaction.Transaction
+
+    def __init__(self, producer: BlockingClient, inner: _transaction.Transaction) -> None:
+        super().__init__(invalid("the transaction has not begun: use `with producer.transaction() as tx`"))
+        self._producer = producer
+        self._inner = inner
+        self._is_committing = False
+
+    def __enter__(self) -> Self:
+        self._share(self._producer)
+        try:
+            self._run(self._inner.__aenter__())
+        except BaseException:
+            self._release()
+            raise
+        self._refusal = None
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
+        """Commit, or abort after an exception in the block (also Ctrl-C)."""
+        if self._thread is None:
+            return
+        self._is_committing = kind is None and self._refusal is None
+        self._refuse()
+        try:
+            self._run(self._finish(kind))
+        finally:
+            self._release()
+
+    def commit_offsets(self, consumer: TransactionalConsumer, offsets: Offsets | None = None) -> None:
+        """See penstock.client.Transaction.commit_offsets."""
+        self._run(self._inner.commit_offsets(consumer, offsets))
+
+    def abort(self) -> None:
+        """See penstock.client.Transaction.abort."""
+        self._check_may_wait()
+        self._refuse()
+        self._run(self._abort())
+
+    # -- inside
+
+    def _not_open(self) -> PenstockError:
+        return super()._not_open() if self._former is not None else self._refusal or super()._not_open()
+
+    def _refuse(self) -> None:
+        with self._changed:
+            self._refusal = invalid("the transaction has ended: begin the next one")
+            self._changed.notify_all()
+
+    def _hand_over_late(self, record: QueuedRecord) -> None:
+        """Take what a callback sends while the block commits: until all results are there it belongs to it."""
+        if not self._is_committing or self._thread is None or not self._thread.is_current():
+            super()._hand_over_late(record)
+        with self._changed:
+            if self._drain_due:  # the record comes after those in the queue
+                if not self._has_room():
+                    raise self._full(in_callback=True)
+                self._handed.append(record)
+                self._handed_bytes += size_of(record)
+                return
+        topic, value, key, headers, stamp, partition, waiter = record
+        self._inner.send_nowait(
+            topic, value, key=key, headers=headers, timestamp_ms=stamp, partition=partition, on_delivery=waiter
+        )
+
+    async def _finish(self, kind: type[BaseException] | None) -> None:
+        if kind is None:
+            try:
+                while self._drain_due:  # callbacks may send more meanwhile
+                    await self._drained()
+            except BaseException as error:
+                kind = type(error)
+                raise
+            finally:
+                await self._inner.__aexit__(kind)
+        else:
+            await self._inner.__aexit__(kind)
+            await self._drained()
+
+    async def _abort(self) -> None:
+        with contextlib.suppress(PenstockError):  # it has failed already, and takes nothing more
+            await self._inner.abort()
+        await self._drained()
+
+
+# ruff: noqa: SLF001 - it opens and closes its asyncio producer in steps that applications must not call
+
+
+class Producer(BlockingRecordSender[V, K]):
+    """The blocking client that appends records. Threads may share it. See penstock.client.Producer for the settings."""
 
     def __init__(  # noqa: PLR0913 - the settings, by keyword
         self,
@@ -57,9 +161,11 @@ class Producer(Sending[V, K]):
         key_schema: type[K] | Schema[K] | None = None,
     ) -> None:
         super().__init__(not_open("Producer", is_async=False))
-        self.encode_with(writing_of(key_schema, value_schema))
+        self.encode_with(serializer_of(key_schema, value_schema))
         self._wants_tracing, self._bootstrap = tracing, bootstrap
         self._is_open = False
+        self._held: exits.ProducerExitHooks | None = None
+        """From its start until its warning was given."""
         self._inner: _producer.Producer = _producer.Producer(
             bootstrap,
             acks=acks,
@@ -84,12 +190,13 @@ class Producer(Sending[V, K]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
-        """Close. After an exception in the block (also Ctrl-C), do not wait for deliveries."""
+        """Close. After an exception in the block (also Ctrl-C), do not wait for deliveries; but do after sys.exit."""
         if kind is None:
             self.close()
+        elif issubclass(kind, _producer.QUIET_ENDS):
+            self._close(_producer.FLUSH_AT_CLOSE_S, exits.EXITING)
         else:
-            with contextlib.suppress(PenstockError):
-                self._close(self._abandon())
+            self._close(None, f"{kind.__name__} ended the producer's block")
 
     @property
     def inner(self) -> _producer.Producer:
@@ -103,7 +210,7 @@ class Producer(Sending[V, K]):
         With a `transactional_id` it starts now, and waits as penstock.client.Producer.open does.
         """
         if self._wants_tracing:
-            self.trace_with(Tracing.configured(parse_bootstrap(self._bootstrap), self._inner.config.client_id))
+            self.trace_with(RecordTracer.configured(parse_bootstrap(self._bootstrap), self._inner.config.client_id))
         if self._inner.config.is_transactional:
             if self._thread is None:
                 self._start(self._open)
@@ -138,48 +245,112 @@ class Producer(Sending[V, K]):
 
     def close(self, timeout: float = 30.0) -> None:
         """See penstock.client.Producer.close."""
-        self._check_may_wait()
-        self._close(self._finish(timeout))
+        self._close(timeout, "the producer was closed", raises=True)
 
     # -- inside
 
+    def _begin(self) -> None:
+        super()._begin()
+        if self._thread is not None:  # else it may be in a forked process where no thread can run
+            uwsgi.watch()
+
     async def _open(self) -> None:
-        await self._inner.open()
+        self._has_passed = asyncio.Event()  # the former one belongs to the loop of an earlier `open`
+        self._inner._start()
+        if self._inner.config.is_transactional:
+            await self._inner._take_over()
         if self._writing is not None:
             self._inner.connect(self._writing)
 
-    async def _finish(self, timeout_s: float) -> None:
-        began = time.monotonic()
+    def _started_on(self, thread: EventLoopThread) -> None:
+        self._held = exits.ProducerExitHooks(
+            thread.loop,
+            self._flush_at_exit,
+            self._close_at_exit,
+            lambda: True,
+            self._give_up,
+            self._disown,
+            has_own_loop=True,
+        )
+        exits.opened(self._held)
+
+    def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
+        """See the asyncio producer's `_close`. Ctrl-C ends the wait for deliveries, and sys.exit does not."""
+        self._check_may_wait()
+        was_open, thread, held = self._refuse_more(), self._thread, self._held
+        if not was_open or thread is None or held is None:
+            self._opening = None
+            return
+        closing = thread.submit(self._finish(timeout_s, occasion, raises=raises))
+        try:
+            with unlocked():
+                closing.result()
+        except BaseException as error:
+            if not closing.done():
+                error.__traceback__ = None  # the frames of the wait say nothing
+                if not isinstance(error, SystemExit):
+                    closing.cancel()
+                with unlocked():
+                    held.closed.result()
+            raise
+        finally:
+            if held.closed.done():  # else the end of the process waits for it
+                self._stop()
+
+    def _refuse_more(self) -> bool:
+        """Return whether it was open."""
+        with self._changed:
+            was_open, self._is_open = self._is_open, False
+            self._refusal = ClientClosedError(Reason.NOT_SERVING, CLOSED)
+            self._changed.notify_all()
+        return was_open
+
+    async def _finish(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
+        try:
+            try:
+                occasion = await self._flush_and_end(timeout_s, occasion)
+            except asyncio.CancelledError:
+                occasion += ", and its wait for the cluster was interrupted"
+                if self._inner._is_open:
+                    await self._inner._flush_and_end(None, occasion)
+                raise
+            finally:
+                await self._drained()  # what was left in the queue is refused
+            if raises:
+                self._inner.raise_unobserved()
+        finally:
+            self._inner._dispatcher.deliveries.losses.warn(occasion)
+            if self._held is not None:
+                exits.closed(self._held)
+
+    async def _flush_and_end(self, timeout_s: float | None, occasion: str) -> str:
+        began_s = real_monotonic_s()
         if self._writing is not None:
             await self._writing.close()
+        if timeout_s is None:
+            return await self._inner._flush_and_end(None, occasion)
         with contextlib.suppress(TimeoutError):  # then the records that are left fail
             async with asyncio.timeout(timeout_s):
                 await self._drained()
-        try:
-            await self._inner.close(max(0.0, timeout_s - (time.monotonic() - began)))
-        finally:
-            await self._drained()  # what was left in the queue is refused
-        self._inner.raise_unobserved()
+        return await self._inner._flush_and_end(timeout_s, occasion, real_monotonic_s() - began_s)
 
-    async def _abandon(self) -> None:
-        if self._writing is not None:
-            await self._writing.close()
-        await self._inner.abandon()
+    # -- at the end of the process: see penstock.client.exits
+
+    async def _flush_at_exit(self) -> None:
         await self._drained()
+        await self._inner._flush_at_exit()
 
-    def _close(self, closing: Coroutine[Any, Any, None]) -> None:
-        with self._changed:
-            already, self._is_open = not self._is_open, False
-            self._refusal = ClientClosedError(Reason.NOT_SERVING, "the producer is closed")
-            self._changed.notify_all()
-        if already or self._thread is None:
-            closing.close()
-            self._opening = None
-            return
-        try:
-            self._run(closing)
-        except KeyboardInterrupt:
-            self._run(self._abandon())
-            raise
-        finally:
-            self._stop()
+    async def _close_at_exit(self, timeout_s: float, occasion: str) -> None:
+        if self._refuse_more():
+            await self._finish(timeout_s, occasion)
+
+    def _give_up(self, why: str) -> None:
+        self._is_open, self._refusal = False, ClientClosedError(Reason.NOT_SERVING, CLOSED)
+        if hasattr(self._inner, "_dispatcher"):
+            self._inner._give_up(why, len(self._handed) + self._taken - self._passed)
+        else:  # a callback has blocked the loop since before the first `send`
+            warn(f"a producer gave up {counted(len(self._handed))} that nobody waited for: {why}")
+
+    def _disown(self) -> None:
+        if self._inner._is_open:
+            self._inner._disown()

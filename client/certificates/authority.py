@@ -22,15 +22,15 @@ FOR_SERVERS = ExtendedKeyUsageOID.SERVER_AUTH
 FOR_CLIENTS = ExtendedKeyUsageOID.CLIENT_AUTH
 
 
-class Authority(NamedTuple):
+class CertificateAuthority(NamedTuple):
     """A certificate that signs others, and its key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
 
-class Request(NamedTuple):
-    """What a certificate is to say."""
+class CertificateRequest(NamedTuple):
+    """The name, hosts and purposes of a certificate to issue."""
 
     name: str
     """The common name of its subject."""
@@ -44,7 +44,9 @@ def new_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def make_authority(title: str, key: ec.EllipticCurvePrivateKey, now: datetime, lifetime: timedelta) -> Authority:
+def make_authority(
+    title: str, key: ec.EllipticCurvePrivateKey, now: datetime, lifetime: timedelta
+) -> CertificateAuthority:
     """Make an authority, which signs only certificates that are not authorities themselves.
 
     Its name ends with digits of its key, because programs may know the authorities of several clusters.
@@ -58,11 +60,15 @@ def make_authority(title: str, key: ec.EllipticCurvePrivateKey, now: datetime, l
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(signs_certificates=True), critical=True)
     )
-    return Authority(builder.sign(key, hashes.SHA256()), key)
+    return CertificateAuthority(builder.sign(key, hashes.SHA256()), key)
 
 
 def issue(
-    authority: Authority, request: Request, key: ec.EllipticCurvePublicKey, now: datetime, lifetime: timedelta
+    authority: CertificateAuthority,
+    request: CertificateRequest,
+    key: ec.EllipticCurvePublicKey,
+    now: datetime,
+    lifetime: timedelta,
 ) -> x509.Certificate:
     """Sign a certificate. The authority has not expired."""
     certificate, signing_key = authority
@@ -111,3 +117,8 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
         encipher_only=False,
         decipher_only=False,
     )
+
+
+# Former names, which programs may still import.
+Authority = CertificateAuthority
+Request = CertificateRequest

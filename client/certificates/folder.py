@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from penstock.client.certificates.authority import (
     FOR_CLIENTS,
     FOR_SERVERS,
-    Authority,
-    Request,
+    CertificateAuthority,
+    CertificateRequest,
     issue,
     make_authority,
     new_key,
@@ -25,7 +25,7 @@ from penstock.client.certificates.errors import CertificateError
 from penstock.client.certificates.names import (
     CLIENT_AUTHORITY,
     NODE_AUTHORITY,
-    NodeNames,
+    NodeHostnames,
     check_user,
     node_file,
     peer_file,
@@ -45,17 +45,17 @@ _TITLES = {CLIENT_AUTHORITY: "Penstock CA", NODE_AUTHORITY: "Penstock nodes CA"}
 _SUFFIX, _KEY = ".pem", "-key.pem"
 
 
-class Lifetimes(NamedTuple):
-    """How long certificates are valid."""
+class CertificateLifetimes(NamedTuple):
+    """The periods for which certificates and authorities are valid."""
 
     certificate: timedelta
     authority: timedelta
 
 
 class CertificateFolder:
-    """See the module."""
+    """A folder with two authorities, and the certificates and keys that they have issued."""
 
-    def __init__(self, path: Path, now: datetime, lifetimes: Lifetimes) -> None:
+    def __init__(self, path: Path, now: datetime, lifetimes: CertificateLifetimes) -> None:
         self._path = path
         self._now = now
         self._lifetimes = lifetimes
@@ -63,14 +63,14 @@ class CertificateFolder:
         self.renewed: set[Path] = set()
         """Those of the written certificates that have replaced a former one."""
 
-    def add(self, nodes: Sequence[NodeNames], users: Sequence[str]) -> list[Path]:
+    def add(self, nodes: Sequence[NodeHostnames], users: Sequence[str]) -> list[Path]:
         """Make or renew the certificates of these nodes and users; without any, renew all.
 
         Return the certificates that were written. Raises CertificateError.
         """
         if not nodes and not users:
             nodes, users = self._present()
-        named = [NodeNames(node_id, hosts or self._hosts_of(node_id)) for node_id, hosts in nodes]
+        named = [NodeHostnames(node_id, hosts or self._hosts_of(node_id)) for node_id, hosts in nodes]
         for user in users:
             check_user(user)
         try:
@@ -81,13 +81,13 @@ class CertificateFolder:
         for node_id, hosts in named:
             name = node_file(node_id)
             here = tuple(dict.fromkeys((*hosts, *THIS_MACHINE)))
-            self._issue(clients, name, Request(name, here, [FOR_SERVERS]))
-            self._issue(peers, peer_file(node_id), Request(name, hosts, [FOR_SERVERS, FOR_CLIENTS]))
+            self._issue(clients, name, CertificateRequest(name, here, [FOR_SERVERS]))
+            self._issue(peers, peer_file(node_id), CertificateRequest(name, hosts, [FOR_SERVERS, FOR_CLIENTS]))
         for user in users:
-            self._issue(clients, user, Request(user, (), [FOR_CLIENTS]))
+            self._issue(clients, user, CertificateRequest(user, (), [FOR_CLIENTS]))
         return self._written
 
-    def _present(self) -> tuple[list[NodeNames], list[str]]:
+    def _present(self) -> tuple[list[NodeHostnames], list[str]]:
         """Find the nodes and users whose certificates were signed here."""
         authority = self._file(CLIENT_AUTHORITY)
         if not authority.exists():
@@ -97,7 +97,7 @@ class CertificateFolder:
         names = [name for name in keys if name not in _TITLES and self._file(name).exists()]
         names = [name for name in names if read_certificates(self._file(name))[0].issuer == signer]
         nodes = [int(found[1]) for name in names if (found := re.fullmatch(r"node-(\d+)", name))]
-        return [NodeNames(node_id, ()) for node_id in nodes], [n for n in names if not re.fullmatch(r"node-\d+", n)]
+        return [NodeHostnames(node_id, ()) for node_id in nodes], [n for n in names if not re.fullmatch(r"node-\d+", n)]
 
     def _hosts_of(self, node_id: int) -> tuple[str, ...]:
         """Return the hosts in a node's present certificate. That for its peers has no others than it was given."""
@@ -108,7 +108,7 @@ class CertificateFolder:
             )
         return hosts_of(read_certificates(path)[0])
 
-    def _authority(self, name: str) -> Authority:
+    def _authority(self, name: str) -> CertificateAuthority:
         """Load an authority, or make it. The same key always makes the same one, whose signatures stay valid."""
         path, key_path = self._file(name), self._key_file(name)
         if not path.exists():
@@ -127,9 +127,9 @@ class CertificateFolder:
             raise CertificateError(
                 f"{path} has expired; delete it, but not its key, and try again. Nodes and clients need the new one"
             )
-        return Authority(certificate, key)
+        return CertificateAuthority(certificate, key)
 
-    def _issue(self, authority: Authority, name: str, request: Request) -> None:
+    def _issue(self, authority: CertificateAuthority, name: str, request: CertificateRequest) -> None:
         path = self._file(name)
         if path.exists():
             present = read_certificates(path)[0]
@@ -156,3 +156,7 @@ class CertificateFolder:
 
     def _key_file(self, name: str) -> Path:
         return self._path / f"{name}{_KEY}"
+
+
+# Former names, which programs may still import.
+Lifetimes = CertificateLifetimes

@@ -1,10 +1,14 @@
-"""What certificates are called: the hosts of nodes, the names of users, and their files. Pure.
+"""What certificates are called: hosts of nodes, names of users, their files, and the settings for those. Pure.
 
 Invariant: each name that is accepted here is valid in a certificate and in a file name, and no two share a file.
 """
 
+import json
 import re
+import shlex
+from collections.abc import Mapping
 from ipaddress import ip_address
+from pathlib import Path
 from typing import NamedTuple
 
 from penstock.client.certificates.errors import CertificateError
@@ -21,7 +25,7 @@ _HOST = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*", re.IGNORECASE)
 _RESERVED = re.compile(r"(?:nodes-)?ca|(?:node|peer)-\d+|.*-key", re.IGNORECASE)
 
 
-class NodeNames(NamedTuple):
+class NodeHostnames(NamedTuple):
     """A node and the names and addresses at which others reach it."""
 
     node_id: int
@@ -29,13 +33,13 @@ class NodeNames(NamedTuple):
     """Empty: those of its present certificate."""
 
 
-def parse_node(text: str) -> NodeNames:
+def parse_node(text: str) -> NodeHostnames:
     """Read "1=broker-1.example,10.0.0.1", or "1" alone. Raises CertificateError."""
     node, equals, hosts = text.partition("=")
     if not (node.isascii() and node.isdecimal() and int(node) > 0) or (equals and not hosts):
         raise CertificateError(f"{text!r} is not NODE=HOST,..., for example 1=broker-1.example,10.0.0.1")
     names = tuple(dict.fromkeys(_host(host.strip()) for host in hosts.split(","))) if hosts else ()
-    return NodeNames(int(node), names)
+    return NodeHostnames(int(node), names)
 
 
 def _host(text: str) -> str:
@@ -76,3 +80,52 @@ def node_file(node_id: int) -> str:
 def peer_file(node_id: int) -> str:
     """Name, without .pem, of the certificate that a node shows to other nodes."""
     return f"peer-{node_id}"
+
+
+# ---- How nodes and programs use the certificates of a folder: settings of nodes, environment of programs.
+
+
+def node_files(node_id: int) -> tuple[str, ...]:
+    """The files that a node needs. The keys of the authorities are not among them."""
+    names = (CLIENT_AUTHORITY, NODE_AUTHORITY)
+    own = [f"{name}{kind}" for name in (node_file(node_id), peer_file(node_id)) for kind in (".pem", "-key.pem")]
+    return (*(f"{name}.pem" for name in names), *own)
+
+
+def node_settings(folder: Path, node_id: int) -> str:
+    """Return the sections [security.tls] and [security.peer_tls] of a node, in TOML."""
+    lines = [
+        "[security.tls]",
+        *_pair(folder, node_file(node_id)),
+        f"client_ca = {_quoted(folder / f'{CLIENT_AUTHORITY}.pem')}",
+        "[security.peer_tls]",
+        *_pair(folder, peer_file(node_id)),
+        f"ca = {_quoted(folder / f'{NODE_AUTHORITY}.pem')}",
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def user_environment(folder: Path, user: str) -> dict[str, str]:
+    """Return the environment in which programs connect as this user."""
+    return {
+        "PENSTOCK_TLS_CA": str(folder / f"{CLIENT_AUTHORITY}.pem"),
+        "PENSTOCK_TLS_CERTIFICATE": str(folder / f"{user}.pem"),
+        "PENSTOCK_TLS_KEY": str(folder / f"{user}-key.pem"),
+    }
+
+
+def exports(environment: Mapping[str, str]) -> list[str]:
+    """Return the lines that set these variables in a shell."""
+    return [f"export {name}={shlex.quote(value)}" for name, value in environment.items()]
+
+
+def _pair(folder: Path, name: str) -> tuple[str, str]:
+    return f"certificate = {_quoted(folder / f'{name}.pem')}", f"key = {_quoted(folder / f'{name}-key.pem')}"
+
+
+def _quoted(path: Path) -> str:
+    return json.dumps(str(path), ensure_ascii=False)  # JSON's strings are TOML basic strings
+
+
+# Former names, which programs may still import.
+NodeNames = NodeHostnames

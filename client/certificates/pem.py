@@ -1,17 +1,22 @@
-"""Reads and writes certificates and keys in files, in the format PEM.
+"""Reads, describes and writes certificates and keys in files, in the format PEM.
 
 Invariants: a key is readable only by its owner from the moment it exists. Each file is replaced as a whole.
 """
 
 import os
+from collections.abc import Iterable
+from datetime import datetime
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from penstock import _system
 from penstock.client.certificates.errors import CertificateError
+from penstock.protocol.text_files import FileError, read_pem
 
 _BEGIN = b"-----BEGIN CERTIFICATE-----"
 
@@ -67,9 +72,9 @@ def write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:
 
 def _read(path: Path) -> bytes:
     try:
-        return path.read_bytes()
-    except OSError as error:
-        raise CertificateError(f"cannot read {path}: {error.strerror or error}") from error
+        return read_pem(path)
+    except FileError as error:
+        raise CertificateError(str(error)) from error
 
 
 def replace_file(path: Path, data: bytes, mode: int) -> None:
@@ -80,7 +85,36 @@ def replace_file(path: Path, data: bytes, mode: int) -> None:
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            _system.sync_file(file.fileno())
         part.replace(path)
     except OSError as error:
         raise CertificateError(f"cannot write {path}: {error.strerror or error}") from error
+
+
+class CertificateDescription(NamedTuple):
+    """The subject, names, issuer and expiry of a certificate, for people."""
+
+    file: str
+    subject: str
+    names: tuple[str, ...]
+    """Host names and IP addresses."""
+    issuer: str
+    expires: datetime
+    days_left: int
+    """Whole days. Below 0: it has expired."""
+
+
+def describe(paths: Iterable[Path], now: datetime) -> list[CertificateDescription]:
+    """Describe all certificates of these files. Raises CertificateError."""
+    return [
+        CertificateDescription(
+            str(path),
+            one.subject.rfc4514_string(),
+            hosts_of(one),
+            one.issuer.rfc4514_string(),
+            one.not_valid_after_utc,
+            (one.not_valid_after_utc - now).days,
+        )
+        for path in paths
+        for one in read_certificates(path)
+    ]

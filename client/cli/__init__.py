@@ -1,4 +1,13 @@
-"""The command line program `penstock`. Commands are a noun and a verb; there is one module for each noun.
+"""The command line program `penstock`. Commands are a noun and a verb. Each noun has a module in one of these folders:
+
+    topics    topic
+    records   produce, consume, schema, transaction
+    groups    group
+    access    user (with whoami), acl, quota, client, certificates
+    nodes     cluster, broker
+    tools     backup, bench, dev, debug
+
+`nouns` imports them on demand, `settings` has the global options, and `common` what else they share.
 
 Results go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 failure of any item,
 2 wrong usage, 10 unhealthy, 130 interrupted. Uses only `penstock.client`.
@@ -15,10 +24,18 @@ import typer
 from penstock.client.backup.errors import BackupError
 from penstock.client.certificates.errors import CertificateError
 from penstock.client.cli import nouns
+from penstock.client.cli.common.output import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_USAGE,
+    accept_all_characters,
+    report,
+    say,
+    show_json,
+)
+from penstock.client.cli.common.terminal import guard_terminal
 from penstock.client.cli.completion import VARIABLE, enable
-from penstock.client.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, accept_all_characters, report, say, show_json
 from penstock.client.cli.settings import root
-from penstock.client.cli.terminal import guard_terminal
 from penstock.client.local.cluster import DevClusterError
 from penstock.protocol.errors import PenstockError
 

@@ -11,7 +11,7 @@ VARIABLE = "_PENSTOCK_COMPLETE"
 """The completion script calls `penstock` with this variable set; typer handles the call."""
 
 
-class Shell(StrEnum):
+class CompletionShell(StrEnum):
     """Supported shells."""
 
     BASH = "bash"
@@ -26,7 +26,7 @@ def enable() -> None:
 
 
 def completion(
-    context: typer.Context, shell: Annotated[Shell, typer.Argument(help="The shell to write the script for.")]
+    context: typer.Context, shell: Annotated[CompletionShell, typer.Argument(help="The shell to write the script for.")]
 ) -> int:
     """Print the completion script for a shell.
 
@@ -45,3 +45,7 @@ def completion(
 def register(app: typer.Typer) -> None:
     """Add the command."""
     app.command("completion")(completion)
+
+
+# Former names, which programs may still import.
+Shell = CompletionShell

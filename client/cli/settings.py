@@ -19,6 +19,7 @@ import typer
 from penstock.client import Admin, InvalidRequestError
 from penstock.client.cli.security import OPTIONS, tls_environment
 from penstock.client.local.cluster import DevCluster, DevClusterError
+from penstock.protocol.address import has_stray_brackets
 from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason
 
@@ -156,12 +157,17 @@ def home() -> Path:
         raise DevClusterError("this user has no home directory; set PENSTOCK_HOME") from error
 
 
+def dev_cluster() -> DevCluster | None:
+    """Return the cluster of `penstock dev`, if there is one in its usual folder."""
+    try:
+        return DevCluster.find(home() / "dev")
+    except DevClusterError:
+        return None  # `penstock dev` reports the problem
+
+
 def _running_dev_cluster() -> tuple[str | None, Mapping[str, str]]:
     """Return its addresses, and the environment that clients need for TLS."""
-    try:
-        cluster = DevCluster.find(home() / "dev")
-    except DevClusterError:
-        return None, {}  # `penstock dev` reports the problem
+    cluster = dev_cluster()
     if cluster is None or not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
         return None, {}
     return cluster.bootstrap, cluster.client_environment
@@ -185,7 +191,7 @@ def _mapping(text: str | None) -> dict[str, str]:
 
 def _is_address(text: str) -> bool:
     host, _, port = text.rpartition(":")
-    return bool(host) and port.isascii() and port.isdecimal() and 0 < int(port) < 65536
+    return bool(host) and port.isascii() and port.isdecimal() and 0 < int(port) < 65536 and not has_stray_brackets(text)
 
 
 def _checked_mapping(value: str | None) -> str | None:

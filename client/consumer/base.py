@@ -10,21 +10,20 @@ from penstock.client.checks import not_open
 from penstock.client.clock import SystemClock
 from penstock.client.consumer.group.options import split, subscribed
 from penstock.client.consumer.listener import RebalanceListener
-from penstock.client.consumer.options import REQUEST_TIMEOUT_MS, ConsumerConfig, ConsumerOptions, Start
-from penstock.client.consumer.processing.adapter import processor_of
-from penstock.client.consumer.reading import Reading, ReadingSettings
-from penstock.client.consumer.start import setting_of
+from penstock.client.consumer.options import REQUEST_TIMEOUT_MS, ConsumerConfig, ConsumerOptions, Start, setting_of
+from penstock.client.consumer.processing.processor import processor_of
+from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSettings
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.producer.staging import StagedOffsets
+from penstock.client.producer.transaction_offsets import TransactionOffsets
 from penstock.client.records import CommitPoint, Isolation, K, Record, TopicPartition, V
-from penstock.client.schemas.reading import OnUndecodable, SchemaSettings
 from penstock.client.schemas.schema import Schema
+from penstock.client.schemas.serdes import DeserializerSettings, OnUndecodable
 from penstock.client.tasks import cancelled_afterwards
 
 
 class ConsumerBase(Generic[V, K]):
-    """See the module. `penstock.client.Consumer` explains the settings."""
+    """The base of the asyncio and the blocking Consumer. `penstock.client.Consumer` explains the settings."""
 
     _IS_ASYNC: ClassVar[bool]
 
@@ -90,59 +89,67 @@ class ConsumerBase(Generic[V, K]):
         self.config = ConsumerConfig(**plain)
         names = subscribed(topics, None).topics
         waits = request_timeout_ms is not None
-        schemas = SchemaSettings(key_schema, value_schema, on_undecodable)
-        self._settings = ReadingSettings(
+        schemas = DeserializerSettings(key_schema, value_schema, on_undecodable)
+        self._settings = ConsumerRuntimeSettings(
             parse_bootstrap(bootstrap), self.config, self.group_config, names, waits, schemas or None
         )
         self._dependencies = ClientDependencies()
-        self._opened: Reading | None = None
+        self._opened: ConsumerRuntime | None = None
         """What was opened last. It may be closed again."""
         self.processor = processor_of(
             self._last_opened, self._poll_for_process, self._commit_for_process, self.group_config
         )
 
     @property
-    def _reading(self) -> Reading:
+    def _runtime(self) -> ConsumerRuntime:
         """What this consumer reads with. If the consumer is not open, this or the method called on it raises that."""
         return self._last_opened()
 
-    def staged_offsets(self) -> StagedOffsets:
-        """The part of this consumer in transactions. A producer's transaction uses it; applications do not."""
-        return self._reading.in_group().staged_offsets
+    def assignment(self) -> tuple[TopicPartition, ...]:
+        """Return the partitions that are being read."""
+        return () if self._opened is None else self._opened.assignment()
 
-    def _last_opened(self) -> Reading:
+    def topic_id(self, topic: str) -> bytes:
+        """Return the last known id of a topic that is read. Thread-safe. Raises UnknownTopicError."""
+        return self.processor.topic_id(topic)
+
+    def staged_offsets(self) -> TransactionOffsets:
+        """The part of this consumer in transactions. A producer's transaction uses it; applications do not."""
+        return self._runtime.in_group().staged_offsets
+
+    def _last_opened(self) -> ConsumerRuntime:
         if self._opened is None:
             raise not_open("Consumer", is_async=self._IS_ASYNC)
         return self._opened
 
     async def _poll_for_process(self, max_records: int, timeout_s: float) -> list[Record]:
         """Poll on the event loop of the background thread, or of the application."""
-        return await self._reading.polling.poll(max_records, timeout_s)
+        return await self._runtime.polling.poll(max_records, timeout_s)
 
     async def _commit_for_process(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
         """Commit on the same event loop."""
-        await self._reading.in_group().commit(points)
+        await self._runtime.in_group().commit(points)
 
     async def _open(self) -> None:
         if self._opened is not None and self._opened.is_open:
             return
-        reading = Reading(self._settings, self._dependencies, self.processor.check_reader)
+        runtime = ConsumerRuntime(self._settings, self._dependencies, self.processor.check_reader)
         try:
-            await reading.start()
+            await runtime.start()
         except BaseException:
-            await reading.close(leave=False)
+            await runtime.close(leave=False)
             raise
-        self._opened = reading
+        self._opened = runtime
 
     async def _close(self, *, leave: bool, told: bool) -> None:
         """`told`: the listener was already told that all partitions are given up."""
-        reading = self._opened
-        if reading is None or not reading.is_open:
+        runtime = self._opened
+        if runtime is None or not runtime.is_open:
             return
         self.processor.check_ending()
         try:
             await self.processor.end()
-            await reading.finish(told=told)
+            await runtime.finish(told=told)
         finally:  # also if this is cancelled
             with cancelled_afterwards():
-                await reading.close(leave=leave)
+                await runtime.close(leave=leave)

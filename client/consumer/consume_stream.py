@@ -15,12 +15,11 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from penstock.client.clock import Clock
-from penstock.client.consumer.cursor import NO_EPOCH, Cursor
-from penstock.client.consumer.fetched_kafka import credit_of
+from penstock.client.consumer.cursor import NO_EPOCH, PartitionCursor
+from penstock.client.consumer.fetched import credit_of
 from penstock.client.errors import UnavailableError, error_of
-from penstock.client.network.connection import Connections
-from penstock.client.network.failures import fault_of_stream, hides_status
-from penstock.client.network.final_status import FinalStatus
+from penstock.client.network.connection import BrokerConnectionPool
+from penstock.client.network.failures import StreamEndStatus, fault_of_stream, hides_status
 from penstock.client.network.retry import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -36,16 +35,16 @@ _RESPONSE: Nesting = {1: {6: {5: {}}}}
 """Partitions, their stored batches, and the RecordBatch of each, which is encoded as its producer has done it."""
 
 
-class StreamReader(Protocol):
-    """What a stream calls when something has happened."""
+class ConsumeStreamListener(Protocol):
+    """The receiver of a Consume stream's batches and errors: the fetcher."""
 
-    def received(self, cursor: Cursor, consumed: pb.ConsumedPartition, source: object) -> None:
+    def received(self, cursor: PartitionCursor, consumed: pb.ConsumedPartition, source: object) -> None:
         """Batches have arrived. `source` identifies the call that brought them."""
 
-    def failed(self, cursor: Cursor, error: PenstockError) -> None:
+    def failed(self, cursor: PartitionCursor, error: PenstockError) -> None:
         """The broker has ended the assignment."""
 
-    def broken(self, address: str, cursors: Sequence[Cursor], fault: PenstockError | None) -> None:
+    def broken(self, address: str, cursors: Sequence[PartitionCursor], fault: PenstockError | None) -> None:
         """The stream broke, or the broker cannot be reached.
 
         `fault`: the cause, unless it is a lost connection or retriable. `cursors`: those that were assigned, or that
@@ -53,7 +52,7 @@ class StreamReader(Protocol):
         """
 
 
-class _Session:
+class _ConsumeCall:
     """One gRPC call. Batches refer to it, so that their credit goes back only to the call that they came by."""
 
     def __init__(self, call: Any) -> None:
@@ -63,11 +62,11 @@ class _Session:
         self.fault: PenstockError | None = None
 
 
-class ConsumeStream:
-    """See the module. Used from one event loop."""
+class LeaderConsumeStream:
+    """The Consume stream to one broker, opened again after each break. Used from one event loop."""
 
     def __init__(
-        self, address: str, reader: StreamReader, start: pb.ConsumeStart, window_bytes: int, clock: Clock
+        self, address: str, reader: ConsumeStreamListener, start: pb.ConsumeStart, window_bytes: int, clock: Clock
     ) -> None:
         self.address = address
         self._reader = reader
@@ -75,23 +74,23 @@ class ConsumeStream:
         self._window_bytes = window_bytes
         self._clock = clock
         self._last_id = 0
-        self._ids: dict[Cursor, int] = {}
-        self._cursors: dict[int, Cursor] = {}
-        self._to_assign: dict[Cursor, None] = {}
+        self._ids: dict[PartitionCursor, int] = {}
+        self._cursors: dict[int, PartitionCursor] = {}
+        self._to_assign: dict[PartitionCursor, None] = {}
         self._to_unassign: list[int] = []
-        self._session: _Session | None = None
+        self._session: _ConsumeCall | None = None
         self._last_fault: PenstockError | None = None
         self._wake = asyncio.Event()
         """Set when there may be something to do. It is cleared before looking: what there is to do is in the fields
         above, and also waits there for the next call when a write has failed."""
 
-    def assign(self, cursor: Cursor) -> None:
+    def assign(self, cursor: PartitionCursor) -> None:
         """Read this partition from its fetch offset on. Batches of an earlier assignment are dropped from now on."""
         self._forget(cursor)
         self._to_assign[cursor] = None
         self._wake.set()
 
-    def unassign(self, cursor: Cursor) -> None:
+    def unassign(self, cursor: PartitionCursor) -> None:
         """Stop reading this partition."""
         self._to_assign.pop(cursor, None)
         number = self._forget(cursor)
@@ -108,7 +107,7 @@ class ConsumeStream:
         if session.credit_bytes >= self._window_bytes // 4:
             self._wake.set()
 
-    async def run(self, connections: Connections, rng: random.Random) -> None:
+    async def run(self, connections: BrokerConnectionPool, rng: random.Random) -> None:
         """Serve until cancelled."""
         backoff = Backoff(rng)
         while True:
@@ -121,7 +120,7 @@ class ConsumeStream:
             except UnavailableError:
                 pass
             else:
-                session = _Session(_open_call(connection.channel))
+                session = _ConsumeCall(_open_call(connection.channel))
                 hit = await self._serve(session)
                 fault = self._explained(session)
                 if session.received and fault is None:
@@ -129,14 +128,14 @@ class ConsumeStream:
             self._reader.broken(self.address, hit, fault)
             await self._clock.sleep_ms(backoff.next_ms())
 
-    def _explained(self, session: _Session) -> PenstockError | None:
+    def _explained(self, session: _ConsumeCall) -> PenstockError | None:
         """Return the fault of a call. If gRPC has lost what the server said, that of the call before stands for it."""
         fault, former = session.fault, None if session.received else self._last_fault
         self._last_fault = former if fault is not None and former is not None and hides_status(fault) else fault
         return self._last_fault
 
-    async def _serve(self, session: _Session) -> list[Cursor]:
-        """Write and read until one of the two ends. Return the cursors that it concerns (see `StreamReader.broken`)."""
+    async def _serve(self, session: _ConsumeCall) -> list[PartitionCursor]:
+        """Write and read until one of the two ends. Return the cursors for `ConsumeStreamListener.broken`."""
         self._session = session
         for cursor in list(self._ids):
             self.assign(cursor)
@@ -161,7 +160,7 @@ class ConsumeStream:
                 raise result
         return assigned or list(self._to_assign)
 
-    async def _write(self, session: _Session) -> None:
+    async def _write(self, session: _ConsumeCall) -> None:
         if self._last_fault is not None and hides_status(self._last_fault):
             await self._clock.sleep_ms(LISTEN_MS)
         await session.call.write(pb.ConsumeRequest(start=self._start))
@@ -197,8 +196,8 @@ class ConsumeStream:
         self._to_assign.clear()
         return assign
 
-    async def _read(self, session: _Session) -> None:
-        status = FinalStatus(session.call)
+    async def _read(self, session: _ConsumeCall) -> None:
+        status = StreamEndStatus(session.call)
         try:
             async for response in session.call:
                 if isinstance(response, PenstockError):
@@ -210,7 +209,7 @@ class ConsumeStream:
         except grpc.aio.AioRpcError as failure:
             session.fault = fault_of_stream(await status.of(failure))
 
-    def _take(self, session: _Session, consumed: pb.ConsumedPartition) -> None:
+    def _take(self, session: _ConsumeCall, consumed: pb.ConsumedPartition) -> None:
         cursor = self._cursors.get(consumed.assignment_id)
         if cursor is None:
             self.give_back(session, credit_of(consumed.batches))
@@ -220,7 +219,7 @@ class ConsumeStream:
         else:
             self._reader.received(cursor, consumed, session)
 
-    def _forget(self, cursor: Cursor) -> int | None:
+    def _forget(self, cursor: PartitionCursor) -> int | None:
         number = self._ids.pop(cursor, None)
         if number is not None:
             del self._cursors[number]
@@ -239,3 +238,8 @@ def _response_of(data: bytes) -> pb.ConsumeResponse | PenstockError:
         return read_message(pb.ConsumeResponse, data, _RESPONSE)
     except DecodeError as error:
         return PenstockError(Reason.CORRUPT_BATCH, f"a response of the broker cannot be parsed: {error}")
+
+
+# Former names, which programs may still import.
+ConsumeStream = LeaderConsumeStream
+StreamReader = ConsumeStreamListener

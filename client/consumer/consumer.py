@@ -1,26 +1,35 @@
 """The asyncio consumer: reads the partitions that the application names, or those that its group assigns to it.
 
 Without a group it commits nothing: the application keeps the positions. Cancelling a poll or an iteration loses no
-record. This module has only the methods; `reading` does the work and owns the tasks.
+record. This module has only the methods; `runtime` does the work and owns the tasks.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, ClassVar, Self
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Literal, Self, TypeAlias
 
 from penstock.client.consumer.base import ConsumerBase
 from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.group.face import GroupFace
-from penstock.client.consumer.group.reader import GroupMembership, GroupReader
-from penstock.client.consumer.partitions import PartitionOrMany, partitions_of
-from penstock.client.consumer.processing.face import ProcessingFace
-from penstock.client.consumer.start import positions_of, start_of
-from penstock.client.records import CommitPoint, Isolation, K, Position, Record, TopicPartition, V
+from penstock.client.consumer.group.options import subscribed
+from penstock.client.consumer.group.reader import GroupMembership
+from penstock.client.consumer.listener import RebalanceListener
+from penstock.client.consumer.options import PartitionOrMany, partitions_of, positions_of, start_of
+from penstock.client.consumer.processing.core import ProcessingStatistics
+from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
+from penstock.client.consumer.processing.policies import Policy
+from penstock.client.consumer.runtime import ConsumerRuntime
+from penstock.client.records import CommitPoint, CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
+from penstock.protocol.errors import PenstockError
 
 __all__ = ["Consumer", "FetchedBatch"]
 
+Offsets: TypeAlias = Mapping[TopicPartition, int | CommitPoint]
+"""The offset of the next record to read, for each partition."""
+OnCommit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint], PenstockError | None], None]
+"""Is called on the event loop with the offsets to commit, and the first error or None."""
 
-class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
-    """Reads records. Use it as an async context manager, from one event loop.
+
+class Consumer(ConsumerBase[V, K]):
+    """The client that reads records. Use it as an async context manager, from one event loop.
 
     With `group`, the members of the group share the partitions of the `topics`, and what was read is committed. Without
     a group the consumer reads all partitions of the `topics`, or those that `assign` names, and commits nothing.
@@ -79,6 +88,7 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
 
     async def open(self) -> None:
         """Start. With `topics` and no `group` this waits until their partitions are known; else it needs no broker."""
+        self._drop_orphan()
         await self._open()
 
     async def close(self, *, leave: bool = True) -> None:
@@ -86,11 +96,25 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
 
         A static member keeps its partitions until its session timeout. With `leave=False` any member does.
         """
+        self._drop_orphan()
         try:
             await self._close(leave=leave, told=False)
         finally:
             if self._opened is not None and not self._opened.is_open:
                 self._left = iter(())
+
+    def _last_opened(self) -> ConsumerRuntime:
+        runtime = super()._last_opened()
+        if runtime.is_open:
+            runtime.session.check_loop("consumer")
+        return runtime
+
+    def _drop_orphan(self) -> None:
+        """Forget what was opened in an event loop that has ended. Raises ClientClosedError if that runs elsewhere."""
+        if self._opened is not None and self._opened.session.is_orphaned:
+            self._opened, self._left = None, iter(())
+        if self._opened is not None:
+            self._last_opened()
 
     # -- what to read
 
@@ -103,35 +127,31 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
 
         Without `start` the consumer's setting counts.
         """
-        await self._reading.assign(positions_of(partitions, start, self.config.start))
+        await self._runtime.assign(positions_of(partitions, start, self.config.start))
 
     async def assign_topics(self, topics: Iterable[str], start: Position | None = None) -> None:
         """Read all present partitions of these topics, or of one topic, and no others. `start`: see `assign`."""
-        await self._reading.assign_topics(topics, start_of(start, self.config.start))
-
-    def assignment(self) -> tuple[TopicPartition, ...]:
-        """Return the partitions that are being read."""
-        return () if self._opened is None else self._opened.assignment()
+        await self._runtime.assign_topics(topics, start_of(start, self.config.start))
 
     async def seek(self, partition: TopicPartition, to: Position) -> None:
         """Continue this partition at another position."""
-        await self._reading.seek(partition, to)
+        await self._runtime.seek(partition, to)
 
     def pause(self, *partitions: PartitionOrMany) -> None:
         """Give out no records of these partitions until they are resumed. Also takes collections: `assignment()`."""
-        self._reading.pause(partitions_of(*partitions))
+        self._runtime.pause(partitions_of(*partitions))
 
     def resume(self, *partitions: PartitionOrMany) -> None:
         """End the pause of these partitions. They continue where it began. Also takes collections: `paused()`."""
-        self._reading.resume(partitions_of(*partitions))
+        self._runtime.resume(partitions_of(*partitions))
 
     def paused(self) -> tuple[TopicPartition, ...]:
         """Return the partitions that are paused."""
-        return self._reading.paused()
+        return self._runtime.paused()
 
     def position(self, partition: TopicPartition) -> int:
         """Return the offset of the next record that will be given out. Also for partitions that are being given up."""
-        return self._reading.position(partition)
+        return self._runtime.position(partition)
 
     # -- reading
 
@@ -140,14 +160,7 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
 
         The list may be empty before the timeout, when the position has passed records that compaction removed.
         """
-        return await self._reading.polling.poll(max_records, timeout)
-
-    async def _poll_for_process(self, max_records: int, timeout_s: float) -> list[Record]:
-        found: list[Record[Any, Any]] = await self.poll(max_records, timeout_s)
-        return found  # which a subclass may have extended
-
-    async def _commit_for_process(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
-        await self.commit(points)  # also this
+        return await self._runtime.polling.poll(max_records, timeout)
 
     async def poll_batches(
         self,
@@ -155,7 +168,7 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
         timeout: float = 1.0,  # noqa: ASYNC109 - wait bound
     ) -> list[FetchedBatch]:
         """Return whole batches. This is the fastest way to read: records are parsed only when you ask for them."""
-        return await self._reading.polling.poll_batches(max_batches, timeout)
+        return await self._runtime.polling.poll_batches(max_batches, timeout)
 
     def __aiter__(self) -> Self:
         return self
@@ -164,15 +177,17 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
         """Wait for the next record and return it."""
         for record in self._left:  # this runs for each record: keep it short
             return record
-        reading = self._opened or self._reading
-        if reading.group is not None:
-            return await reading.polling.next_in_group(reading.group)
-        record, self._left = await reading.polling.next()
+        runtime = self._opened
+        if runtime is None or not runtime.session.loop.is_running():
+            runtime = self._runtime  # it says why
+        if runtime.group is not None:
+            return await runtime.polling.next_in_group(runtime.group)
+        record, self._left = await runtime.polling.next()
         return record
 
     async def earliest_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         """Ask the leaders for the first offset of each log."""
-        return await self._reading.ends_of(partitions, "earliest")
+        return await self._runtime.ends_of(partitions, "earliest")
 
     async def end_offsets(
         self, partitions: Iterable[TopicPartition], isolation: Isolation | None = None
@@ -182,7 +197,7 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
         To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
         there. So nothing is missing that was committed above a transaction that is still open.
         """
-        return await self._reading.ends_of(partitions, "latest", isolation)
+        return await self._runtime.ends_of(partitions, "latest", isolation)
 
     async def lag(self) -> dict[TopicPartition, int]:
         """Return how many offsets each partition's position is behind the end of its log."""
@@ -200,5 +215,95 @@ class Consumer(ConsumerBase[V, K], ProcessingFace, GroupFace):
         group = None if self._opened is None else self._opened.group
         return None if group is None else group.membership
 
-    def _in_group(self) -> GroupReader:
-        return self._reading.in_group()
+    async def subscribe(
+        self,
+        topics: str | Sequence[str] = (),
+        pattern: str | None = None,
+        listener: RebalanceListener | None = None,
+    ) -> None:
+        """Subscribe to these topics instead of the present ones. A `listener` replaces the present one."""
+        await self._runtime.in_group().subscribe(subscribed(topics, pattern), listener)
+
+    async def commit(self, offsets: Offsets | None = None) -> None:
+        """Commit all records that were handed out, or these offsets. Return when they are durable.
+
+        Raises CommitFailedError if the member has lost some of the partitions: the others are committed. Raises
+        OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
+        """
+        await self._runtime.in_group().commit(offsets)
+
+    def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
+        """Commit the same in the background, in the order of the calls. Without `on_done` errors are logged.
+
+        Raises BufferFullError, and commits nothing, if 10,000 commits wait already.
+        """
+        self._runtime.in_group().commit_soon(offsets, on_done)
+
+    async def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
+        """Return the group's committed offsets, as its coordinator knows them. None: nothing was committed."""
+        return await self._runtime.in_group().fetch_committed(partitions)
+
+    # -- process()
+
+    async def process(  # noqa: PLR0913 - the settings, by keyword
+        self,
+        handler: Handler,
+        *,
+        concurrency: int = 8,
+        parse: Parse | None = None,
+        on_failure: Policy = STOP,
+        max_in_flight: int = 1000,
+        commit_interval_ms: int = 1000,
+        keyless: Literal["partition", "any"] = "partition",
+        cancel_lost: bool = True,
+        tracing: bool = False,
+    ) -> ProcessingStatistics:
+        """Call `handler` for every record, several at a time, and commit what is done. Return the counts at the end.
+
+        Records of one key and partition are handled one after the other, in their order. The consumer commits up to the
+        first record that is not done: in the background, when partitions are given up, and at the end. So each record
+        is handled at least once. Without a group nothing is committed. Coroutine functions run on the event loop, other
+        handlers in threads.
+
+        It runs until `stop`, `close`, cancellation, an error of a poll, or a record at which `on_failure` stops
+        (HandlerError). The consumer's position is then the first record that is not done.
+
+        - `concurrency`: how many handlers run at the same time.
+        - `parse`: the handler is called with what this returns for the record. If it raises, the record has failed.
+        - `on_failure`: what to do with a record whose handler raises: Stop(), Skip(), Retry(...) or DeadLetter(topic).
+        - `max_in_flight`: records taken and not committed yet, at most; a crash may repeat so many.
+        - `commit_interval_ms`: time between two commits in the background.
+        - `keyless`: handle records without a key in the order of their "partition", or in "any" order.
+        - `cancel_lost`: cancel asynchronous handlers of partitions that were lost.
+        - `tracing`: make a span of OpenTelemetry for each call, which continues the record's trace (docs/tracing.md).
+        """
+        config = ProcessConfig(
+            concurrency=concurrency,
+            parse=parse,
+            on_failure=on_failure,
+            max_in_flight=max_in_flight,
+            commit_interval_ms=commit_interval_ms,
+            keyless=keyless,
+            cancel_lost=cancel_lost,
+            tracing=tracing,
+        )
+        self._left = iter(())  # the rest of a batch that an iteration has opened goes to the handlers, too
+        return await self.processor.run(handler, config)
+
+    def stop(self) -> None:
+        """End process() in order: handlers that were called finish, and what is done is committed.
+
+        Does not wait for that. Handlers may call it.
+        """
+        self.processor.stop()
+
+    def statistics(self) -> ProcessingStatistics:
+        """Return the counts of process() so far, or of the last run."""
+        return self.processor.statistics
+
+    async def _poll_for_process(self, max_records: int, timeout_s: float) -> list[Record]:
+        found: list[Record[Any, Any]] = await self.poll(max_records, timeout_s)
+        return found  # which a subclass may have extended
+
+    async def _commit_for_process(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
+        await self.commit(points)  # also this

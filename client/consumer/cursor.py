@@ -10,8 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from operator import length_hint
 
-from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.fetched_kafka import fetched
+from penstock.client.consumer.fetched import FetchedBatch, fetched
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -22,8 +21,8 @@ FAULT_MEMORY_MS = 60_000
 """Two faults that are further apart do not count as in a row."""
 
 
-class Cursor:
-    """See the module."""
+class PartitionCursor:
+    """A consumer's position in one partition, with the batches that were fetched beyond it."""
 
     def __init__(self, topic_id: bytes, partition: TopicPartition, position: int) -> None:
         self.topic_id = topic_id
@@ -77,7 +76,7 @@ class Cursor:
         """Note the leader epoch of the record before the position. Only before anything was read."""
         self.last_epoch = self._given_epoch = epoch
 
-    def again(self, position: int) -> "Cursor":
+    def again(self, position: int) -> "PartitionCursor":
         """Return a new cursor at `position` that replaces this one. It is paused or stopped if this one is."""
         cursor = self._new(position)
         if position == self.position and self._given_epoch != NO_EPOCH:
@@ -85,8 +84,8 @@ class Cursor:
         cursor.leader_epoch, cursor.paused, cursor.stopped = self.leader_epoch, self.paused, self.stopped
         return cursor
 
-    def _new(self, position: int) -> "Cursor":
-        return Cursor(self.topic_id, self.partition, position)
+    def _new(self, position: int) -> "PartitionCursor":
+        return PartitionCursor(self.topic_id, self.partition, position)
 
     @property
     def has_data(self) -> bool:
@@ -206,3 +205,7 @@ class Cursor:
         self.last_epoch = NO_EPOCH
         if not self.has_data:
             self._stand_at(offset)
+
+
+# Former names, which programs may still import.
+Cursor = PartitionCursor

@@ -1,4 +1,4 @@
-"""A cursor that gives out objects instead of bytes. Pure, but for `Decoding`, which fetches schemas.
+"""A cursor that gives out objects instead of bytes. Pure, but for `RecordDeserializer`, which fetches schemas.
 
 The records of the open batch are decoded piece by piece. A piece ends before a record whose schema is missing, and
 before one that cannot be decoded and must be reported. The position is then the offset of that record.
@@ -8,26 +8,26 @@ from collections.abc import Callable
 from itertools import islice
 from operator import length_hint
 
-from penstock.client.consumer.cursor import Cursor
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.errors import LogDamagedError, UndecodableRecordError
 from penstock.client.records import Record, TopicPartition
-from penstock.client.schemas.reading import Decoding, MissingSchemaError
+from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
 
 PIECE_RECORDS = 500
 """So many records are decoded before the event loop may do something else."""
 
 
-class DecodingCursor(Cursor):
-    """See the module."""
+class DeserializingCursor(PartitionCursor):
+    """A partition cursor that decodes keys and values with their schemas as it gives them out."""
 
     def __init__(
         self,
         topic_id: bytes,
         partition: TopicPartition,
         position: int,
-        decoding: Decoding,
-        on_ready: Callable[[Cursor], None],
+        decoding: RecordDeserializer,
+        on_ready: Callable[[PartitionCursor], None],
     ) -> None:
         """`on_ready` is called when a missing schema has come."""
         self._decoding = decoding
@@ -40,8 +40,8 @@ class DecodingCursor(Cursor):
         """Index of the first of them that is not decoded."""
         super().__init__(topic_id, partition, position)
 
-    def _new(self, position: int) -> Cursor:
-        return DecodingCursor(self.topic_id, self.partition, position, self._decoding, self._on_ready)
+    def _new(self, position: int) -> PartitionCursor:
+        return DeserializingCursor(self.topic_id, self.partition, position, self._decoding, self._on_ready)
 
     @property
     def has_data(self) -> bool:
@@ -49,7 +49,7 @@ class DecodingCursor(Cursor):
         return not self._waits and (self._next < len(self._raw) or super().has_data)
 
     def take(self, count: int) -> tuple[list[Record], list[FetchedBatch]]:
-        """See Cursor. Raises UndecodableRecordError too: then `pass_over` moves the position after that record."""
+        """See PartitionCursor. Raises UndecodableRecordError too: then `pass_over` skips that record."""
         out = list(islice(self.left, count))
         opened: list[FetchedBatch] = []
         while len(out) < count and self.has_data:
@@ -117,7 +117,7 @@ class DecodingCursor(Cursor):
         self._on_ready(self)
 
     def take_batch(self) -> tuple[FetchedBatch | None, FetchedBatch | None]:
-        """See Cursor. Batches are as they were fetched."""
+        """See PartitionCursor. Batches are as they were fetched."""
         if self._current is not None and not length_hint(self.left) and self._next < len(self._raw):
             left = self._current.from_offset(self._raw[self._next].offset)
             self._stand_at(left.last_offset + 1)
@@ -125,7 +125,7 @@ class DecodingCursor(Cursor):
         return super().take_batch()
 
     def skip_to(self, offset: int) -> None:
-        """See Cursor. Records that wait for their schema are still there."""
+        """See PartitionCursor. Records that wait for their schema are still there."""
         waits, self._waits = self._waits, False
         super().skip_to(offset)
         self._waits = waits
@@ -133,3 +133,7 @@ class DecodingCursor(Cursor):
     def _stand_at(self, position: int) -> None:
         super()._stand_at(position)
         self._raw, self._next, self._waits = [], 0, False
+
+
+# Former names, which programs may still import.
+DecodingCursor = DeserializingCursor

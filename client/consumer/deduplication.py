@@ -23,7 +23,7 @@ from typing import Self, TypeAlias, TypeVar, cast
 
 from penstock.client.checks import between, invalid
 from penstock.client.clock import Clock, SystemClock
-from penstock.client.consumer.marks import Bounds, DeduplicationError, Marks
+from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore
 from penstock.client.consumer.processing.calls import is_asynchronous
 from penstock.client.records import Record
 
@@ -50,7 +50,7 @@ def by_header(name: str) -> MessageId:
 
 
 class Deduplicator:
-    """See the module. Thread-safe. Use it as a context manager, or close it.
+    """A durable filter for records that were handled before. Thread-safe. Use it as a context manager, or close it.
 
     - `path`: an SQLite database, which is created if it does not exist. It may be the application's own.
     - `key`: returns the message id of a record. None: a record is identified by topic, partition, offset and timestamp.
@@ -78,7 +78,9 @@ class Deduplicator:
         self._key = key
         self._topic_id = topic_id
         self._scope = scope.encode()
-        self._marks = Marks(Path(path), Bounds(keep_ms, keep_records), clock or SystemClock())
+        self._marks = DeduplicationStore(
+            Path(path), DeduplicationRetention(keep_ms, keep_records), clock or SystemClock()
+        )
         self._lock = threading.Lock()
         self._claims: dict[bytes, Future[None]] = {}
         """Ids whose handlers run in this process. The future is done when the handler has ended."""

@@ -11,11 +11,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal
 
-from penstock.client.consumer.consume_stream import ConsumeStream
-from penstock.client.consumer.cursor import NO_EPOCH, Cursor
-from penstock.client.consumer.decoding_cursor import DecodingCursor
-from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.fetched_kafka import credit_of
+from penstock.client.consumer.consume_stream import LeaderConsumeStream
+from penstock.client.consumer.cursor import NO_EPOCH, PartitionCursor
+from penstock.client.consumer.decoding_cursor import DeserializingCursor
+from penstock.client.consumer.fetched import FetchedBatch, credit_of
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.errors import (
     LogDamagedError,
@@ -26,12 +25,12 @@ from penstock.client.errors import (
     make_error,
     with_name,
 )
-from penstock.client.network.catalog import KnownTopic
+from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.list_offsets import ISOLATIONS, list_offsets
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Timestamp, TopicPartition
-from penstock.client.schemas.reading import Decoding
+from penstock.client.schemas.serdes import RecordDeserializer
 from penstock.client.tasks import end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -45,8 +44,8 @@ MIN_WINDOW_BYTES = 1
 _LOG = logging.getLogger("penstock.client")
 
 
-class Fetcher:
-    """See the module. Used from one event loop."""
+class ConsumerFetcher:
+    """The part of a consumer that fetches its partitions from their leaders. Used from one event loop."""
 
     def __init__(
         self,
@@ -54,17 +53,17 @@ class Fetcher:
         session: ClientSession,
         *,
         deletions_are_normal: bool = False,
-        decoding: Decoding | None = None,
+        decoding: RecordDeserializer | None = None,
     ) -> None:
         """With `deletions_are_normal` a deleted topic is no error: the group revokes its partitions.
 
         `decoding`: makes objects of the records. None: they stay bytes.
         """
         self.decoding = decoding
-        self.cursors: dict[TopicPartition, Cursor] = {}
-        self.aside: dict[TopicPartition, Cursor] = {}
+        self.cursors: dict[TopicPartition, PartitionCursor] = {}
+        self.aside: dict[TopicPartition, PartitionCursor] = {}
         """Cursors of partitions that are being given up. Reading may continue from them."""
-        self.ready: dict[Cursor, None] = {}
+        self.ready: dict[PartitionCursor, None] = {}
         """Cursors that have records or batches to give out."""
         self.errors: deque[PenstockError] = deque()
         """Errors that the application has not got yet. Each is raised once."""
@@ -75,13 +74,13 @@ class Fetcher:
         self._deletions_are_normal = deletions_are_normal
         self.is_closed = False
         self._news = asyncio.Event()
-        self._streams: dict[str, ConsumeStream] = {}
-        self._places: dict[Cursor, ConsumeStream] = {}
-        self._backoffs: dict[Cursor, Backoff] = {}
+        self._streams: dict[str, LeaderConsumeStream] = {}
+        self._places: dict[PartitionCursor, LeaderConsumeStream] = {}
+        self._backoffs: dict[PartitionCursor, Backoff] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._ending: dict[asyncio.Task[None], None] = {}
         """Recovery tasks that were cancelled and have not ended yet."""
-        self._mending: dict[Cursor, asyncio.Task[None]] = {}
+        self._mending: dict[PartitionCursor, asyncio.Task[None]] = {}
         session.metadata.listeners.append(self._metadata_changed)
         session.connections.cluster.on_gone.append(self._start_afresh)
 
@@ -97,7 +96,7 @@ class Fetcher:
         """Have `wait` look again."""
         self._news.set()
 
-    def add_partition(self, partition: TopicPartition, offset: int, last_epoch: int | None = None) -> Cursor:
+    def add_partition(self, partition: TopicPartition, offset: int, last_epoch: int | None = None) -> PartitionCursor:
         """Start to read this partition from `offset`. `last_epoch`: leader epoch of the record before that."""
         cursor = self._new_cursor(self._known(partition).topic_id, partition, offset)
         if last_epoch is not None:
@@ -143,7 +142,7 @@ class Fetcher:
         for cursor in cursors.values():
             self._place(cursor)
 
-    def seek(self, cursor: Cursor, offset: int) -> None:
+    def seek(self, cursor: PartitionCursor, offset: int) -> None:
         """Read from another offset. An error at the old position is dropped."""
         topic_id = self._known(cursor.partition).topic_id
         self._end_mending(cursor)
@@ -151,25 +150,25 @@ class Fetcher:
         cursor.topic_id = topic_id
         self._move(cursor, offset)
 
-    def pause(self, cursor: Cursor) -> None:
+    def pause(self, cursor: PartitionCursor) -> None:
         """Stop fetching, and drop what was fetched: other partitions need its credit."""
         if not cursor.paused:
             cursor.paused = True
             self._leave(cursor)
             self.give_back(cursor, cursor.rewind())
 
-    def resume(self, cursor: Cursor) -> None:
+    def resume(self, cursor: PartitionCursor) -> None:
         """Fetch again from the position."""
         if cursor.paused:
             cursor.paused = False
             self._place(cursor)
 
-    def stop(self, cursor: Cursor, error: PenstockError) -> None:
+    def stop(self, cursor: PartitionCursor, error: PenstockError) -> None:
         """Stop reading the partition until a seek, and hand this error to the application."""
         self._stop(cursor, error)
         self.give_back(cursor, cursor.rewind())
 
-    def give_back(self, cursor: Cursor, batches: Iterable[FetchedBatch]) -> None:
+    def give_back(self, cursor: PartitionCursor, batches: Iterable[FetchedBatch]) -> None:
         """Return the credit of batches that were given out or dropped."""
         for stream in self._streams.values():
             for batch in batches:
@@ -184,10 +183,10 @@ class Fetcher:
         await end_tasks([*self._mending.values(), *self._ending, *self._tasks])
         self._news.set()
 
-    # -- what streams call (StreamReader)
+    # -- what streams call (ConsumeStreamListener)
 
-    def received(self, cursor: Cursor, consumed: pb.ConsumedPartition, source: object) -> None:
-        """See StreamReader."""
+    def received(self, cursor: PartitionCursor, consumed: pb.ConsumedPartition, source: object) -> None:
+        """See ConsumeStreamListener."""
         if cursor.is_stale(consumed):
             self._drop_unread(consumed, source)
             self._place(cursor)
@@ -206,22 +205,22 @@ class Fetcher:
         for stream in self._streams.values():
             stream.give_back(source, credit_of(consumed.batches))
 
-    def refill(self, cursor: Cursor) -> None:
+    def refill(self, cursor: PartitionCursor) -> None:
         """Note that a cursor may have something to give out."""
         if cursor.has_data and self.cursors.get(cursor.partition) is cursor:
             self.ready[cursor] = None
             self._news.set()
 
-    def failed(self, cursor: Cursor, error: PenstockError) -> None:
-        """See StreamReader."""
+    def failed(self, cursor: PartitionCursor, error: PenstockError) -> None:
+        """See ConsumeStreamListener."""
         error = with_name(error, cursor.topic_id, cursor.partition.topic)
         self._places.pop(cursor, None)
         former = self._mending.get(cursor)
         if former is None or former.done():
             self._mending[cursor] = asyncio.create_task(self._mend(cursor, error))
 
-    def broken(self, address: str, cursors: Sequence[Cursor], fault: PenstockError | None) -> None:
-        """See StreamReader."""
+    def broken(self, address: str, cursors: Sequence[PartitionCursor], fault: PenstockError | None) -> None:
+        """See ConsumeStreamListener."""
         self._session.metadata.refresh_soon()
         if fault is None:
             return
@@ -232,12 +231,12 @@ class Fetcher:
 
     # -- placing
 
-    def _new_cursor(self, topic_id: bytes, partition: TopicPartition, offset: int) -> Cursor:
+    def _new_cursor(self, topic_id: bytes, partition: TopicPartition, offset: int) -> PartitionCursor:
         if self.decoding is None:
-            return Cursor(topic_id, partition, offset)
-        return DecodingCursor(topic_id, partition, offset, self.decoding, self.refill)
+            return PartitionCursor(topic_id, partition, offset)
+        return DeserializingCursor(topic_id, partition, offset, self.decoding, self.refill)
 
-    def _known(self, partition: TopicPartition) -> KnownTopic:
+    def _known(self, partition: TopicPartition) -> CachedTopicMetadata:
         known = self._session.metadata.catalog.topics.get(partition.topic)
         if known is None:
             raise self._session.metadata.missing(partition.topic, "does not exist")
@@ -248,7 +247,7 @@ class Fetcher:
             raise UnknownPartitionError(Reason.UNKNOWN_PARTITION, message)
         return known
 
-    def _place(self, cursor: Cursor) -> None:
+    def _place(self, cursor: PartitionCursor) -> None:
         """Assign the cursor to the present leader of its partition."""
         self._leave(cursor)
         if cursor.paused or cursor.stopped or self.cursors.get(cursor.partition) is not cursor:
@@ -268,35 +267,35 @@ class Fetcher:
         self._places[cursor] = stream
         stream.assign(cursor)
 
-    def _leave(self, cursor: Cursor) -> None:
+    def _leave(self, cursor: PartitionCursor) -> None:
         stream = self._places.pop(cursor, None)
         if stream is not None:
             stream.unassign(cursor)
 
-    def _drop(self, cursor: Cursor) -> None:
+    def _drop(self, cursor: PartitionCursor) -> None:
         self._leave(cursor)
         self.give_back(cursor, cursor.rewind())
         self._backoffs.pop(cursor, None)
         self._end_mending(cursor)
         self._take_error_back(cursor)
 
-    def _take_error_back(self, cursor: Cursor) -> None:
+    def _take_error_back(self, cursor: PartitionCursor) -> None:
         """Drop the cursor's error if the application has not got it yet."""
         if cursor.error is not None and cursor.error in self.errors:
             self.errors.remove(cursor.error)
 
-    def _end_mending(self, cursor: Cursor) -> None:
+    def _end_mending(self, cursor: PartitionCursor) -> None:
         task = self._mending.pop(cursor, None)
         if task is not None:
             task.cancel()
             self._ending[task] = None
             task.add_done_callback(self._ending.pop)
 
-    def _move(self, cursor: Cursor, offset: int) -> None:
+    def _move(self, cursor: PartitionCursor, offset: int) -> None:
         self.give_back(cursor, cursor.move(offset))
         self._place(cursor)
 
-    def _stop(self, cursor: Cursor, error: PenstockError) -> None:
+    def _stop(self, cursor: PartitionCursor, error: PenstockError) -> None:
         self._leave(cursor)
         cursor.stopped = True
         if cursor.error is not None:
@@ -308,7 +307,7 @@ class Fetcher:
         self.errors.append(error)
         self._news.set()
 
-    def _stream_to(self, address: str) -> ConsumeStream:
+    def _stream_to(self, address: str) -> LeaderConsumeStream:
         stream = self._streams.get(address)
         if stream is None:
             brokers = max(1, len(self._session.metadata.catalog.brokers))
@@ -318,7 +317,7 @@ class Fetcher:
                 takes_kafka_batches=True,
             )
             window_bytes = max(MIN_WINDOW_BYTES, self._config.prefetch_bytes // brokers)
-            stream = ConsumeStream(address, self, start, window_bytes, self._session.clock)
+            stream = LeaderConsumeStream(address, self, start, window_bytes, self._session.clock)
             self._streams[address] = stream
             self._tasks.append(asyncio.create_task(stream.run(self._session.connections, self._session.rng)))
         return stream
@@ -348,7 +347,7 @@ class Fetcher:
 
     # -- recovery
 
-    async def _mend(self, cursor: Cursor, error: PenstockError) -> None:
+    async def _mend(self, cursor: PartitionCursor, error: PenstockError) -> None:
         try:
             if await self._recover(cursor, error):
                 await self._session.clock.sleep_ms(self._backoff(cursor).next_ms())
@@ -361,10 +360,10 @@ class Fetcher:
             if self._mending.get(cursor) is asyncio.current_task():
                 del self._mending[cursor]
 
-    def _backoff(self, cursor: Cursor) -> Backoff:
+    def _backoff(self, cursor: PartitionCursor) -> Backoff:
         return self._backoffs.setdefault(cursor, Backoff(self._session.rng))
 
-    async def _recover(self, cursor: Cursor, error: PenstockError) -> bool:
+    async def _recover(self, cursor: PartitionCursor, error: PenstockError) -> bool:
         """Act on an error. Return whether to try again after a wait. Raises the errors that the application gets."""
         metadata = self._session.metadata
         reason = error.reason
@@ -387,10 +386,10 @@ class Fetcher:
         metadata.refresh_soon()
         return True
 
-    def _is_too_often(self, cursor: Cursor) -> bool:
+    def _is_too_often(self, cursor: PartitionCursor) -> bool:
         return cursor.count_fault(self._session.clock.monotonic_ms()) >= MAX_FAULTS
 
-    async def _reset(self, cursor: Cursor, error: PenstockError) -> bool:
+    async def _reset(self, cursor: PartitionCursor, error: PenstockError) -> bool:
         """The records that come next were deleted."""
         to = self._config.after_deletion
         if to == "error":
@@ -411,7 +410,7 @@ class Fetcher:
             self._place(cursor)
         return False
 
-    async def _above_end(self, cursor: Cursor, error: PenstockError) -> bool:
+    async def _above_end(self, cursor: PartitionCursor, error: PenstockError) -> bool:
         """The log ends before the position. That never moves the position (rule 23).
 
         After records were read, the assignment carries their leader epoch, and the leader would answer DIVERGED if its
@@ -428,7 +427,7 @@ class Fetcher:
             raise error
         return True
 
-    def _diverged(self, cursor: Cursor, error: PenstockError) -> bool:
+    def _diverged(self, cursor: PartitionCursor, error: PenstockError) -> bool:
         """The log does not have the batch that was fetched last.
 
         If batches were fetched and not given out, fetch them again: the leader then checks the position itself.
@@ -448,7 +447,7 @@ class Fetcher:
             self.on_cut(cursor.partition, cursor.position)
         return False
 
-    async def _offset(self, cursor: Cursor, position: Literal["earliest", "latest"] | Timestamp) -> int | None:
+    async def _offset(self, cursor: PartitionCursor, position: Literal["earliest", "latest"] | Timestamp) -> int | None:
         """Look up an offset. None: no leader has told it in time, so the recovery begins anew."""
         wanted = {cursor.partition: position}
         try:
@@ -461,9 +460,13 @@ class Fetcher:
         return found[cursor.partition].offset
 
 
-def _failed(cursor: Cursor, error: PenstockError) -> PenstockError:
+def _failed(cursor: PartitionCursor, error: PenstockError) -> PenstockError:
     """Make the error for the application. It is no OutcomeUnknownError: a read changes nothing."""
     topic, partition = cursor.partition
     text = f"reading {topic}-{partition} from offset {cursor.fetch_offset} failed {MAX_FAULTS} times in a row"
     make = PenstockError if is_unknown(error) else make_error
     return make(error.reason, f"{text}; the last time: {error.message}", error.metadata)
+
+
+# Former names, which programs may still import.
+Fetcher = ConsumerFetcher

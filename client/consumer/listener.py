@@ -5,11 +5,11 @@ from typing import Protocol
 
 from penstock.client.records import CommitPoint, TopicPartition
 
-__all__ = ["Drainer", "RebalanceListener"]
+__all__ = ["RevocationDrainer", "RebalanceListener"]
 
 
 class RebalanceListener:
-    """Is called when the member's partitions change. Subclass it. In the asyncio consumer its methods may be `async`.
+    """Callbacks for changes of the member's partitions. Subclass it. In the asyncio consumer they may be `async`.
 
     The methods run inside poll, iteration and process: one at a time, in the order of the changes, and before records
     of newly assigned partitions are given out. Their exceptions are raised there. They may commit, seek, pause and ask
@@ -27,8 +27,8 @@ class RebalanceListener:
         """The member has lost these partitions, and others may have them already. Commits for them fail."""
 
 
-class Drainer(Protocol):
-    """Handles records in the background, and finishes them before a partition is given up: `Consumer.process`."""
+class RevocationDrainer(Protocol):
+    """A handler of records in the background that finishes them before a partition is given up: `Consumer.process`."""
 
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, int | CommitPoint]:
         """Finish the records of these partitions. Return the offsets to commit before the partitions are released.
@@ -39,3 +39,7 @@ class Drainer(Protocol):
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
         """The member has lost these partitions. Is called immediately, on the event loop."""
+
+
+# Former names, which programs may still import.
+Drainer = RevocationDrainer

@@ -35,17 +35,17 @@ class DeduplicationError(Exception):
     """The store of marks could not be used. The message has the cause. The record is not marked."""
 
 
-class Bounds(NamedTuple):
-    """Limits of the marks that are kept."""
+class DeduplicationRetention(NamedTuple):
+    """The limits on the age and the number of the marks that are kept."""
 
     keep_ms: int
     keep_records: int
 
 
-class Marks:
-    """See the module. Thread-safe."""
+class DeduplicationStore:
+    """The SQLite table with a mark for each record that was handled. Thread-safe."""
 
-    def __init__(self, path: Path, bounds: Bounds, clock: Clock) -> None:
+    def __init__(self, path: Path, bounds: DeduplicationRetention, clock: Clock) -> None:
         self._path = path
         self._bounds = bounds
         self._clock = clock
@@ -72,7 +72,7 @@ class Marks:
             time.sleep(OPEN_AGAIN_S)
 
     def _connect(self) -> sqlite3.Connection:
-        connection = sqlite3.connect(self._path, LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
+        connection = sqlite3.connect(self._path, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
         try:
             (mode,) = connection.execute("PRAGMA journal_mode=WAL").fetchone()
             connection.execute("PRAGMA synchronous=FULL")
@@ -176,3 +176,8 @@ class Marks:
 
 def _refuse_ends(action: int, *_: object) -> int:
     return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
+
+
+# Former names, which programs may still import.
+Bounds = DeduplicationRetention
+Marks = DeduplicationStore

@@ -1,15 +1,21 @@
-"""The settings of consumers. Units are in the names. Pure."""
+"""What an application passes to a consumer, checked: settings, partitions and start positions. Pure.
 
-from collections.abc import Mapping, Sequence
+Units are in the names.
+"""
+
+import warnings
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, SupportsIndex, TypeAlias, TypedDict, cast
 
 import grpc
 
-from penstock.client.checks import between, invalid, one_of
+from penstock.client.checks import MAX_OFFSET, between, invalid, one_of
 from penstock.client.consumer.listener import RebalanceListener
+from penstock.client.errors import InvalidRequestError
 from penstock.client.network.list_offsets import ISOLATIONS
-from penstock.client.records import Isolation, Timestamp
+from penstock.client.places import MOMENTS, AmbiguousTimeError, Place, PositionSyntaxError, named, parse_moment
+from penstock.client.records import BeforeEnd, Isolation, Position, Timestamp, TopicPartition
 
 Start: TypeAlias = Literal["earliest", "latest", "error"] | Timestamp
 """Where reading begins in a partition without a position; see `Consumer`."""
@@ -93,3 +99,95 @@ class ConsumerConfig:
         if self.auto_offset_reset is not None:
             return self.auto_offset_reset
         return "earliest" if self.start == "earliest" or isinstance(self.start, Timestamp) else "error"
+
+
+# ---- Reads the partitions that an application passes: one, several, or a collection.
+
+PartitionOrMany: TypeAlias = TopicPartition | Iterable[TopicPartition]
+
+
+def partitions_of(*given: PartitionOrMany) -> list[TopicPartition]:
+    """Return the partitions in the order given. Raises TypeError for anything else, and says what to pass."""
+    return [partition for one in given for partition in _each(one)]
+
+
+def _each(given: Any) -> Iterator[TopicPartition]:
+    if _is_partition(given):
+        yield TopicPartition(*given)
+        return
+    if isinstance(given, str) or not isinstance(given, Iterable):
+        raise _wrong(given)
+    for partition in given:
+        if not _is_partition(partition):
+            raise _wrong(partition)
+        yield TopicPartition(*partition)
+
+
+def _is_partition(value: object) -> bool:
+    """A TopicPartition is a tuple, and so may be a collection of two: the content decides. Lists come from JSON."""
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        return False
+    return isinstance(value[0], str) and isinstance(value[1], SupportsIndex)
+
+
+def _wrong(value: object) -> TypeError:
+    return TypeError(f"{value!r} is no partition: pass TopicPartition('orders', 0), or a collection of them")
+
+
+# ---- Where reading begins when the application names no position.
+
+NO_START = (
+    "no start is given, so reading begins at the latest record: name a start, for example Consumer(start='earliest'). "
+    "A later version begins at the earliest record, as consumers with a group or topics= do"
+)
+
+
+def no_position(partition: TopicPartition) -> InvalidRequestError:
+    """Make the error of a partition that has no position when `start` is "error"."""
+    text = f"{partition.topic}-{partition.partition} has no position, and start is 'error'"
+    return invalid(f"{text}: seek one, or set another start")
+
+
+def place_of(partition: TopicPartition, at: Position, now_ms: int) -> Place:
+    """Check a position, and parse it if it is a text. Raises InvalidRequestError."""
+    place = named(at, now_ms) if isinstance(at, str) else at
+    if isinstance(place, int):
+        if not 0 <= place <= MAX_OFFSET:
+            raise invalid(f"offset {place} of {partition} is not 0 or more, and below 2**63")
+    elif not isinstance(place, str | Timestamp | BeforeEnd):
+        raise invalid(f"{place!r} is no position: give an offset, 'earliest', 'latest' or a Timestamp")
+    return place
+
+
+def setting_of(start: Start | str | None, now_ms: int) -> Start | None:
+    """Return the setting `start`; if it is the text of a time, that Timestamp. Raises InvalidRequestError."""
+    if not isinstance(start, str) or start in ENDS:
+        return cast("Start | None", start)
+    try:
+        return Timestamp(parse_moment(start, now_ms))
+    except AmbiguousTimeError as error:
+        raise invalid(f"start {error}") from None
+    except PositionSyntaxError:
+        raise invalid(f"start is {start!r}, not one of {', '.join(ENDS)}, and no time: {MOMENTS}") from None
+
+
+def start_of(start: Position | None, setting: Start | None, *, stacklevel: int = 2) -> Position | Start:
+    """Return the `start` of a call, or else that of the consumer. If there is none, warn the caller's caller."""
+    if start is not None:
+        return start
+    if setting is not None:
+        return setting
+    warnings.warn(NO_START, DeprecationWarning, stacklevel=stacklevel + 1)
+    return "latest"
+
+
+def positions_of(
+    partitions: Iterable[TopicPartition] | Mapping[TopicPartition, Position],
+    start: Position | None,
+    setting: Start | None,
+) -> dict[TopicPartition, Position | Start]:
+    """Return the position of each partition: its own in a mapping, or else that of `start_of`."""
+    if isinstance(partitions, Mapping):
+        return {TopicPartition(*partition): at for partition, at in partitions.items()}
+    wanted = partitions_of(partitions)
+    return dict.fromkeys(wanted, start_of(start, setting, stacklevel=3)) if wanted else {}

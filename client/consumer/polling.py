@@ -10,27 +10,29 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from penstock.client.checks import not_open
-from penstock.client.consumer.cursor import Cursor
-from penstock.client.consumer.decoding_cursor import DecodingCursor
+from penstock.client.consumer.cursor import PartitionCursor
+from penstock.client.consumer.decoding_cursor import DeserializingCursor
 from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.fetcher import Fetcher
-from penstock.client.consumer.group.reader import GroupReader
+from penstock.client.consumer.fetcher import ConsumerFetcher
+from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.errors import InvalidRequestError, LogDamagedError, UndecodableRecordError
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.reasons import Reason
 
 
-class Polling:
-    """See the module. Used from one event loop."""
+class RecordPoller:
+    """The part of a consumer that hands fetched records to the application. Used from one event loop."""
 
-    def __init__(self, fetcher: Fetcher, group: GroupReader | None, check_reader: Callable[[], None]) -> None:
+    def __init__(
+        self, fetcher: ConsumerFetcher, group: ConsumerGroupReader | None, check_reader: Callable[[], None]
+    ) -> None:
         """`check_reader` raises where the caller may not read now."""
         self.tells_changes = True
         """Polls call the group's listener. False: the blocking consumer does, and polls return early for that."""
         self._fetcher = fetcher
         self._group = group
         self._check_reader = check_reader
-        self._turn: deque[Cursor] = deque()
+        self._turn: deque[PartitionCursor] = deque()
         self._hands_out = True
         """Records that are taken count as handed out to the application."""
         self._left: Iterator[Record] = iter(())
@@ -90,7 +92,7 @@ class Polling:
             if records:
                 return records[0], self._turn[0].left
 
-    async def next_in_group(self, group: GroupReader) -> Record[Any, Any]:
+    async def next_in_group(self, group: ConsumerGroupReader) -> Record[Any, Any]:
         """Wait for the next record in a group."""
         while True:
             if group.goes_on():
@@ -132,7 +134,7 @@ class Polling:
         self._raise_error()
         return bool(self._fetcher.ready)
 
-    async def _wait_in_group(self, group: GroupReader, timeout_s: float | None) -> bool:
+    async def _wait_in_group(self, group: ConsumerGroupReader, timeout_s: float | None) -> bool:
         """Wait for data in a group. First tell the application all changes of its partitions: that may take longer."""
         if not group.is_subscribed:
             raise InvalidRequestError(Reason.INVALID_SUBSCRIPTION, "nothing is subscribed: give topics or a pattern")
@@ -191,19 +193,19 @@ class Polling:
             self._raise_error()
         return out
 
-    def _pass_over(self, cursor: Cursor) -> None:
+    def _pass_over(self, cursor: PartitionCursor) -> None:
         """Go on after a record that cannot be decoded. The application gets its error, so it counts as given out."""
-        if isinstance(cursor, DecodingCursor):
+        if isinstance(cursor, DeserializingCursor):
             cursor.pass_over()
             self._fetcher.give_back(cursor, ())
             if self._group is not None:
                 self._group.positions.hand_out(cursor.partition, cursor.position, cursor.given_epoch)
 
-    def _handed_out(self, cursor: Cursor) -> None:
+    def _handed_out(self, cursor: PartitionCursor) -> None:
         if self._group is not None and self._hands_out:
             self._group.positions.hand_out(cursor.partition, cursor.position, cursor.given_epoch)
 
-    def _next_cursor(self) -> Cursor | None:
+    def _next_cursor(self) -> PartitionCursor | None:
         """Return the cursor whose turn it is. Cursors without data leave the round until they have some."""
         if self._turn and not self._turn[0].has_data:
             self._fetcher.ready.pop(self._turn.popleft(), None)
@@ -215,3 +217,7 @@ class Polling:
             else:
                 return None
         return self._turn[0]
+
+
+# Former names, which programs may still import.
+Polling = RecordPoller

@@ -7,14 +7,20 @@ twice for readers of committed records.
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
+from penstock.client.admin import Admin
+from penstock.client.admin.descriptions import TopicConfig, TopicDescription
 from penstock.client.consumer import Consumer
-from penstock.client.copying.merging import Merging
-from penstock.client.errors import BufferFullError, TransactionAbortedError
+from penstock.client.copying.merge_queue import TimestampMergeQueue
+from penstock.client.errors import BufferFullError, InvalidRequestError, TransactionAbortedError, UnknownTopicError
 from penstock.client.producer import Producer
 from penstock.client.producer.transaction import Transaction
 from penstock.client.records import Record, TopicPartition
 from penstock.client.tasks import let_grpc_catch_up
+from penstock.protocol.printable import command_line
+from penstock.protocol.reasons import Reason
+from penstock.protocol.topic_settings import TOPIC_SETTINGS
 
 POLL_RECORDS = 2_000
 POLL_S = 0.2
@@ -29,8 +35,8 @@ RECORDS_A_TURN = 500
 _LOG = logging.getLogger("penstock.client")
 
 
-class Copier:
-    """See the module. Uses a consumer that is alone in its group, and a producer with a transactional id."""
+class TopicCopier:
+    """The loop that copies a topic. Uses a consumer that is alone in its group, and a transactional producer."""
 
     def __init__(
         self, consumer: Consumer, producer: Producer, source: str, target: str, parts: Mapping[int, range]
@@ -45,7 +51,7 @@ class Copier:
         self._parts = parts
         self._offsets = {at: part.start for at, part in parts.items()}
         """Where the next transaction begins."""
-        self._merging = Merging()
+        self._queue = TimestampMergeQueue()
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -73,7 +79,7 @@ class Copier:
                 await self._transaction()
                 aborts = 0
             except TransactionAbortedError as error:  # the consumer is back at its committed offsets
-                self._merging.clear()
+                self._queue.clear()
                 aborts += 1
                 if aborts == MOST_ABORTS:
                     raise
@@ -85,11 +91,11 @@ class Copier:
         async with self._producer.transaction(self._consumer) as tx:
             while clock() < until and not self._is_stopped:
                 self._pause_those_ahead()
-                self._merging.add(await self._consumer.poll(POLL_RECORDS, POLL_S))
-                records = self._merging.take(self._parts, self._is_read)
+                self._queue.add(await self._consumer.poll(POLL_RECORDS, POLL_S))
+                records = self._queue.take(self._parts, self._is_read)
                 await self._send(tx, records)
                 copied += len(records)
-                if not self._merging and all(map(self._is_read, self._parts)):
+                if not self._queue and all(map(self._is_read, self._parts)):
                     break
             reached = {at: offset for at, offset in self._reached().items() if offset > self._offsets.get(at, -1)}
             await tx.commit_offsets(
@@ -112,7 +118,7 @@ class Copier:
     def _pause_those_ahead(self) -> None:
         """Read on only where few records wait for their turn."""
         for partition in self._consumer.assignment():
-            if self._merging.waiting(partition.partition) < MOST_WAITING:
+            if self._queue.waiting(partition.partition) < MOST_WAITING:
                 self._consumer.resume(partition)
             else:
                 self._consumer.pause(partition)
@@ -122,7 +128,7 @@ class Copier:
         return {
             at: self._consumer.position(TopicPartition(self._source, at)) if waiting is None else waiting
             for _, at in self._consumer.assignment()
-            for waiting in [self._merging.next_offset(at)]
+            for waiting in [self._queue.next_offset(at)]
         }
 
     def _is_read(self, partition: int) -> bool:
@@ -131,3 +137,58 @@ class Copier:
         is_assigned = place in self._consumer.assignment()
         at = self._consumer.position(place) if is_assigned else self._offsets.get(partition, 0)
         return partition not in self._parts or at >= self._parts[partition].stop
+
+
+# ---- Finds or creates the topic that a copy is written to.
+
+LATER = tuple(setting.name for setting in TOPIC_SETTINGS if setting.affects_old_records)
+"""Settings that would change or refuse old records. They are set after copying. Schemas are registered for a topic."""
+
+
+class CopyTargetTopic(NamedTuple):
+    """The topic that a copy is written to."""
+
+    topic: TopicDescription
+    is_new: bool
+    notes: tuple[str, ...] = ()
+    """What the user should know."""
+
+
+async def find_target(
+    admin: Admin, source: TopicDescription, name: str, partitions: int | None, *, validate_only: bool
+) -> CopyTargetTopic:
+    """Return the topic `name`. If it does not exist, create it with the settings of `source`.
+
+    Raises InvalidRequestError if it exists with another number of partitions than wanted.
+    """
+    try:
+        found = await admin.describe_topic(name)
+    except UnknownTopicError:
+        return await _create(admin, source, name, partitions, validate_only=validate_only)
+    if partitions not in (None, len(found.partitions)):
+        text = f"topic {name!r} exists, and has {len(found.partitions)} partitions instead of {partitions}"
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
+    return CopyTargetTopic(found, is_new=False)
+
+
+async def _create(
+    admin: Admin, source: TopicDescription, name: str, partitions: int | None, *, validate_only: bool
+) -> CopyTargetTopic:
+    config = {setting: getattr(source.config, setting) for setting in TopicConfig.__dataclass_fields__}
+    later = {setting: config.pop(setting) for setting in LATER if setting in config}
+    notes = []
+    if "delete" not in source.config.cleanup_policy and (source.config.retention_ms or source.config.retention_bytes):
+        del config["retention_ms"], config["retention_bytes"]  # only programs for Kafka may set them there
+        notes.append(f"the retention of {source.name} has no effect with its cleanup_policy, and is not copied")
+    created = await admin.create_topic(
+        name, partitions or len(source.partitions), source.replication_factor, config, validate_only=validate_only
+    )
+    changed = [f"--config {setting}={value}" for setting, value in later.items()
+               if value != getattr(created.config, setting)]  # fmt: skip
+    text = f"some settings of {source.name} would change or refuse old records. Set them when the copy is complete: "
+    text += command_line("penstock topic alter", name, options=" ".join(changed))
+    return CopyTargetTopic(created, is_new=True, notes=(*notes, text) if changed else tuple(notes))
+
+
+# Former names, which programs may still import.
+Copier = TopicCopier

@@ -18,8 +18,8 @@ _GOLDEN = 0.618033988749895
 """Multiples of this, without their whole part, are spread evenly. So windows do not follow a rhythm of the records."""
 
 
-class Extent(NamedTuple):
-    """What a partition has."""
+class PartitionBounds(NamedTuple):
+    """The start offset, end offset and number of records of a partition."""
 
     partition: int
     start: int
@@ -29,8 +29,8 @@ class Extent(NamedTuple):
     """Fewer than offsets if it is compacted."""
 
 
-class Selection(NamedTuple):
-    """What is read of a partition."""
+class PartitionSamplePlan(NamedTuple):
+    """The windows of offsets that are read of a partition, and the weight of their records."""
 
     windows: tuple[range, ...]
     """Offsets."""
@@ -38,7 +38,7 @@ class Selection(NamedTuple):
     """How many records each record that is read stands for."""
 
 
-def select(extents: Iterable[Extent], wanted: int | None) -> dict[int, Selection]:
+def select(extents: Iterable[PartitionBounds], wanted: int | None) -> dict[int, PartitionSamplePlan]:
     """Return what to read of each partition that has offsets, about `wanted` records in all. None: everything."""
     filled = [extent for extent in extents if extent.start < extent.end]
     total = sum(extent.records for extent in filled)
@@ -47,19 +47,24 @@ def select(extents: Iterable[Extent], wanted: int | None) -> dict[int, Selection
     return {extent.partition: _selection(extent, share, count) for extent in filled}
 
 
-def _selection(extent: Extent, share: float, count: int) -> Selection:
+def _selection(extent: PartitionBounds, share: float, count: int) -> PartitionSamplePlan:
     length = extent.end - extent.start
     share = max(share, LEAST_RECORDS / max(1, extent.records))
     if share >= 1 or length < 2 * count:
-        return Selection((range(extent.start, extent.end),), 1)
+        return PartitionSamplePlan((range(extent.start, extent.end),), 1)
     windows = tuple(_windows(extent, max(1, round(length * share / count)), count))
-    return Selection(windows, length / sum(map(len, windows)))
+    return PartitionSamplePlan(windows, length / sum(map(len, windows)))
 
 
-def _windows(extent: Extent, size: int, count: int) -> Iterator[range]:
+def _windows(extent: PartitionBounds, size: int, count: int) -> Iterator[range]:
     """Divide the partition into `count` parts, and choose a window somewhere in each."""
     length = extent.end - extent.start
     for number in range(count):
         begin, end = (extent.start + length * place // count for place in (number, number + 1))
         begin += int((number + 1) * _GOLDEN % 1 * (end - begin - size + 1))
         yield range(begin, min(begin + size, end))
+
+
+# Former names, which programs may still import.
+Extent = PartitionBounds
+Selection = PartitionSamplePlan

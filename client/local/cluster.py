@@ -7,6 +7,7 @@ touches a process or a file that it did not create.
 """
 
 import fcntl
+import json
 import shutil
 import signal
 import subprocess
@@ -14,16 +15,72 @@ import sys
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from enum import StrEnum
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Self
 
+from penstock import _system
+from penstock._extras import why_no_node
 from penstock.client.local import security
 from penstock.client.local.plan import HOST, ClusterPlan, NodePlan, node_config
 from penstock.client.local.ports import port_in_use
-from penstock.client.local.processes import DetachedProcess
 from penstock.protocol.health import serves
+
+# ---- Processes that keep running after the program that started them has ended.
+#
+# Each is identified by pid and start time, because the system reuses pids. Never signals a process whose start time
+# differs from the recorded one.
+
+_children: dict[int, "subprocess.Popen[bytes]"] = {}
+"""Children of this process. They must be reaped before they count as ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class DetachedProcess:
+    """A process, identified by pid and start time. `started` can only be compared for equality."""
+
+    pid: int
+    started: str
+
+    @classmethod
+    def spawn(cls, command: Sequence[str], log: Path) -> Self:
+        """Start `command` in its own session, and append its output to `log`."""
+        with log.open("ab") as out:
+            child = subprocess.Popen(  # noqa: S603  the caller's own command line, no shell
+                command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+            )
+        _children[child.pid] = child
+        return cls(child.pid, _system.process_start(child.pid) or "")
+
+    @classmethod
+    def load(cls, path: Path) -> Self | None:
+        """Read the file that `save` has written. Returns None if it is missing or damaged."""
+        try:
+            fields = json.loads(path.read_text())
+            return cls(int(fields["pid"]), str(fields["started"]))
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
+    def save(self, path: Path) -> None:
+        """Write pid and start time to `path`, atomically."""
+        part = path.with_suffix(".part")
+        part.write_text(json.dumps({"pid": self.pid, "started": self.started}))
+        part.replace(path)
+
+    def is_alive(self) -> bool:
+        """Return whether this process still runs."""
+        child = _children.get(self.pid)
+        if child is not None and child.poll() is not None:
+            del _children[self.pid]
+        return self.started != "" and _system.process_start(self.pid) == self.started
+
+    def send(self, number: signal.Signals) -> bool:
+        """Send a signal. Returns False if the process has ended."""
+        return self.is_alive() and _system.signal_process(self.pid, self.started, number)
+
+
+# ---- The cluster.
 
 PENSTOCKD = (sys.executable, "-P", "-m", "penstock.node.main")
 """The server, run by this Python. -P: do not import from the working directory."""
@@ -47,7 +104,7 @@ class DevClusterError(Exception):
     """The request cannot be carried out; the message says why and what to do."""
 
 
-class NodeState(StrEnum):
+class DevNodeState(StrEnum):
     """State of one node."""
 
     STOPPED = "stopped"
@@ -193,7 +250,7 @@ class DevCluster:
         former = planned.read_text() if planned.exists() and file.exists() else None
         if former == text:
             return
-        if former is not None and file.read_text() != former:
+        if former is not None and file.read_text(errors="replace") != former:
             file.replace(folder / "node.toml.former")
         file.write_text(text)
         planned.write_text(text)
@@ -219,12 +276,12 @@ class DevCluster:
         process = self.process(node_id)
         return process is not None and process.is_alive()
 
-    def state(self, node_id: int) -> NodeState:
+    def state(self, node_id: int) -> DevNodeState:
         """Return the node's state, from its health check."""
         if not self.is_running(node_id):
-            return NodeState.STOPPED
+            return DevNodeState.STOPPED
         credentials = security.credentials(self.home) if self.plan.secure else None
-        return NodeState.SERVING if serves(self._planned(node_id).client, credentials) else NodeState.STARTING
+        return DevNodeState.SERVING if serves(self._planned(node_id).client, credentials) else DevNodeState.STARTING
 
     def wait_serving(self, node_ids: Collection[int] | None = None, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until these nodes (default: all) serve. Raises DevClusterError if one exits or takes too long."""
@@ -232,7 +289,7 @@ class DevCluster:
         waiting = list(self.node_ids if node_ids is None else node_ids)
         while waiting:
             state = self.state(waiting[0])
-            if state is NodeState.SERVING:
+            if state is DevNodeState.SERVING:
                 waiting.pop(0)
                 continue
             ended = [node_id for node_id in waiting if not self.is_running(node_id)]
@@ -314,8 +371,9 @@ def remove(home: Path) -> None:
 
 
 def _check_installed() -> None:
-    missing = [name for name in ("pysyncobj", "lmdb", "uvloop", "grpc_health") if find_spec(name) is None]
-    if missing:
-        raise DevClusterError(
-            f"the server's dependencies are not installed ({', '.join(missing)}); run: pip install 'penstock[node]'"
-        )
+    if why := why_no_node():
+        raise DevClusterError(why)
+
+
+# Former names, which programs may still import.
+NodeState = DevNodeState

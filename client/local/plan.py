@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from penstock.client.local.ports import Port
+from penstock.protocol.address import address_text
 
 HOST = "127.0.0.1"
 ADMINISTRATOR = "admin"
@@ -54,17 +55,17 @@ class NodePlan:
     @property
     def bootstrap(self) -> str:
         """Address for the first contact, by clients of either kind where there is a port for both."""
-        return f"{self.host}:{self.kafka_port or self.client_port}"
+        return address_text(self.host, self.kafka_port or self.client_port)
 
     @property
     def client(self) -> str:
         """Address of the client listener."""
-        return f"{self.host}:{self.client_port}"
+        return address_text(self.host, self.client_port)
 
     @property
     def peer(self) -> str:
         """Address of the peer listener."""
-        return f"{self.host}:{self.peer_port}"
+        return address_text(self.host, self.peer_port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +81,8 @@ class ClusterPlan:
     """Settings of the section `security` of each node."""
     secure: bool = False
     """Whether it uses TLS: see the module `security`."""
+    auto_create_topics: bool = False
+    """Whether a topic is created when a client of Kafka first names it."""
 
     @property
     def voters(self) -> tuple[NodePlan, ...]:
@@ -130,6 +133,8 @@ class ClusterPlan:
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
         fields = asdict(self)
+        if not self.auto_create_topics:
+            del fields["auto_create_topics"]  # so that earlier versions can read it
         for node in fields["nodes"]:
             if node["host"] == HOST:
                 del node["host"]  # so that earlier versions can read it
@@ -167,12 +172,13 @@ def node_config(plan: ClusterPlan, node: NodePlan, data_dir: Path) -> str:
         f"client = {_quoted(node.client)}",
         f"peer = {_quoted(node.peer)}",
         *((f"kafka = {_quoted(node.bootstrap)}",) if node.kafka_port else ()),
-        *((f"schemas = {_quoted(f'{node.host}:{node.schemas_port}')}",) if node.schemas_port else ()),
-        *((f"metrics = {_quoted(f'{node.host}:{node.metrics_port}')}",) if node.metrics_port else ()),
-        *((f"console = {_quoted(f'{node.host}:{node.console_port}')}",) if node.console_port else ()),
+        *((f"schemas = {_quoted(address_text(node.host, node.schemas_port))}",) if node.schemas_port else ()),
+        *((f"metrics = {_quoted(address_text(node.host, node.metrics_port))}",) if node.metrics_port else ()),
+        *((f"console = {_quoted(address_text(node.host, node.console_port))}",) if node.console_port else ()),
         *(("[advertise]",) if node.client_advertise or node.kafka_advertise else ()),
         *((f"client = {_quoted(node.client_advertise)}",) if node.client_advertise else ()),
         *((f"kafka = {_quoted(node.kafka_advertise)}",) if node.kafka_advertise else ()),
+        *(("[kafka]", "auto_create_topics = true") if plan.auto_create_topics else ()),
         "[voters]",
         *(f"{voter.node_id} = {_quoted(voter.peer)}" for voter in plan.voters),
         "[peer_override]",

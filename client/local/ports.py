@@ -2,10 +2,10 @@
 
 import os
 import secrets
-import socket
-import sys
 from collections.abc import Collection
 from typing import TypeAlias
+
+from penstock import _system
 
 Port: TypeAlias = int
 
@@ -19,13 +19,7 @@ _reserved: dict[Port, int] = {}
 
 def port_in_use(port: Port) -> bool:
     """Return whether a program listens on the port. gRPC servers do not notice it: they share ports."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return True
-    return False
+    return _system.is_listened_on("127.0.0.1", port)
 
 
 def free_ports(count: int) -> list[Port]:
@@ -59,21 +53,10 @@ def ports_from(first: Port, count: int, besides: Collection[Port] = ()) -> list[
 
 
 def _reserve(port: Port) -> bool:
-    """Reserve a port. Returns False if another program has reserved it, or this one has before.
-
-    A reservation is a bound Unix socket with an abstract name: it needs no file and ends with the program. Abstract
-    names exist only on Linux; on other systems a port is reserved only within this program.
-    """
-    if port in _reserved:
+    """Reserve a port. Returns False if another program has reserved it, or this one has before."""
+    if port in _reserved or (mark := _system.reserve_port(port)) is None:
         return False
-    mark = socket.socket(socket.AF_UNIX)
-    if sys.platform == "linux":
-        try:
-            mark.bind(f"\0penstock-port-{port}")
-        except OSError:
-            mark.close()
-            return False
-    _reserved[port] = mark.detach()
+    _reserved[port] = mark
     if len(_reserved) > _MOST_RESERVED:
         os.close(_reserved.pop(next(iter(_reserved))))
     return True

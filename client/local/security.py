@@ -9,9 +9,8 @@ from pathlib import Path
 
 import grpc
 
-from penstock.client.certificates.configuration import node_settings, user_environment
 from penstock.client.certificates.errors import check_installed
-from penstock.client.certificates.names import NodeNames
+from penstock.client.certificates.names import NodeHostnames, node_settings, user_environment
 from penstock.client.local.plan import ADMINISTRATOR
 from penstock.client.security.credentials import credentials_from
 
@@ -26,12 +25,12 @@ AUTHORITY_LIFETIME = timedelta(days=3650)
 def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     """Make or renew the certificates of the cluster in this folder. Raises CertificateError."""
     check_installed()
-    from penstock.client.certificates.folder import CertificateFolder, Lifetimes  # noqa: PLC0415  needs cryptography
+    from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes  # noqa: PLC0415  needs cryptography
     from penstock.client.certificates.pem import replace_file  # noqa: PLC0415  the same
 
     now, path = datetime.now(UTC).replace(microsecond=0), (home / FOLDER).absolute()
-    folder = CertificateFolder(path, now, Lifetimes(LIFETIME, AUTHORITY_LIFETIME))
-    folder.add([NodeNames(node_id, (host,)) for node_id in node_ids], [ADMINISTRATOR])
+    folder = CertificateFolder(path, now, CertificateLifetimes(LIFETIME, AUTHORITY_LIFETIME))
+    folder.add([NodeHostnames(node_id, (host,)) for node_id in node_ids], [ADMINISTRATOR])
     both = (path / f"{ADMINISTRATOR}-key.pem").read_bytes() + (path / f"{ADMINISTRATOR}.pem").read_bytes()
     replace_file(path / "kafka.pem", both, 0o600)
     replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)

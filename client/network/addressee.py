@@ -17,9 +17,10 @@ from typing import Any
 import grpc
 from grpc_status import rpc_status
 
+from penstock.client import clock
 from penstock.client.errors import UnavailableError
-from penstock.client.network.failures import error_of_call
-from penstock.client.network.final_status import failure_of
+from penstock.client.network.failures import error_of_call, failure_of, within
+from penstock.protocol.address import address_text
 from penstock.protocol.addressee import (
     ASKING,
     CLUSTER_ID_KEY,
@@ -72,8 +73,8 @@ def for_node(node_id: int, rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return lambda connection: partial(rpc(connection), node_id=node_id)
 
 
-class KnownCluster:
-    """The cluster of one client. What it knows of the id and the UUID only grows (ADR 40), until it starts afresh."""
+class ClusterIdentityGuard:
+    """The identity of a client's cluster. What it knows of id and UUID only grows (ADR 40), until it starts afresh."""
 
     def __init__(self, bootstrap: Sequence[str] = ()) -> None:
         self.cluster_id = ""
@@ -110,7 +111,7 @@ class KnownCluster:
         self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, said))
         return True
 
-    def may_be(self, other: "KnownCluster") -> bool:
+    def may_be(self, other: "ClusterIdentityGuard") -> bool:
         """Return False if the two clients are known to have different clusters."""
         shorter, longer = sorted((self.cluster_uuid, other.cluster_uuid), key=len)
         is_same = longer.startswith(shorter) if shorter == UPGRADED else longer == shorter
@@ -176,11 +177,11 @@ class KnownCluster:
         return ClusterGoneError(Reason.NOT_SERVING, f"{self._where()}: the client starts afresh with that one")
 
 
-class AddressedChannel:
+class ClusterBoundChannel:
     """A gRPC channel whose calls say whom they are for. Has what the client uses of grpc.aio.Channel."""
 
     def __init__(
-        self, channel: grpc.aio.Channel, address: str, cluster: KnownCluster, node: Callable[[], int | None]
+        self, channel: grpc.aio.Channel, address: str, cluster: ClusterIdentityGuard, node: Callable[[], int | None]
     ) -> None:
         """`node` returns the id of the node that has the address, if that is known."""
         self.is_misled = False
@@ -220,7 +221,7 @@ class AddressedChannel:
         Nodes before 0.8 serve a call whomever it names.
         """
         self._learn(metadata.cluster_id, metadata.cluster_uuid)
-        self._cluster.addresses = tuple(f"{broker.host}:{broker.port}" for broker in metadata.brokers)
+        self._cluster.addresses = tuple(address_text(broker.host, broker.port) for broker in metadata.brokers)
         self._cluster.has_answered()
 
     def _learn(self, cluster_id: str, cluster_uuid: str) -> None:
@@ -241,10 +242,11 @@ class AddressedChannel:
         self, method: str, invoke: Any, request: Any, *, node_id: int | None = None, **options: Any
     ) -> Any:
         asks = self._cluster.cluster_uuid in {"", UPGRADED}
+        timeout_s = options.pop("timeout", None) if clock.is_set() else None
         call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
         self._calls.add(id(call))
         try:
-            answer = await call
+            answer = await (call if timeout_s is None else within(timeout_s, call))
         except grpc.aio.AioRpcError as failure:
             self._failed(failure)
             raise
@@ -290,3 +292,8 @@ class AddressedChannel:
             self._cluster.is_not_at(self._address, asyncio.get_running_loop().time())
         else:
             self._cluster.has_answered()
+
+
+# Former names, which programs may still import.
+AddressedChannel = ClusterBoundChannel
+KnownCluster = ClusterIdentityGuard

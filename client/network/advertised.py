@@ -16,8 +16,8 @@ PATIENCE = 5
 its node has just died, and a cluster that has lost its controller needs some seconds to notice."""
 
 
-class Advertiser(NamedTuple):
-    """What the metadata says about the node that advertises an address."""
+class AdvertisedBroker(NamedTuple):
+    """The node that advertises an address, as the metadata describes it."""
 
     node_id: int
     is_fenced: bool
@@ -25,7 +25,7 @@ class Advertiser(NamedTuple):
     """Without one, a node that is down is not fenced."""
 
 
-def outage(address: str, node: Advertiser, *, was_reached: bool, others_answer: bool) -> UnavailableError | None:
+def outage(address: str, node: AdvertisedBroker, *, was_reached: bool, others_answer: bool) -> UnavailableError | None:
     """Make the error of a node that is down. None: nothing says so, and the address may be the cause."""
     if was_reached or node.is_fenced:
         state = "is down"
@@ -53,3 +53,7 @@ def unreachable(address: str, node_id: int, mapped: str | None, why: str) -> Una
             "If the node is running, correct address_map (--address-map)"
         )
     return UnavailableError(Reason.NOT_SERVING, text, {"address": address, "node_id": str(node_id)})
+
+
+# Former names, which programs may still import.
+Advertiser = AdvertisedBroker

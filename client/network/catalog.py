@@ -8,14 +8,15 @@ deleted and created again is another topic (rule 24).
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from penstock.client.network.advertised import Advertiser
+from penstock.client.network.advertised import AdvertisedBroker
+from penstock.protocol.address import address_text
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
 
 NO_LEADER = -1
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 
 
-class Leadership(NamedTuple):
+class LeaderAndEpoch(NamedTuple):
     """The leader of a partition and its epoch."""
 
     leader: int
@@ -23,12 +24,12 @@ class Leadership(NamedTuple):
     leader_epoch: int
 
 
-class KnownTopic(NamedTuple):
+class CachedTopicMetadata(NamedTuple):
     """A topic, as the latest metadata describes it."""
 
     topic_id: bytes
     name: str
-    partitions: tuple[Leadership, ...]
+    partitions: tuple[LeaderAndEpoch, ...]
     max_batch_bytes: int
     append_time: bool
     """The leader replaces the records' timestamps with the time of the append."""
@@ -36,8 +37,8 @@ class KnownTopic(NamedTuple):
     """Every record must have a key."""
 
 
-class Catalog:
-    """See the module. `changes` grows with each piece of news, so that a shell notices it."""
+class MetadataCatalog:
+    """The client's copy of the cluster's metadata. `changes` grows with each change, so that a shell notices it."""
 
     def __init__(self) -> None:
         self.version = 0
@@ -50,7 +51,7 @@ class Catalog:
         self.live: tuple[str, ...] = ()
         """The addresses of the brokers that are not fenced."""
         self._fenced: frozenset[int] = frozenset()
-        self.topics: dict[str, KnownTopic] = {}
+        self.topics: dict[str, CachedTopicMetadata] = {}
         self.absent: set[str] = set()
         """Names that were asked for, and that no topic had."""
         self.denied: set[str] = set()
@@ -70,7 +71,7 @@ class Catalog:
         self.version = metadata.metadata_version
         self.cluster_id = metadata.cluster_id
         self.controller = metadata.controller if metadata.HasField("controller") else None
-        self.brokers = {broker.node_id: f"{broker.host}:{broker.port}" for broker in metadata.brokers}
+        self.brokers = {broker.node_id: address_text(broker.host, broker.port) for broker in metadata.brokers}
         self.live = tuple(self.brokers[broker.node_id] for broker in metadata.brokers if not broker.fenced)
         self._fenced = frozenset(broker.node_id for broker in metadata.brokers if broker.fenced)
         found = {topic.name: self._merged(topic) for topic in metadata.topics}
@@ -87,12 +88,12 @@ class Catalog:
         return True
 
     def learn_leader(self, topic_id: bytes, partition: int, metadata: Mapping[str, str]) -> bool:
-        """Take the hint in the metadata of a NOT_LEADER error. Return whether it was news.
+        """Take the hint in the metadata of a NOT_LEADER error. Return whether it was new.
 
         The hint has `leader` and `leader_epoch`, and perhaps `host` and `port`.
         """
         try:
-            hint = Leadership(int(metadata["leader"]), int(metadata["leader_epoch"]))
+            hint = LeaderAndEpoch(int(metadata["leader"]), int(metadata["leader_epoch"]))
         except (KeyError, ValueError):
             return False
         topic = self.topic_of(topic_id)
@@ -101,17 +102,17 @@ class Catalog:
         if hint.leader < 0 or hint.leader_epoch <= topic.partitions[partition].leader_epoch:
             return False
         if metadata.get("host") and metadata.get("port"):
-            self.brokers[hint.leader] = f"{metadata['host']}:{metadata['port']}"
+            self.brokers[hint.leader] = address_text(metadata["host"], metadata["port"])
         partitions = (*topic.partitions[:partition], hint, *topic.partitions[partition + 1 :])
         self.topics[topic.name] = topic._replace(partitions=partitions)
         self.changes += 1
         return True
 
-    def topic_of(self, topic_id: bytes) -> KnownTopic | None:
+    def topic_of(self, topic_id: bytes) -> CachedTopicMetadata | None:
         """Return the topic with this id."""
         return next((topic for topic in self.topics.values() if topic.topic_id == topic_id), None)
 
-    def leader_address(self, leadership: Leadership) -> str | None:
+    def leader_address(self, leadership: LeaderAndEpoch) -> str | None:
         """Return the leader's address, if there is a leader and its address is known."""
         return self.brokers.get(leadership.leader)
 
@@ -127,17 +128,17 @@ class Catalog:
         nodes = [node_id for node_id in nodes if node_id not in self._fenced] or nodes
         return nodes[0] if len(nodes) == 1 else None
 
-    def advertiser(self, address: str) -> Advertiser | None:
+    def advertiser(self, address: str) -> AdvertisedBroker | None:
         """Return the node that advertises this address. A live one comes before a fenced one that had it."""
         live = self.node_at(address)
         node_id = live or next((node_id for node_id, known in self.brokers.items() if known == address), None)
         if node_id is None:
             return None
-        return Advertiser(node_id, is_fenced=node_id in self._fenced, has_controller=self.controller is not None)
+        return AdvertisedBroker(node_id, is_fenced=node_id in self._fenced, has_controller=self.controller is not None)
 
-    def _merged(self, topic: topic_service_pb2.Topic) -> KnownTopic:
+    def _merged(self, topic: topic_service_pb2.Topic) -> CachedTopicMetadata:
         fresh = tuple(
-            Leadership(p.leader if p.HasField("leader") else NO_LEADER, p.leader_epoch) for p in topic.partitions
+            LeaderAndEpoch(p.leader if p.HasField("leader") else NO_LEADER, p.leader_epoch) for p in topic.partitions
         )
         known = self.topics.get(topic.name)
         if known is not None and known.topic_id == topic.topic_id:
@@ -146,7 +147,7 @@ class Catalog:
                 old if old.leader_epoch > new.leader_epoch else new for old, new in zip(kept, fresh, strict=False)
             )
             fresh = merged + fresh[len(merged) :]
-        return KnownTopic(
+        return CachedTopicMetadata(
             topic.topic_id,
             topic.name,
             fresh,
@@ -154,3 +155,9 @@ class Catalog:
             topic.config.timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND,
             topic.config.cleanup_policy in _COMPACTING,
         )
+
+
+# Former names, which programs may still import.
+Catalog = MetadataCatalog
+KnownTopic = CachedTopicMetadata
+Leadership = LeaderAndEpoch

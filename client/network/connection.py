@@ -15,15 +15,23 @@ from typing import Any, cast
 import grpc
 
 from penstock.client.errors import InvalidRequestError, RefusedError, TlsError, UnavailableError
-from penstock.client.network.addressee import AddressedChannel, KnownCluster
-from penstock.client.network.advertised import PATIENCE, SAY_AFTER_S, Advertiser, outage, unreachable
+from penstock.client.network.addressee import ClusterBoundChannel, ClusterIdentityGuard
+from penstock.client.network.advertised import PATIENCE, SAY_AFTER_S, AdvertisedBroker, outage, unreachable
+from penstock.client.network.connection_errors import (
+    DIRECT,
+    ConnectionPath,
+    is_local,
+    proxy_for,
+    refused,
+    refused_by_tls,
+    unconnected,
+)
 from penstock.client.network.dependencies import ChannelOptions, Dial
 from penstock.client.network.failures import error_of_call
-from penstock.client.network.proxy import DIRECT, host_of, is_local, proxy_for
-from penstock.client.network.refusals import Way, refused, refused_by_tls, unconnected
 from penstock.client.security.credentials import renewed
 from penstock.client.security.probe import uses_tls
 from penstock.client.tasks import end_tasks
+from penstock.protocol.address import canonical, has_stray_brackets, host_of, is_ipv6
 from penstock.protocol.connecting import plain_reason
 from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
@@ -77,10 +85,10 @@ _BROKERS_ONLY = cluster_service_pb2.GetMetadataRequest(topics=cluster_service_pb
 _CONNECTING = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 
 
-class Connection:
+class BrokerConnection:
     """A channel to one broker and its stubs."""
 
-    def __init__(self, address: str, channel: AddressedChannel, way: Way) -> None:
+    def __init__(self, address: str, channel: ClusterBoundChannel, way: ConnectionPath) -> None:
         self.address = address
         self.was_reached = False
         self.made_at_s = asyncio.get_running_loop().time()
@@ -182,17 +190,17 @@ class Connection:
         return None  # a broker's answer
 
 
-class _NamingCluster(grpc.UnaryUnaryClientInterceptor):
-    """Lets the calls of a blocking channel name the cluster."""
+class _ClusterIdInterceptor(grpc.UnaryUnaryClientInterceptor):
+    """An interceptor that lets the calls of a blocking channel name the cluster."""
 
-    def __init__(self, cluster: KnownCluster) -> None:
+    def __init__(self, cluster: ClusterIdentityGuard) -> None:
         self._cluster = cluster
 
     def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
         return continuation(client_call_details._replace(metadata=self._cluster.named), request)
 
 
-class Connections:
+class BrokerConnectionPool:
     """All channels of one client. Used by one event loop."""
 
     def __init__(
@@ -206,21 +214,23 @@ class Connections:
         """`waits_for_start`: the cluster may not be running yet, and calls wait for it until their timeout."""
         self._credentials = credentials
         self._dial = dial
-        self._address_map = dict(address_map or {})
-        self._open: dict[str, Connection] = {}
-        self._former: dict[Connection, asyncio.Task[None]] = {}
+        self._address_map = {canonical(key): value for key, value in (address_map or {}).items()}
+        self._open: dict[str, BrokerConnection] = {}
+        self._former: dict[BrokerConnection, asyncio.Task[None]] = {}
         """Those that were replaced, and the tasks that will close them. A call may still use them."""
         self.is_closed = False
+        self.is_disowned = False
+        """This is a forked process, and the channels are its parent's."""
         self.client_id = ""
         """How the application calls itself, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
         self._waits_for_start = waits_for_start
         self._was_reached = False
         """Some broker has accepted a connection."""
-        self.advertised_by: Callable[[str], Advertiser | None] = lambda _: None
+        self.advertised_by: Callable[[str], AdvertisedBroker | None] = lambda _: None
         """Returns the node that advertises an address."""
         self.addressee_at: Callable[[str], int | None] = lambda _: None
         """Returns the node that calls to an address are for."""
-        self.cluster = KnownCluster()
+        self.cluster = ClusterIdentityGuard()
         self.uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
         self._failing_since_s: dict[str, float] = {}
         """For advertised addresses that cannot be reached. Infinite: that was logged."""
@@ -232,18 +242,18 @@ class Connections:
         """
         return not self._was_reached and (isinstance(error, TlsError) or not self._waits_for_start)
 
-    def get(self, address: str) -> Connection:
+    def get(self, address: str) -> BrokerConnection:
         """Return the connection to `address`. It may not be connected yet."""
         connection = self._open.get(address)
         if connection is None:
             mapped = self._mapped(address)
             channel = self._dial(mapped, self._credentials, _options(mapped, self.client_id))
-            way = Way(mapped, proxy_for(mapped, os.environ), self._credentials, self.uses_tls)
-            addressed = AddressedChannel(channel, address, self.cluster, lambda: self.addressee_at(address))
-            connection = self._open[address] = Connection(address, addressed, way)
+            way = ConnectionPath(mapped, proxy_for(mapped, os.environ), self._credentials, self.uses_tls)
+            addressed = ClusterBoundChannel(channel, address, self.cluster, lambda: self.addressee_at(address))
+            connection = self._open[address] = BrokerConnection(address, addressed, way)
         return connection
 
-    def _replaced_if_outdated(self, connection: Connection) -> Connection:
+    def _replaced_if_outdated(self, connection: BrokerConnection) -> BrokerConnection:
         """Replace a connection if gRPC would go on with the wrong node, former certificates or a former address."""
         is_leaving = connection.is_due_to_leave
         if connection.is_connected and not is_leaving:
@@ -258,7 +268,7 @@ class Connections:
         fresh.was_reached, fresh.is_in_doubt = connection.was_reached, not (is_leaving or has_new_certificates)
         return fresh
 
-    async def _close_later(self, connection: Connection) -> None:
+    async def _close_later(self, connection: BrokerConnection) -> None:
         """One in doubt has only the calls that ask why it cannot connect. A wrong node serves those for any node."""
         is_misled = connection.addressed.is_misled
         await asyncio.sleep(2 * CONNECT_TIMEOUT_MS / 1000 if connection.is_in_doubt or is_misled else LAST_CALLS_S)
@@ -268,7 +278,7 @@ class Connections:
         self._former.pop(connection, None)
 
     def _mapped(self, address: str) -> str:
-        return self._address_map.get(address, address)
+        return canonical(self._address_map.get(canonical(address), address))
 
     def dial_blocking(self, address: str) -> grpc.Channel:
         """Make a channel to `address` for another thread. That thread owns and closes it."""
@@ -278,11 +288,11 @@ class Connections:
             channel = grpc.insecure_channel(mapped, options=options)
         else:
             channel = grpc.secure_channel(mapped, credentials, options=options)
-        return grpc.intercept_channel(channel, _NamingCluster(self.cluster))
+        return grpc.intercept_channel(channel, _ClusterIdInterceptor(self.cluster))
 
-    async def ready(self, address: str) -> Connection:
+    async def ready(self, address: str) -> BrokerConnection:
         """Return the connection to `address` once it is connected. Raises UnavailableError."""
-        if self.is_closed:
+        if self.is_closed or self.is_disowned:
             raise UnavailableError(Reason.NOT_SERVING, "the client is closed")
         connection = self._replaced_if_outdated(self.get(address))
         try:
@@ -296,7 +306,7 @@ class Connections:
         self._failing_since_s.pop(address, None)
         return connection
 
-    async def _explained(self, connection: Connection, error: UnavailableError) -> UnavailableError:
+    async def _explained(self, connection: BrokerConnection, error: UnavailableError) -> UnavailableError:
         """Return an error that says which node is down, or what to change. Log it once for each outage."""
         address = connection.address
         if (refusal := await connection.tls_error()) is not None:
@@ -311,7 +321,7 @@ class Connections:
         if down := outage(address, node, was_reached=connection.was_reached, others_answer=others_answer):
             return self._logged(address, down, SAY_AFTER_S, logging.INFO)  # the program may not notice
         others_work = any(other.was_reached and self.advertised_by(other.address) for other in self._open.values())
-        wrong = unreachable(address, node.node_id, self._address_map.get(address), why)
+        wrong = unreachable(address, node.node_id, self._address_map.get(canonical(address)), why)
         return self._logged(address, wrong, SAY_AFTER_S * (PATIENCE if others_work else 1), logging.WARNING)
 
     def _logged(self, address: str, error: UnavailableError, after_s: float, level: int) -> UnavailableError:
@@ -353,6 +363,14 @@ def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[str, ...]:
         raise InvalidRequestError(Reason.INVALID_ARGUMENT, "no bootstrap address is given")
     for address in addresses:
         host, separator, port = address.rpartition(":")
-        if not (host and separator and port.isdecimal() and 0 < int(port) < 65536):
+        if is_ipv6(host) or is_ipv6(address):
+            problem = f"bootstrap address {address!r} is not host:port; write an IPv6 host in brackets, like [::1]:9092"
+            raise InvalidRequestError(Reason.INVALID_ARGUMENT, problem)
+        if not (host and separator and port.isdecimal() and 0 < int(port) < 65536) or has_stray_brackets(address):
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"bootstrap address {address!r} is not host:port")
     return addresses
+
+
+# Former names, which programs may still import.
+Connection = BrokerConnection
+Connections = BrokerConnectionPool

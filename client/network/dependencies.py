@@ -15,13 +15,13 @@ import grpc
 
 from penstock.client.clock import Clock, SystemClock
 from penstock.client.network import forks
-from penstock.client.network.heartbeat_thread import Watchdog
+from penstock.client.network.heartbeat_thread import HeartbeatThread
 from penstock.client.security.probe import uses_tls
 
 ChannelOptions: TypeAlias = Sequence[tuple[str, int | str]]
 Dial: TypeAlias = Callable[[str, grpc.ChannelCredentials | None, ChannelOptions], grpc.aio.Channel]
 """Makes a channel to an address. It does not connect yet."""
-StartWatchdog: TypeAlias = Callable[[Clock, Callable[[str], grpc.Channel]], Watchdog]
+StartWatchdog: TypeAlias = Callable[[Clock, Callable[[str], grpc.Channel]], HeartbeatThread]
 """Starts the thread that sends a group member's heartbeats while the event loop is blocked. The second argument makes
 its channels."""
 
@@ -45,7 +45,7 @@ def _chance() -> random.Random:
 
 @dataclass(frozen=True, slots=True)
 class ClientDependencies:
-    """See the module. The defaults are the real ones."""
+    """The clock, random numbers, unique names and channels of a client. The defaults are the real ones."""
 
     clock: Clock = field(default_factory=SystemClock)
     rng: random.Random = field(default_factory=_chance)
@@ -53,7 +53,9 @@ class ClientDependencies:
     unique: Callable[[], str] = unique
     uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
     """Asks whether a broker uses TLS."""
-    watchdog: StartWatchdog | None = Watchdog
+    watchdog: StartWatchdog | None = HeartbeatThread
     """None: there is no such thread."""
+    watches_exit: bool = True
+    """A producer that is open when its event loop or its process ends is closed then."""
     environment: Mapping[str, str] = field(default_factory=lambda: os.environ)
     """Names the certificates of clients that are given none."""

@@ -9,20 +9,22 @@ import gc
 import os
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from weakref import WeakSet
 
+from penstock import _system
+from penstock.client import green
+from penstock.client.clock import real_monotonic_s
 from penstock.client.errors import ClientClosedError
 from penstock.protocol.reasons import Reason
 
 GRPC_THREADS = ("event_engine", "grpc_global_tim", "lifeguard")
 """How gRPC names its own threads, which Python does not know."""
+OWN_THREADS = _system.OWN_THREADS
+"""On Linux."""
 AIO_THREAD = "_poll_wrapper"
 """In the name of the thread that grpc.aio has while it runs."""
-OWN_THREADS = Path("/proc/self/task")
-"""On Linux."""
 END_S = 0.5
 """How long a fork waits for gRPC to end."""
 
@@ -30,8 +32,8 @@ FORK_SUPPORT = "GRPC_ENABLE_FORK_SUPPORT"
 """gRPC reads this variable once, when it starts."""
 
 
-class _Process:
-    """What is known about this process."""
+class _ForkState:
+    """The state of this process that decides whether gRPC works after a fork."""
 
     def __init__(self) -> None:
         self.sessions: WeakSet[object] = WeakSet()
@@ -47,7 +49,23 @@ class _Process:
         """The process that ran gRPC when it forked this one."""
 
 
-_process = _Process()
+_process = _ForkState()
+_in_child: list[Callable[[], None]] = []
+_noticing = threading.RLock()
+
+
+def in_child(hook: Callable[[], None]) -> None:
+    """Call this in each forked process: at once, or at its first `notice` if the fork was made without Python."""
+    _in_child.append(hook)
+
+
+def notice() -> None:
+    """Catch up on a fork that Python was not told of, as uWSGI makes them."""
+    if _process.pid != os.getpid():
+        with _noticing:
+            if _process.pid != os.getpid():
+                _process.ran_grpc = _process.ran_grpc or bool(_process.sessions)
+                _after_fork_in_child()
 
 
 @contextmanager
@@ -58,18 +76,19 @@ def starting_grpc() -> Iterator[None]:
     process, also if it uses no client. The user's own setting counts.
     """
     _process.uses_grpc = True
-    if FORK_SUPPORT in os.environ:
-        yield
-        return
-    os.environ[FORK_SUPPORT] = "0"
+    is_unset = FORK_SUPPORT not in os.environ
+    os.environ.setdefault(FORK_SUPPORT, "0")
     try:
-        yield
+        with green.native_grpc_threads():
+            yield
     finally:
-        os.environ.pop(FORK_SUPPORT, None)
+        if is_unset:
+            os.environ.pop(FORK_SUPPORT, None)
 
 
 def check() -> None:
     """Raise ClientClosedError in a process where gRPC cannot run."""
+    notice()
     if _process.parent is not None:
         text = (
             f"no client can be opened in this process: process {_process.parent} forked it while a client was open "
@@ -113,20 +132,17 @@ def keep(*left: object) -> None:
 def _is_grpc_running() -> bool:
     if any(AIO_THREAD in thread.name for thread in threading.enumerate()):
         return True
-    for thread in OWN_THREADS.glob("*/comm"):
-        with suppress(OSError):  # it has ended
-            if thread.read_text().strip() in GRPC_THREADS:
-                return True
-    return False
+    return any(name in GRPC_THREADS for name in _system.thread_names())
 
 
-def _before_fork() -> None:
+def prepare() -> None:
+    """Before a fork: let gRPC end if no client is open."""
     if not _process.uses_grpc:
         return
     if not _process.sessions and _process.has_closed and _is_grpc_running():
         gc.collect()  # gRPC ends with its last channel, and a closed one may be waiting for this
-        until_s = time.monotonic() + END_S
-        while _is_grpc_running() and time.monotonic() < until_s:
+        until_s = real_monotonic_s() + END_S
+        while _is_grpc_running() and real_monotonic_s() < until_s:
             time.sleep(0.001)
     _process.has_closed = False  # if gRPC still runs, then for another library: the next fork need not wait
     _process.ran_grpc = _is_grpc_running()
@@ -136,9 +152,11 @@ def _after_fork_in_child() -> None:
     if _process.ran_grpc:
         _process.parent = _process.pid
         keep(*_process.sessions)
+    for hook in _in_child:
+        hook()
     _process.pid, _process.uses_grpc, _process.ran_grpc = os.getpid(), False, False
     _process.sessions = WeakSet()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_child=_after_fork_in_child)
+    os.register_at_fork(before=prepare, after_in_child=_after_fork_in_child)

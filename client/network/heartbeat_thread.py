@@ -12,8 +12,10 @@ from typing import cast
 
 import grpc
 
-from penstock.client.clock import Clock
+from penstock.client import green
+from penstock.client.clock import Clock, is_set
 from penstock.client.network.failures import error_of_call
+from penstock.protocol.address import address_text
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1 import group_service_pb2_grpc
@@ -23,8 +25,8 @@ LOOKS_PER_INTERVAL = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Beat:
-    """What the event loop tells the thread each time it runs."""
+class HeartbeatSnapshot:
+    """The heartbeat that the event loop leaves for the thread each time it runs."""
 
     alive_ms: int
     address: str
@@ -34,31 +36,38 @@ class Beat:
     """A serialized HeartbeatRequest."""
 
 
-class Watchdog:
-    """See the module. Used from the event loop. `dial` makes a channel to an address. `close` ends the thread."""
+class HeartbeatThread:
+    """The thread that sends a member's heartbeats while the event loop is blocked.
+
+    Used from the event loop. `dial` makes a channel to an address. `close` ends the thread.
+    """
 
     def __init__(self, clock: Clock, dial: Callable[[str], grpc.Channel]) -> None:
         self.acknowledged_ms = 0
         """When the last acknowledged heartbeat was sent."""
         self._clock = clock
         self._dial = dial
-        self._beat = Beat(0, "", 1_000, b"")
-        self._stop = threading.Event()
+        self._beat = HeartbeatSnapshot(0, "", 1_000, b"")
+        self._goes_on = green.native_lock()
+        """Held until `close`."""
+        self._goes_on.acquire()
         self._channel: tuple[str, grpc.Channel] | None = None
-        self._thread = threading.Thread(target=self._run, name="penstock-heartbeats", daemon=True)
+        make = threading.Thread if green.library() is None else green.NativeThread
+        self._thread = make(target=self._run, name="penstock-heartbeats", daemon=True)
         self._thread.start()
 
-    def alive(self, beat: Beat) -> None:
+    def alive(self, beat: HeartbeatSnapshot) -> None:
         """Note that the event loop runs."""
         self._beat = beat
 
     def close(self) -> None:
         """End the thread. It may finish its present call first."""
-        self._stop.set()
+        if self._goes_on.locked():
+            self._goes_on.release()
 
     def _run(self) -> None:
         sent_ms, told, address = 0, "", ""
-        while not self._stop.wait(self._beat.interval_ms / LOOKS_PER_INTERVAL / 1000):
+        while not self._goes_on.acquire(timeout=self._beat.interval_ms / LOOKS_PER_INTERVAL / 1000):
             beat, now_ms = self._beat, self._clock.monotonic_ms()
             if beat.address and now_ms - max(beat.alive_ms, sent_ms) > beat.interval_ms:
                 if told != beat.address:
@@ -67,11 +76,12 @@ class Watchdog:
                 address = self._send(address, beat, now_ms)
         self._close()
 
-    def _send(self, address: str, beat: Beat, now_ms: int) -> str:
+    def _send(self, address: str, beat: HeartbeatSnapshot, now_ms: int) -> str:
         """Send a heartbeat. Return the address for the next one."""
         try:
             stub = group_service_pb2_grpc.GroupServiceStub(self._channel_to(address))
-            stub.Heartbeat(pb.HeartbeatRequest.FromString(beat.request), timeout=CALL_TIMEOUT_S)
+            timeout_s = None if is_set() else CALL_TIMEOUT_S  # then the keepalive ends a call that gets no answer
+            stub.Heartbeat(pb.HeartbeatRequest.FromString(beat.request), timeout=timeout_s)
         except grpc.RpcError as failure:
             error = error_of_call(
                 cast(grpc.Call, failure), write=False
@@ -79,7 +89,7 @@ class Watchdog:
             if error.reason in {Reason.NOT_SERVING, Reason.NOT_COORDINATOR}:
                 self._close()  # so that the next one uses the present certificates, and looks the name up again
             if error.reason is Reason.NOT_COORDINATOR and error.metadata.get("host"):
-                return f"{error.metadata['host']}:{error.metadata.get('port', '')}"
+                return address_text(error.metadata["host"], error.metadata.get("port", ""))
             return address
         self.acknowledged_ms = now_ms
         return address
@@ -94,3 +104,8 @@ class Watchdog:
         if self._channel is not None:
             self._channel[1].close()
             self._channel = None
+
+
+# Former names, which programs may still import.
+Beat = HeartbeatSnapshot
+Watchdog = HeartbeatThread

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Literal, NamedTuple
 
 from penstock.client.errors import (
@@ -13,7 +14,8 @@ from penstock.client.errors import (
 )
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
-from penstock.client.records import PartitionOffset, Timestamp, TopicPartition
+from penstock.client.places import FoundPlace
+from penstock.client.records import BeforeEnd, PartitionOffset, Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2
@@ -26,7 +28,7 @@ ISOLATIONS = {
 ATTEMPT_TIMEOUT_MS = 5_000
 
 
-class Led(NamedTuple):
+class PartitionWithLeaderEpoch(NamedTuple):
     """A partition, with its topic's id and the epoch of the leader that the client knows."""
 
     partition: TopicPartition
@@ -34,8 +36,8 @@ class Led(NamedTuple):
     leader_epoch: int
 
 
-class Answer(NamedTuple):
-    """What the leaders answered."""
+class OffsetLookupResult(NamedTuple):
+    """The offsets and errors from one round of requests to the leaders."""
 
     found: dict[TopicPartition, PartitionOffset]
     passing: PenstockError | None
@@ -80,7 +82,7 @@ async def list_offsets(
 
 async def ask_leaders(
     session: ClientSession, wanted: Mapping[TopicPartition, Literal["earliest", "latest"] | Timestamp], isolation: str
-) -> Answer:
+) -> OffsetLookupResult:
     """Ask each known leader once. Unknown topics are left out. Raises UnknownPartitionError.
 
     Errors of some partitions or leaders do not hide the answers of the others.
@@ -89,9 +91,11 @@ async def ask_leaders(
         _ask(session, address, [(led.partition, _query(led, wanted[led.partition])) for led in group], isolation)
         for address, group in by_leader(session, wanted).items()
     ]
-    whole = Answer({}, None, None)
+    whole = OffsetLookupResult({}, None, None)
     for answer in await asyncio.gather(*rounds):
-        whole = Answer(whole.found | answer.found, answer.passing or whole.passing, whole.final or answer.final)
+        whole = OffsetLookupResult(
+            whole.found | answer.found, answer.passing or whole.passing, whole.final or answer.final
+        )
     return whole
 
 
@@ -104,13 +108,15 @@ async def refresh_leaders(session: ClientSession, left_ms: float) -> None:
             raise
 
 
-def by_leader(session: ClientSession, partitions: Iterable[TopicPartition]) -> dict[str, list[Led]]:
+def by_leader(
+    session: ClientSession, partitions: Iterable[TopicPartition]
+) -> dict[str, list[PartitionWithLeaderEpoch]]:
     """Group partitions by their leader's address. Those without a known leader are left out.
 
     Raises UnknownPartitionError.
     """
     catalog = session.metadata.catalog
-    groups: dict[str, list[Led]] = {}
+    groups: dict[str, list[PartitionWithLeaderEpoch]] = {}
     for partition in partitions:
         topic = catalog.topics.get(partition.topic)
         if topic is None:
@@ -124,11 +130,13 @@ def by_leader(session: ClientSession, partitions: Iterable[TopicPartition]) -> d
         leadership = topic.partitions[partition.partition]
         address = catalog.leader_address(leadership)
         if address is not None:
-            groups.setdefault(address, []).append(Led(partition, topic.topic_id, leadership.leader_epoch))
+            groups.setdefault(address, []).append(
+                PartitionWithLeaderEpoch(partition, topic.topic_id, leadership.leader_epoch)
+            )
     return groups
 
 
-def _query(led: Led, position: Literal["earliest", "latest"] | Timestamp) -> pb.OffsetQuery:
+def _query(led: PartitionWithLeaderEpoch, position: Literal["earliest", "latest"] | Timestamp) -> pb.OffsetQuery:
     query = pb.OffsetQuery(topic_id=led.topic_id, partition=led.partition.partition, leader_epoch=led.leader_epoch)
     if isinstance(position, Timestamp):
         query.timestamp_ms = position.ms
@@ -141,7 +149,7 @@ def _query(led: Led, position: Literal["earliest", "latest"] | Timestamp) -> pb.
 
 async def _ask(
     session: ClientSession, address: str, group: list[tuple[TopicPartition, pb.OffsetQuery]], isolation: str
-) -> Answer:
+) -> OffsetLookupResult:
     """Ask one leader."""
     request = pb.ListOffsetsRequest(queries=[query for _, query in group], isolation=ISOLATIONS[isolation])
     try:
@@ -151,7 +159,7 @@ async def _ask(
     except PenstockError as error:
         for partition, query in group:
             error = with_name(error, query.topic_id, partition.topic)
-        return Answer({}, error, None) if is_retriable(error) else Answer({}, None, error)
+        return OffsetLookupResult({}, error, None) if is_retriable(error) else OffsetLookupResult({}, None, error)
     found: dict[TopicPartition, PartitionOffset] = {}
     passing: PenstockError | None = None
     final: PenstockError | None = None
@@ -167,4 +175,31 @@ async def _ask(
             passing = why
         else:
             final = why
-    return Answer(found, passing, final)
+    return OffsetLookupResult(found, passing, final)
+
+
+async def find_places(
+    session: ClientSession,
+    wanted: Mapping[TopicPartition, FoundPlace],
+    isolation: str,
+    timeout_ms: int,
+) -> dict[TopicPartition, PartitionOffset]:
+    """Return the offset of each place, also of BeforeEnd, which leaders do not know. Raises as `list_offsets` does."""
+    deadline = session.clock.monotonic_ms() + timeout_ms
+    ask: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {
+        partition: "latest" if isinstance(at, BeforeEnd) else at for partition, at in wanted.items()
+    }
+    found = await list_offsets(session, ask, isolation, timeout_ms)
+    back = {partition: at.offsets for partition, at in wanted.items() if isinstance(at, BeforeEnd)}
+    left_ms = max(1, deadline - session.clock.monotonic_ms())
+    starts = await list_offsets(session, dict.fromkeys(back, "earliest"), isolation, left_ms) if back else {}
+    for partition, count in back.items():
+        found[partition] = replace(
+            found[partition], offset=max(starts[partition].offset, found[partition].offset - count)
+        )
+    return found
+
+
+# Former names, which programs may still import.
+Answer = OffsetLookupResult
+Led = PartitionWithLeaderEpoch

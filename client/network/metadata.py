@@ -1,4 +1,4 @@
-"""Keeps the Catalog up to date, with a metadata watch on one broker and refreshes from others when it seems outdated.
+"""Keeps the MetadataCatalog up to date, by a watch on one broker, and by asking others when it seems outdated.
 
 Owns two tasks, which `close` ends. Listeners are called on the event loop after each change.
 """
@@ -6,17 +6,18 @@ Owns two tasks, which `close` ends. Listeners are called on the event loop after
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import grpc
 
 from penstock.client.clock import Clock
 from penstock.client.errors import AccessDeniedError, UnavailableError, UnknownTopicError, access_denied
-from penstock.client.network.catalog import Catalog, KnownTopic
-from penstock.client.network.connection import Connection, Connections
-from penstock.client.network.retry import Backoff, Caller, CallPolicy
-from penstock.client.tasks import end_tasks
+from penstock.client.network.catalog import CachedTopicMetadata, MetadataCatalog
+from penstock.client.network.connection import BrokerConnection, BrokerConnectionPool
+from penstock.client.network.retry import Backoff, CallRetryPolicy, RetryingCaller
+from penstock.client.tasks import TaskRestarter, end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import access_service_pb2
@@ -30,25 +31,27 @@ ABSENT_CONFIRMATIONS = 3
 second time on, the controller is asked first: it knows each topic whose creation was confirmed."""
 
 
-async def user_of(caller: Caller, timeout_ms: int) -> str:
+async def user_of(caller: RetryingCaller, timeout_ms: int) -> str:
     """Return who the client is to the cluster. Raises PenstockError."""
-    request, policy = access_service_pb2.GetIdentityRequest(), CallPolicy(timeout_ms)
+    request, policy = access_service_pb2.GetIdentityRequest(), CallRetryPolicy(timeout_ms)
     return (await caller.call(_identity, request, access_service_pb2.GetIdentityResponse, policy)).user
 
 
-def _identity(connection: Connection) -> object:
+def _identity(connection: BrokerConnection) -> object:
     return connection.access.GetIdentity
 
 
-def _get_metadata(connection: Connection) -> object:
+def _get_metadata(connection: BrokerConnection) -> object:
     return connection.cluster.GetMetadata
 
 
-class Metadata:
-    """See the module. Use from one event loop."""
+class MetadataUpdater:
+    """The watch and the refreshes that keep the catalog up to date. Used from one event loop."""
 
-    def __init__(self, bootstrap: Sequence[str], connections: Connections, clock: Clock, rng: random.Random) -> None:
-        self.catalog = Catalog()
+    def __init__(
+        self, bootstrap: Sequence[str], connections: BrokerConnectionPool, clock: Clock, rng: random.Random
+    ) -> None:
+        self.catalog = MetadataCatalog()
         self.listeners: list[Callable[[], None]] = []
         self.operation = "DESCRIBE"
         """What the client does with topics. Errors name it, so that one new right is enough."""
@@ -60,8 +63,8 @@ class Metadata:
         self._connections = connections
         self._clock = clock
         self._rng = rng
-        self._caller = Caller(connections, self.addresses, clock, rng)
-        self._controller_caller = Caller(connections, self._controller_first, clock, rng)
+        self._caller = RetryingCaller(connections, self.addresses, clock, rng)
+        self._controller_caller = RetryingCaller(connections, self._controller_first, clock, rng)
         self._wanted: dict[str, None] = {}
         self._stale = asyncio.Event()
         self._watch_call: Any = None
@@ -69,9 +72,14 @@ class Metadata:
         self._turn = rng.randrange(1 << 16)
         connections.cluster.on_gone.append(self._start_afresh)
 
-    def start(self) -> None:
+    def start(self, restarts: TaskRestarter) -> None:
         """Start to watch."""
-        self._tasks = [asyncio.create_task(self._watch()), asyncio.create_task(self._refresh_when_stale())]
+        for work in (self._watch, self._refresh_when_stale):
+            self._run(work, restarts)
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, None]], restarts: TaskRestarter) -> None:
+        self._tasks = [*(task for task in self._tasks if not task.done()), asyncio.create_task(work())]
+        restarts.watch(self._tasks[-1], partial(self._run, work, restarts))
 
     async def close(self) -> None:
         """End the tasks."""
@@ -123,7 +131,7 @@ class Metadata:
         if fresh and self._watch_call is not None:
             self._watch_call.cancel()
 
-    async def topic(self, name: str, timeout_ms: int) -> KnownTopic:
+    async def topic(self, name: str, timeout_ms: int) -> CachedTopicMetadata:
         """Return a topic and keep it up to date from now on. Raises UnknownTopicError and AccessDeniedError."""
         is_new = name not in self._wanted
         if is_new:
@@ -156,7 +164,7 @@ class Metadata:
         """Make the error of a topic that is not in the metadata."""
         return self.denial(name) or UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {name!r} {why}", {"topic": name})
 
-    async def newest_topic(self, name: str, timeout_ms: int) -> KnownTopic:
+    async def newest_topic(self, name: str, timeout_ms: int) -> CachedTopicMetadata:
         """Return a topic as the controller knows it: another broker did not know it, or one of its partitions.
 
         Keeps it up to date from now on. Raises UnknownTopicError.
@@ -173,7 +181,7 @@ class Metadata:
         request = pb.GetMetadataRequest(
             topics=pb.TopicSelection(names=names), min_metadata_version=self.catalog.version
         )
-        policy = CallPolicy(timeout_ms, attempt_timeout_ms=REFRESH_TIMEOUT_MS)
+        policy = CallRetryPolicy(timeout_ms, attempt_timeout_ms=REFRESH_TIMEOUT_MS)
         caller = self._controller_caller if at_controller else self._caller
         answer = await caller.call(_get_metadata, request, pb.GetMetadataResponse, policy)
         await self._learn(answer.metadata, names)
@@ -251,3 +259,7 @@ class Metadata:
             call.cancel()
             self._watch_call = None
         return False
+
+
+# Former names, which programs may still import.
+Metadata = MetadataUpdater

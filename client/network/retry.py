@@ -25,9 +25,9 @@ from penstock.client.errors import (
     is_unknown,
 )
 from penstock.client.network.addressee import ClusterGoneError, is_wrong_addressee
-from penstock.client.network.connection import Connection, Connections
+from penstock.client.network.connection import BrokerConnection, BrokerConnectionPool
+from penstock.client.network.connection_errors import is_explained, refused
 from penstock.client.network.failures import UnknownCallError, error_of_call
-from penstock.client.network.refusals import is_explained, refused
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -62,8 +62,8 @@ class Backoff:
 
 
 @dataclass(frozen=True, slots=True)
-class CallPolicy:
-    """How a unary call is made."""
+class CallRetryPolicy:
+    """The timeouts of a unary call, and whether it may be repeated."""
 
     timeout_ms: int
     """For the whole call, including all attempts and waits."""
@@ -74,8 +74,8 @@ class CallPolicy:
     """Repeating the call after an unknown outcome is harmless: reads, calls with a request id, absolute settings."""
 
 
-class _Refusals:
-    """Remembers since when all brokers refuse connections."""
+class _ConnectionRefusalTimer:
+    """The time since which all brokers refuse connections."""
 
     def __init__(self) -> None:
         self._since_ms: float | None = None
@@ -90,21 +90,27 @@ class _Refusals:
         return self._since_ms + REFUSED_TIMEOUT_MS - now_ms
 
 
-class Caller:
-    """Makes unary calls to any broker that answers."""
+class RetryingCaller:
+    """The maker of unary calls, which tries one broker after another until one answers."""
 
     def __init__(
-        self, connections: Connections, addresses: Callable[[], Sequence[str]], clock: Clock, rng: random.Random
+        self,
+        connections: BrokerConnectionPool,
+        addresses: Callable[[], Sequence[str]],
+        clock: Clock,
+        rng: random.Random,
     ) -> None:
         self._connections = connections
         self._addresses = addresses
         self._clock = clock
         self._rng = rng
 
-    async def call(self, rpc: Callable[[Connection], Any], request: object, returns: type[T], policy: CallPolicy) -> T:
+    async def call(
+        self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy
+    ) -> T:
         """Make the call and return its answer, a `returns`. Raises PenstockError."""
         deadline = self._clock.monotonic_ms() + policy.timeout_ms
-        backoff, refusals = Backoff(self._rng), _Refusals()
+        backoff, refusals = Backoff(self._rng), _ConnectionRefusalTimer()
         last: PenstockError | None = None
         errors: dict[str, PenstockError] = {}
         unknown = False
@@ -141,7 +147,7 @@ class Caller:
 
     async def once(
         self,
-        rpc: Callable[[Connection], Any],
+        rpc: Callable[[BrokerConnection], Any],
         request: object,
         returns: type[T],
         address: str,
@@ -166,7 +172,7 @@ class Caller:
         raise error
 
     async def _attempt(
-        self, rpc: Callable[[Connection], Any], request: object, returns: type[T], address: str, timeout_ms: int
+        self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], address: str, timeout_ms: int
     ) -> T:
         try:
             connection = await self._connections.ready(address)
@@ -181,7 +187,7 @@ class Caller:
         return answer
 
 
-def _is_worth_another(error: PenstockError, policy: CallPolicy) -> bool:
+def _is_worth_another(error: PenstockError, policy: CallRetryPolicy) -> bool:
     """Whether another attempt may succeed, and does no harm. During an upgrade, another broker may know the call."""
     return is_retriable(error) or (is_unknown(error) and policy.repeatable) or isinstance(error, UnknownCallError)
 
@@ -205,7 +211,7 @@ def _final(error: PenstockError, *, unknown: bool) -> PenstockError:
 
 
 def _given_up(
-    last: PenstockError | None, policy: CallPolicy, errors: Mapping[str, PenstockError], *, unknown: bool
+    last: PenstockError | None, policy: CallRetryPolicy, errors: Mapping[str, PenstockError], *, unknown: bool
 ) -> PenstockError:
     """Return the error of a call that no broker served in time. `errors`: the last one of each broker."""
     if unknown:
@@ -230,3 +236,8 @@ def _why(last: PenstockError | None, errors: Mapping[str, PenstockError]) -> str
     ]
     more = [f"{len(each) - MAX_ERRORS_SHOWN} more"] if len(each) > MAX_ERRORS_SHOWN else []
     return f"last error: {'; '.join([*each[:MAX_ERRORS_SHOWN], *more])}"
+
+
+# Former names, which programs may still import.
+CallPolicy = CallRetryPolicy
+Caller = RetryingCaller

@@ -1,20 +1,28 @@
 """What each client has: connections, metadata, and a way to call any broker."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 
 import grpc
 
+from penstock.client import clock
+from penstock.client.errors import ClientClosedError
 from penstock.client.network import forks
-from penstock.client.network.addressee import KnownCluster
-from penstock.client.network.connection import Connections, parse_bootstrap
+from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.connection import BrokerConnectionPool, parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.metadata import Metadata
-from penstock.client.network.retry import Caller
+from penstock.client.network.metadata import MetadataUpdater
+from penstock.client.network.retry import RetryingCaller
 from penstock.client.security.credentials import credentials_from
+from penstock.client.tasks import TaskRestarter
+from penstock.protocol.reasons import Reason
 
 
 class ClientSession:
-    """Made inside a running event loop. `start` is needed only by clients that follow leaders."""
+    """The connections, the metadata and the caller of one open client.
+
+    Made inside a running event loop. `start` is needed only by clients that follow leaders.
+    """
 
     def __init__(
         self,
@@ -25,7 +33,7 @@ class ClientSession:
         *,
         waits_for_start: bool = False,
     ) -> None:
-        """Without credentials, the environment decides. `waits_for_start`: see Connections.
+        """Without credentials, the environment decides. `waits_for_start`: see BrokerConnectionPool.
 
         Raises ClientClosedError where a fork made clients impossible, and InvalidRequestError if the environment names
         certificates that cannot be used.
@@ -33,24 +41,52 @@ class ClientSession:
         if credentials is None:
             credentials = credentials_from(dependencies.environment)
         forks.opened(self)
+        self.loop = asyncio.get_running_loop()
+        if clock.may_be_frozen():
+            clock.keep_running(self.loop)
+        self.restarts = TaskRestarter()
         self.clock = dependencies.clock
         self.rng = dependencies.rng
         self.unique = dependencies.unique
-        self.connections = Connections(credentials, dependencies.dial, address_map, waits_for_start=waits_for_start)
+        self.connections = BrokerConnectionPool(
+            credentials, dependencies.dial, address_map, waits_for_start=waits_for_start
+        )
         self.connections.uses_tls = dependencies.uses_tls
         addresses = parse_bootstrap(bootstrap)
-        self.connections.cluster = KnownCluster(addresses)
-        self.metadata = Metadata(addresses, self.connections, self.clock, self.rng)
+        self.connections.cluster = ClusterIdentityGuard(addresses)
+        self.metadata = MetadataUpdater(addresses, self.connections, self.clock, self.rng)
         self.connections.advertised_by = self.metadata.catalog.advertiser
         self.connections.addressee_at = self.metadata.catalog.addressee_at
-        self.caller = Caller(self.connections, self.metadata.addresses, self.clock, self.rng)
+        self.caller = RetryingCaller(self.connections, self.metadata.addresses, self.clock, self.rng)
 
     def start(self) -> None:
         """Start to keep the metadata up to date."""
-        self.metadata.start()
+        self.metadata.start(self.restarts)
+
+    @property
+    def is_orphaned(self) -> bool:
+        """Whether the caller runs in another event loop, and the client's own has stopped. So it cannot be closed."""
+        return not self.loop.is_running() and asyncio.get_running_loop() is not self.loop
+
+    def check_loop(self, client: str) -> None:
+        """Raise ClientClosedError in another event loop than the client's own. `client` is what the error calls it."""
+        running = asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports it; None is no error here
+        if running is not self.loop and (running is not None or self.loop.is_closed()):
+            raise other_loop(client, has_ended=not self.loop.is_running())
 
     async def close(self) -> None:
         """End the tasks and close the connections."""
+        self.restarts.close()
         await self.metadata.close()
         await self.connections.close()
         forks.closed(self)
+
+
+def other_loop(client: str, *, has_ended: bool) -> ClientClosedError:
+    """Make the error of an asyncio client that is used in another event loop than the one that opened it."""
+    which = "which has ended (each asyncio.run has its own, and so has each request to Django under WSGI)"
+    text = (
+        f"the {client} was opened in another event loop, {which if has_ended else 'which runs in another thread'}. "
+        "Open it in the loop that uses it, or use penstock.client.blocking, which works everywhere"
+    )
+    return ClientClosedError(Reason.NOT_SERVING, text)

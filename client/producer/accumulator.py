@@ -22,9 +22,9 @@ from penstock.v1 import record_pb2 as pb
 
 try:
     check_wanted()
-    from penstock.client.producer.compiled_collected import Collected, Memory
+    from penstock.client.producer.compiled_collected import BatchColumns, BufferMemory
 except ImportError:  # not built
-    from penstock.client.producer.collected import Collected, Memory
+    from penstock.client.producer.collected import BatchColumns, BufferMemory
 
 HEADER_OVERHEAD = 14
 BATCH_OVERHEAD = 128
@@ -36,7 +36,7 @@ Waiter: TypeAlias = Any
 
 @dataclass(frozen=True, slots=True)
 class AccumulatorLimits:
-    """The limits of an Accumulator."""
+    """The limits of a RecordAccumulator."""
 
     batch_bytes: int
     buffer_bytes: int
@@ -47,7 +47,7 @@ class AccumulatorLimits:
     """The batches belong to transactions."""
 
 
-class Sealed(NamedTuple):
+class EncodedBatch(NamedTuple):
     """The content of a closed batch. It gets its producer id and sequence number when it is sent."""
 
     header: BatchHeader
@@ -55,7 +55,7 @@ class Sealed(NamedTuple):
     """Compressed as the header says."""
 
 
-class PendingBatch(Collected):
+class PendingBatch(BatchColumns):
     """A batch of one partition. Its records are in `values`, `keys` and `headers`, or in `sealed` once it is closed."""
 
     __slots__ = (
@@ -70,12 +70,14 @@ class PendingBatch(Collected):
         "stamp_runs",
     )
 
-    def __init__(self, memory: Memory, lane: "Lane", created_ms: float, deadline_ms: int, timestamp_ms: int) -> None:
+    def __init__(
+        self, memory: BufferMemory, lane: "PartitionBatchQueue", created_ms: float, deadline_ms: int, timestamp_ms: int
+    ) -> None:
         self.memory = memory
         self.lane = lane
         self.created_ms = created_ms
         self.deadline_ms = deadline_ms
-        self.sealed: Sealed
+        self.sealed: EncodedBatch
         """Set when the batch is closed."""
         self.full_bytes = self.room = lane.full_bytes
         """`full_bytes`: the batch is full at this size. `room`: what is left of it."""
@@ -108,34 +110,34 @@ class PendingBatch(Collected):
         return unrolled(self.stamp_runs, len(self.waiters))
 
 
-class Lane:
-    """The unsent batches of one partition: the closed ones, in order, and at most one open batch."""
+class PartitionBatchQueue:
+    """A *lane*: the unsent batches of one partition. The closed ones, in order, and at most one open batch."""
 
     def __init__(self, topic_id: bytes, topic: str, partition: int) -> None:
         self.topic_id = topic_id
         self.topic = topic
         self.partition = partition
         self.full_bytes = 0
-        """A batch is full at this size. Accumulator.fit sets it."""
+        """A batch is full at this size. RecordAccumulator.fit sets it."""
         self.max_record_bytes = 0
         self.open: PendingBatch | None = None
         self.closed: deque[PendingBatch] = deque()
 
 
-class Accumulator(Memory):
-    """See the module. It reads the clock, `monotonic_ms`, once for each batch."""
+class RecordAccumulator(BufferMemory):
+    """The producer's buffer, which collects records into batches. It reads `monotonic_ms` once for each batch."""
 
     def __init__(self, limits: AccumulatorLimits, monotonic_ms: Callable[[], int]) -> None:
         self.limits = limits
         self.used_bytes = 0
-        self.lingering: dict[Lane, None] = {}
+        self.lingering: dict[PartitionBatchQueue, None] = {}
         """Lanes whose open batch is not due yet, with the oldest batch first."""
         self.live: dict[PendingBatch, None] = {}
         """Batches that are not released yet, the oldest first."""
         self._monotonic_ms = monotonic_ms
         self.buffer_bytes = limits.buffer_bytes
 
-    def fit(self, lane: Lane, max_batch_bytes: int) -> None:
+    def fit(self, lane: PartitionBatchQueue, max_batch_bytes: int) -> None:
         """Set a lane's limits. `max_batch_bytes` is the topic's limit for a serialized batch."""
         most = max_batch_bytes - BATCH_OVERHEAD
         lane.max_record_bytes = min(most, self.buffer_bytes - RECORD_MEMORY)
@@ -145,7 +147,13 @@ class Accumulator(Memory):
             lane.open.full_bytes = lane.full_bytes
 
     def append_record(
-        self, lane: Lane, key: bytes | None, value: bytes | None, headers: Headers, timestamp_ms: int, waiter: Waiter
+        self,
+        lane: PartitionBatchQueue,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Headers,
+        timestamp_ms: int,
+        waiter: Waiter,
     ) -> bool:
         """Add a record to its lane. Return True if this began a new batch.
 
@@ -174,7 +182,7 @@ class Accumulator(Memory):
         self.used_bytes = used
         return begun
 
-    def extend(self, lane: Lane, values: Sequence[bytes], start: int) -> int:
+    def extend(self, lane: PartitionBatchQueue, values: Sequence[bytes], start: int) -> int:
         """Add the values from `start` on to the open batch while it has room. Return how many were added.
 
         Stops before a value that needs the checks of `append_record`. The records have no key, headers or waiter, and
@@ -203,7 +211,13 @@ class Accumulator(Memory):
         return count
 
     def _prepare(
-        self, lane: Lane, key: bytes | None, value: bytes | None, headers: Headers, timestamp_ms: int, size: int
+        self,
+        lane: PartitionBatchQueue,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Headers,
+        timestamp_ms: int,
+        size: int,
     ) -> tuple[PendingBatch, bytes | None, bytes | None]:
         """Check a record that differs from the one before it. Return the batch for it, its key and its value."""
         batch = lane.open
@@ -229,7 +243,7 @@ class Accumulator(Memory):
             batch.keys = [None] * len(batch.waiters)
         return batch, key, value
 
-    def close(self, lane: Lane) -> None:
+    def close(self, lane: PartitionBatchQueue) -> None:
         """Close the lane's open batch, if there is one."""
         batch = lane.open
         if batch is None:
@@ -247,11 +261,11 @@ class Accumulator(Memory):
             transactional=self.limits.transactional,
             control=False,
         )
-        batch.sealed = Sealed(header, compress(record_set, header.compression))
+        batch.sealed = EncodedBatch(header, compress(record_set, header.compression))
         batch.values, batch.keys, batch.headers = [], None, {}  # frees their memory now
         lane.closed.append(batch)
 
-    def take_due(self, now_ms: float) -> list[Lane]:
+    def take_due(self, now_ms: float) -> list[PartitionBatchQueue]:
         """Mark the open batches whose linger time is over as due. Return their lanes."""
         due = []
         for lane in list(self.lingering):
@@ -269,7 +283,7 @@ class Accumulator(Memory):
                 return lane.open.created_ms + self.limits.linger_ms
         return None
 
-    def flush(self, lanes: Iterable[Lane]) -> None:
+    def flush(self, lanes: Iterable[PartitionBatchQueue]) -> None:
         """Mark the open batches of these lanes as due."""
         for lane in lanes:
             if lane.open is not None:
@@ -286,7 +300,7 @@ class Accumulator(Memory):
         """Return whether a quarter of the memory is free. So a waiting producer does not stop again at each record."""
         return self.used_bytes <= self.limits.buffer_bytes * 3 // 4
 
-    def _roll(self, lane: Lane, timestamp_ms: int) -> PendingBatch:
+    def _roll(self, lane: PartitionBatchQueue, timestamp_ms: int) -> PendingBatch:
         self.close(lane)
         now_ms = self._monotonic_ms()
         batch = PendingBatch(self, lane, now_ms, now_ms + self.limits.delivery_timeout_ms, timestamp_ms)
@@ -295,7 +309,7 @@ class Accumulator(Memory):
         self.live[batch] = None
         return batch
 
-    def _refuse(self, lane: Lane, size: int) -> None:
+    def _refuse(self, lane: PartitionBatchQueue, size: int) -> None:
         if size > lane.max_record_bytes:
             limit = lane.max_record_bytes
             raise RecordTooLargeError(
@@ -315,3 +329,9 @@ def _size_of(headers: Headers) -> int:
     for name, content in headers:
         size += 4 * len(name) + (len(content) if content else 0)
     return size
+
+
+# Former names, which programs may still import.
+Accumulator = RecordAccumulator
+Lane = PartitionBatchQueue
+Sealed = EncodedBatch

@@ -13,7 +13,7 @@ RECORD_MEMORY = 128
 """Bytes of memory for each record, without its content: for its place in the batch and for its delivery."""
 
 
-class Memory:
+class BufferMemory:
     """The memory for records that have no result yet."""
 
     __slots__ = ("buffer_bytes", "used_bytes")
@@ -23,12 +23,12 @@ class Memory:
     """The most that may be used."""
 
 
-class Collected:
-    """See the module."""
+class BatchColumns:
+    """The records of an open batch, as one list each of values, keys and waiters."""
 
     __slots__ = ("has_waiters", "keys", "memory", "room", "timestamp_ms", "values", "waiters")
 
-    memory: Memory
+    memory: BufferMemory
     room: int
     """How many more bytes the batch takes; negative for one large record."""
     timestamp_ms: int
@@ -63,3 +63,8 @@ class Collected:
         self.room -= size
         memory.used_bytes = used
         return True
+
+
+# Former names, which programs may still import.
+Collected = BatchColumns
+Memory = BufferMemory

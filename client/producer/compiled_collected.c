@@ -1,10 +1,6 @@
-/* The classes of collected.py, compiled. That file says what they do; tests run both and compare them.
+/* The classes of collected.py, compiled. That file says what they do; tests run both and compare them. */
 
-   It uses the stable ABI only: one build serves all versions of CPython from 3.11 on. */
-
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000
-#include <Python.h>
+#include "compiled_abi.h"
 #include <stddef.h>
 #include <structmember.h>
 
@@ -14,7 +10,7 @@ typedef struct {
     PyObject_HEAD
     long long used_bytes;
     long long buffer_bytes;
-} Memory;
+} BufferMemory;
 
 typedef struct {
     PyObject_HEAD
@@ -22,11 +18,11 @@ typedef struct {
     long long room;
     long long timestamp_ms;
     char has_waiters;
-} Collected;
+} BatchColumns;
 
 static PyTypeObject *memory_type; /* lives as long as the process, like the module */
 
-static int is_complete(const Collected *self)
+static int is_complete(const BatchColumns *self)
 {
     if (self->memory != NULL && PyObject_TypeCheck(self->memory, memory_type) && self->values != NULL &&
         self->waiters != NULL && self->keys != NULL)
@@ -36,7 +32,7 @@ static int is_complete(const Collected *self)
 }
 
 /* Return whether a record has the timestamp of the last one. Numbers that are too large are as good as any other. */
-static int is_now(const Collected *self, PyObject *timestamp_ms)
+static int is_now(const BatchColumns *self, PyObject *timestamp_ms)
 {
     int overflow;
     return PyLong_CheckExact(timestamp_ms) &&
@@ -45,24 +41,24 @@ static int is_now(const Collected *self, PyObject *timestamp_ms)
 
 static PyObject *add(PyObject *object, PyObject *const *arguments, Py_ssize_t count)
 {
-    Collected *self = (Collected *)object;
+    BatchColumns *self = (BatchColumns *)object;
     if (count != 4)
         return PyErr_Format(PyExc_TypeError, "add() takes 4 arguments, not %zd", count);
     PyObject *key = arguments[0], *value = arguments[1], *waiter = arguments[3];
     if (!is_complete(self))
         return NULL;
     if (!PyBytes_CheckExact(value) || !is_now(self, arguments[2]))
-        Py_RETURN_FALSE;
+        return Py_NewRef(Py_False);
     long long size = RECORD_OVERHEAD + (long long)PyBytes_Size(value);
     if (key != Py_None) {
         if (!PyBytes_CheckExact(key) || self->keys == Py_None)
-            Py_RETURN_FALSE;
+            return Py_NewRef(Py_False);
         size += PyBytes_Size(key);
     }
-    Memory *memory = (Memory *)self->memory;
+    BufferMemory *memory = (BufferMemory *)self->memory;
     long long used = memory->used_bytes + size + RECORD_MEMORY;
     if (size > self->room || used > memory->buffer_bytes)
-        Py_RETURN_FALSE;
+        return Py_NewRef(Py_False);
     if ((self->keys != Py_None && PyList_Append(self->keys, key) < 0) || PyList_Append(self->values, value) < 0 ||
         PyList_Append(self->waiters, waiter) < 0)
         return NULL;
@@ -70,12 +66,12 @@ static PyObject *add(PyObject *object, PyObject *const *arguments, Py_ssize_t co
         self->has_waiters = 1;
     self->room -= size;
     memory->used_bytes = used;
-    Py_RETURN_TRUE;
+    return Py_NewRef(Py_True);
 }
 
 static int clear(PyObject *object)
 {
-    Collected *self = (Collected *)object;
+    BatchColumns *self = (BatchColumns *)object;
     Py_CLEAR(self->memory);
     Py_CLEAR(self->values);
     Py_CLEAR(self->keys);
@@ -85,7 +81,7 @@ static int clear(PyObject *object)
 
 static int traverse(PyObject *object, visitproc visit, void *arg)
 {
-    Collected *self = (Collected *)object;
+    BatchColumns *self = (BatchColumns *)object;
     Py_VISIT(Py_TYPE(object));
     Py_VISIT(self->memory);
     Py_VISIT(self->values);
@@ -109,19 +105,19 @@ static void release_collected(PyObject *object)
 }
 
 static PyMemberDef memory_members[] = {
-    {"used_bytes", T_LONGLONG, offsetof(Memory, used_bytes), 0, NULL},
-    {"buffer_bytes", T_LONGLONG, offsetof(Memory, buffer_bytes), 0, NULL},
+    {"used_bytes", T_LONGLONG, offsetof(BufferMemory, used_bytes), 0, NULL},
+    {"buffer_bytes", T_LONGLONG, offsetof(BufferMemory, buffer_bytes), 0, NULL},
     {NULL, 0, 0, 0, NULL},
 };
 
 static PyMemberDef collected_members[] = {
-    {"memory", T_OBJECT_EX, offsetof(Collected, memory), 0, NULL},
-    {"values", T_OBJECT_EX, offsetof(Collected, values), 0, NULL},
-    {"keys", T_OBJECT_EX, offsetof(Collected, keys), 0, NULL},
-    {"waiters", T_OBJECT_EX, offsetof(Collected, waiters), 0, NULL},
-    {"room", T_LONGLONG, offsetof(Collected, room), 0, NULL},
-    {"timestamp_ms", T_LONGLONG, offsetof(Collected, timestamp_ms), 0, NULL},
-    {"has_waiters", T_BOOL, offsetof(Collected, has_waiters), 0, NULL},
+    {"memory", T_OBJECT_EX, offsetof(BatchColumns, memory), 0, NULL},
+    {"values", T_OBJECT_EX, offsetof(BatchColumns, values), 0, NULL},
+    {"keys", T_OBJECT_EX, offsetof(BatchColumns, keys), 0, NULL},
+    {"waiters", T_OBJECT_EX, offsetof(BatchColumns, waiters), 0, NULL},
+    {"room", T_LONGLONG, offsetof(BatchColumns, room), 0, NULL},
+    {"timestamp_ms", T_LONGLONG, offsetof(BatchColumns, timestamp_ms), 0, NULL},
+    {"has_waiters", T_BOOL, offsetof(BatchColumns, has_waiters), 0, NULL},
     {NULL, 0, 0, 0, NULL},
 };
 
@@ -142,12 +138,12 @@ static PyType_Slot collected_slots[] = {
 };
 
 static PyType_Spec memory_spec = {
-    "penstock.client.producer.compiled_collected.Memory", sizeof(Memory), 0, Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE,
-    memory_slots,
+    "penstock.client.producer.compiled_collected.BufferMemory", sizeof(BufferMemory), 0,
+    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE, memory_slots,
 };
 
 static PyType_Spec collected_spec = {
-    "penstock.client.producer.compiled_collected.Collected", sizeof(Collected), 0,
+    "penstock.client.producer.compiled_collected.BatchColumns", sizeof(BatchColumns), 0,
     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, collected_slots,
 };
 
@@ -161,8 +157,8 @@ PyMODINIT_FUNC PyInit_compiled_collected(void)
     PyObject *collected = PyType_FromSpec(&collected_spec);
     memory_type = (PyTypeObject *)PyType_FromSpec(&memory_spec);
     if (module == NULL || collected == NULL || memory_type == NULL ||
-        PyModule_AddObjectRef(module, "Collected", collected) < 0 ||
-        PyModule_AddObjectRef(module, "Memory", (PyObject *)memory_type) < 0)
+        PyModule_AddObjectRef(module, "BatchColumns", collected) < 0 ||
+        PyModule_AddObjectRef(module, "BufferMemory", (PyObject *)memory_type) < 0)
         Py_CLEAR(module);
     Py_XDECREF(collected);
     return module;

@@ -1,2 +1,2 @@
-from penstock.client.producer.collected import Collected as Collected
-from penstock.client.producer.collected import Memory as Memory
+from penstock.client.producer.collected import BatchColumns as BatchColumns
+from penstock.client.producer.collected import BufferMemory as BufferMemory

@@ -1,14 +1,16 @@
 """Reports the results of batches to batch callbacks, record callbacks and futures.
 
-A failure without a callback or future is kept for the next flush. An exception in a callback is logged, and stops
-nothing here.
+A failure without a callback or future is kept for the next flush (see UnreportedFailures). An exception in a callback
+is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable
 from itertools import count, repeat
+from typing import Protocol
 
+from penstock.client.errors import is_unknown
 from penstock.client.producer.accumulator import PendingBatch
 from penstock.client.producer.options import OnBatch
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery
@@ -16,6 +18,11 @@ from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 
+WARN_AFTER_S = 10.0
+"""How long the application has to look at a failure. So an outage gives a warning at most this often."""
+MAX_FUTURES = 100_000
+"""The most failed futures that are kept. Beyond that, those that nobody has asked yet count as never asked."""
+CLOSED = "the producer is closed"
 _LOG = logging.getLogger("penstock.client")
 _DURABILITY = {
     common_pb2.DURABILITY_COMMIT: "commit",
@@ -23,14 +30,136 @@ _DURABILITY = {
     common_pb2.DURABILITY_OS: "os",
 }
 _new_delivery = tuple.__new__  # as Delivery() without keyword arguments, in half the time
+_RAISED = (Exception, SystemExit, KeyboardInterrupt)
+"""By the application's callbacks. It must not keep the other records from their results."""
 _NOT_ANSWERED = pb.BatchAppended(base_offset=NO_OFFSET, leader_epoch=NO_LEADER_EPOCH)
 
 
-class Deliveries:
-    """See the module."""
+class ObservableDeliveryFuture(Protocol):
+    """The future of a blocking producer's record, which knows whether the application has asked it."""
+
+    is_asked: bool
+
+
+class UnreportedFailures:
+    """The failed records of a producer that nobody has heard of, and the warnings about them. Used from one event loop.
+
+    The application has heard of a failure if a callback got it, if it asked the record's future, or if `flush` or
+    `close` raised it. Each other record is counted in exactly one warning: when the producer closes, or after
+    WARN_AFTER_S.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._for_flush: PenstockError | None = None
+        self._for_flush_records = 0
+        self._plain = _FailedRecordCount()
+        """Records without a future or callback."""
+        self._unasked = _FailedRecordCount()
+        """Records whose futures are not kept any more."""
+        self._futures: list[tuple[asyncio.Future[object] | ObservableDeliveryFuture, PenstockError]] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def has_futures(self) -> bool:
+        """Whether futures have failed since the last warning."""
+        return bool(self._futures)
+
+    def add(self, error: PenstockError) -> None:
+        """Note the failure of a record that has no future or callback."""
+        self._for_flush = self._for_flush or error
+        self._for_flush_records += 1
+        self._plain.add(error)
+        self._warn_later()
+
+    def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
+        """Note the failure of a record that has a future. That may have been cancelled."""
+        if len(self._futures) >= MAX_FUTURES:
+            self._count_futures()
+        self._futures.append((future, error))
+        self._warn_later()
+
+    def take(self) -> PenstockError | None:
+        """Return the first failure of a record without a future or callback, once. The caller raises it."""
+        error, self._for_flush = self._for_flush, None
+        if error is not None and self._for_flush_records > 1:
+            error.add_note(f"{self._for_flush_records} records failed since the last flush, this is the first error")
+        self._for_flush_records, self._plain = 0, _FailedRecordCount()
+        return error
+
+    def warn(self, occasion: str = "", unsettled: int = 0) -> None:
+        """Log one warning, if there is anything to say. `unsettled`: more records, which will never get a result."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._count_futures()
+        counts, self._plain, self._unasked, self._timer = (
+            (self._plain, self._unasked),
+            _FailedRecordCount(),
+            _FailedRecordCount(),
+            None,
+        )
+        records = unsettled + sum(count.records for count in counts)
+        unknown = sum(count.unknown for count in counts)
+        if not records:
+            return
+        cause = next((count.cause.message for count in counts if count.cause is not None), "")
+        why = "; ".join(filter(None, (occasion, cause))) or CLOSED
+        maybe = f" ({'some' if unsettled else unknown} may be in the log)" if unknown or unsettled else ""
+        warn(f"a producer gave up {counted(records)} that nobody waited for{maybe}: {why}")
+
+    def _warn_later(self) -> None:
+        if self._timer is None:
+            self._timer = self._loop.call_later(WARN_AFTER_S, self.warn)
+
+    def _count_futures(self) -> None:
+        futures, self._futures = self._futures, []
+        for future, error in futures:
+            if not _was_asked(future):
+                self._unasked.add(error)
+
+
+class _FailedRecordCount:
+    """A number of failed records."""
+
+    def __init__(self) -> None:
+        self.records = 0
+        self.unknown = 0
+        """How many of them may have been appended."""
+        self.cause: PenstockError | None = None
+        """The first error that says more than that the producer is closed."""
+
+    def add(self, error: PenstockError) -> None:
+        self.records += 1
+        self.unknown += is_unknown(error)
+        if self.cause is None and not error.message.endswith(CLOSED):
+            self.cause = error
+
+
+def _was_asked(future: "asyncio.Future[object] | ObservableDeliveryFuture") -> bool:
+    if not isinstance(future, asyncio.Future):
+        return future.is_asked
+    if future.cancelled():
+        return False
+    was_asked = not future._log_traceback  # noqa: SLF001 - asyncio has no other way to tell
+    future.exception()  # else asyncio logs a traceback for each record
+    return was_asked
+
+
+def counted(records: int) -> str:
+    """Return "1 record", or the like."""
+    return "1 record" if records == 1 else f"{records} records"
+
+
+def warn(text: str) -> None:
+    """Log a warning. The logger is made only now: logging.config disables those that exist when it runs."""
+    logging.getLogger("penstock.client.producer").warning("%s", text)
+
+
+class DeliveryReporter:
+    """The part of a producer that passes the result of each batch to callbacks and futures."""
 
     def __init__(
-        self, on_batch: OnBatch | None, raised: Callable[[Exception], None], *, are_observed: bool = False
+        self, on_batch: OnBatch | None, raised: Callable[[BaseException], None], *, are_observed: bool = False
     ) -> None:
         """`raised`: called with the exceptions of callbacks.
 
@@ -39,8 +168,7 @@ class Deliveries:
         self._on_batch = on_batch
         self._raised = raised
         self._are_observed = are_observed
-        self._unobserved: PenstockError | None = None
-        self._unobserved_records = 0
+        self.losses = UnreportedFailures()
 
     def tell(
         self, batch: PendingBatch, answer: pb.BatchAppended | None, error: PenstockError | None, *, append_time: bool
@@ -53,23 +181,21 @@ class Deliveries:
         else:
             self._tell_success(batch, _NOT_ANSWERED if answer is None else answer, append_time=append_time)
 
-    def take_unobserved(self) -> PenstockError | None:
-        """Return the first failure that was not reported, once."""
-        error, self._unobserved = self._unobserved, None
-        if error is not None and self._unobserved_records > 1:
-            error.add_note(f"{self._unobserved_records} records failed since the last flush, this is the first error")
-        self._unobserved_records = 0
-        return error
-
     def refuse(self, waiter: object, error: PenstockError) -> None:
         """Report the failure of a record that is not in a batch."""
         if waiter is not None:
             self._tell(waiter, None, error)
-            if self._are_observed and isinstance(waiter, asyncio.Future) and not waiter.cancelled():
-                waiter.exception()  # else asyncio logs that nobody looked at it
+            if isinstance(waiter, asyncio.Future):
+                self.watch(waiter, error)
         elif not self._are_observed:
-            self._unobserved = self._unobserved or error
-            self._unobserved_records += 1
+            self.losses.add(error)
+
+    def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
+        """Note that the future of a record has failed. There is a warning unless somebody looks at it."""
+        if not self._are_observed:
+            self.losses.watch(future, error)
+        elif isinstance(future, asyncio.Future) and not future.cancelled():
+            future.exception()  # else asyncio logs that nobody looked at it
 
     def _tell_failure(self, batch: PendingBatch, error: PenstockError) -> None:
         for waiter in batch.waiters:
@@ -95,7 +221,7 @@ class Deliveries:
             if is_callback:  # as in _tell, without the cost of its call
                 try:
                     waiter(delivery, None)
-                except Exception as raised:  # noqa: BLE001 - an error in the application's code must not stop the producer
+                except _RAISED as raised:
                     self._log("a delivery callback raised", raised)
             else:
                 self._tell(waiter, delivery, None)
@@ -117,7 +243,7 @@ class Deliveries:
         )
         try:
             on_batch(delivery)
-        except Exception as raised:  # noqa: BLE001 - an error in the application's code must not stop the producer
+        except _RAISED as raised:
             self._log("the batch callback raised", raised)
 
     def _tell(self, waiter: object, delivery: Delivery | None, error: PenstockError | None) -> None:
@@ -131,9 +257,20 @@ class Deliveries:
         elif callable(waiter):
             try:
                 waiter(delivery, error)
-            except Exception as raised:  # noqa: BLE001 - an error in the application's code must not stop the producer
+            except _RAISED as raised:
                 self._log("a delivery callback raised", raised)
 
-    def _log(self, what: str, raised: Exception) -> None:
-        _LOG.error(what, exc_info=raised)
+    def _log(self, what: str, raised: BaseException) -> None:
+        if isinstance(raised, Exception):
+            _LOG.error(what, exc_info=raised)
+        else:
+            asyncio.get_running_loop().call_soon(_raise, raised)
         self._raised(raised)
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
+# Former names, which programs may still import.
+Deliveries = DeliveryReporter

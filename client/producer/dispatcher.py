@@ -6,72 +6,185 @@ is no `await` between a check and the action that depends on it.
 
 import asyncio
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import TypeAlias
 
 from penstock.client.errors import (
+    AccessDeniedError,
+    ClientClosedError,
     OutcomeUnknownError,
     UnavailableError,
     access_denied,
     error_of,
+    is_retriable,
+    is_unknown,
     with_name,
 )
-from penstock.client.network.catalog import KnownTopic, Leadership
-from penstock.client.network.retry import Backoff
+from penstock.client.network.catalog import CachedTopicMetadata, LeaderAndEpoch
+from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
-from penstock.client.producer.accumulator import Accumulator, Lane, PendingBatch, Waiter
-from penstock.client.producer.deliveries import Deliveries
-from penstock.client.producer.held_records import Held, HeldRecords
+from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
+from penstock.client.producer.deliveries import DeliveryReporter
+from penstock.client.producer.held_records import Held, MetadataWaitQueue
 from penstock.client.producer.options import ACKS, ProducerConfig
-from penstock.client.producer.produce_stream import UNANSWERED_GRACE_MS, LeaderStream, SendLane
-from penstock.client.producer.producer_ids import ProducerIds
-from penstock.client.producer.routing import Route
-from penstock.client.producer.sequencing import Settled, Window
-from penstock.client.producer.transaction_errors import callback_failure
-from penstock.client.producer.transaction_scope import TransactionScope
-from penstock.client.producer.waits import Waits
+from penstock.client.producer.partitioner import TopicPartitioner
+from penstock.client.producer.produce_stream import UNANSWERED_GRACE_MS, LeaderProduceStream, PartitionSendQueue
+from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWindow
+from penstock.client.producer.transaction_manager import OngoingTransaction
+from penstock.client.producer.transaction_outcomes import callback_failure
 from penstock.client.tasks import end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import producer_service_pb2 as pb
 
+
+class ProducerIdRequester:
+    """The producer id of an idempotent producer, and the task that asks the cluster until it has a new one.
+
+    `present` is the producer id and epoch, or None. `on_change` is called for a new id, `on_refusal` on an error.
+    """
+
+    def __init__(
+        self, session: ClientSession, on_change: Callable[[], None], on_refusal: Callable[[PenstockError], None]
+    ) -> None:
+        self.present: tuple[int, int] | None = None
+        self.is_denied = False
+        """The user may write to no topic, so it got no id the last time."""
+        self._session = session
+        self._on_change = on_change
+        self._on_refusal = on_refusal
+        self._task: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    @property
+    def is_renewing(self) -> bool:
+        """The client is waiting for a new id."""
+        return self._task is not None and not self._task.done()
+
+    def renew(self) -> None:
+        """Get a new id. Forget the present one. After `close`, nothing happens: streams may still report their ends."""
+        if self._is_closed:
+            return
+        self.present = None
+        self._task = asyncio.create_task(self._run())
+        self._session.restarts.watch(self._task, self._restart)
+
+    async def close(self) -> None:
+        """End the task, for good."""
+        self._is_closed = True
+        if self._task is not None:
+            await end_tasks([self._task])
+
+    def _restart(self) -> None:
+        if self.present is None and not self.is_renewing:
+            self.renew()
+
+    async def _run(self) -> None:
+        while self.present is None:
+            try:
+                answer = await self._session.caller.call(
+                    lambda c: c.producer.InitProducer,
+                    pb.InitProducerRequest(),
+                    pb.InitProducerResponse,
+                    CallRetryPolicy(PRODUCER_ID_TIMEOUT_MS),
+                )
+            except ClientClosedError:
+                return  # another attempt would fail at once, and so on: the event loop would never get its turn again
+            except PenstockError as error:
+                self.is_denied = isinstance(error, AccessDeniedError)
+                if not (is_retriable(error) or is_unknown(error)):
+                    self._on_refusal(error)
+                    return
+            else:
+                self.present = (answer.producer_id, answer.producer_epoch)
+                self.is_denied = False
+        self._on_change()
+
+
 EXPIRY_INTERVAL_MS = 100
 """How often deadlines are checked."""
+PRODUCER_ID_TIMEOUT_MS = 30_000
 STUCK_MS = 1_000
 """When a batch has no answer for this long, the metadata is refreshed from another broker."""
-
-Done: TypeAlias = Settled[PendingBatch, pb.BatchAppended | None]
+Done: TypeAlias = BatchSendResult[PendingBatch, pb.BatchAppended | None]
 _MOVED = frozenset({Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH})
 _GONE = frozenset({Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION})
 
 
-class Dispatcher:
-    """See the module."""
+class BufferAndFlushWaiters:
+    """The callers that wait for free memory, or for the results of batches. Used from one event loop."""
 
-    def __init__(self, config: ProducerConfig, session: ClientSession, accumulator: Accumulator) -> None:
-        self.routes: dict[str, Route] = {}
+    def __init__(self) -> None:
+        self._room: list[asyncio.Future[None]] = []
+        self._flushes: list[tuple[dict[PendingBatch, None], asyncio.Future[None]]] = []
+
+    @property
+    def for_room(self) -> bool:
+        """Whether somebody waits for memory."""
+        return bool(self._room)
+
+    async def room(self) -> None:
+        """Wait for `has_room`."""
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._room.append(waiter)
+        await waiter
+
+    def has_room(self) -> None:
+        """End all waits for memory."""
+        for waiter in self._room:
+            if not waiter.done():
+                waiter.set_result(None)
+        self._room.clear()
+
+    async def results(self, batches: Iterable[PendingBatch]) -> None:
+        """Wait until all these batches are `settled`."""
+        entry = (dict.fromkeys(batches), asyncio.get_running_loop().create_future())
+        if not entry[0]:
+            return
+        self._flushes.append(entry)
+        try:
+            await entry[1]
+        finally:
+            self._flushes.remove(entry)
+
+    def settled(self, batch: PendingBatch) -> None:
+        """Note that a batch has its result."""
+        for waiting, future in self._flushes:
+            waiting.pop(batch, None)
+            if not waiting and not future.done():
+                future.set_result(None)
+
+
+class BatchDispatcher:
+    """The part of a producer that sends due batches to their leaders and settles them, like Kafka's Sender."""
+
+    def __init__(self, config: ProducerConfig, session: ClientSession, accumulator: RecordAccumulator) -> None:
+        self.routes: dict[str, TopicPartitioner] = {}
         """The routes that take records at once."""
-        self._known: dict[str, Route] = {}
+        self._known: dict[str, TopicPartitioner] = {}
         """All routes, including those whose held records are still being added."""
         self.fatal: PenstockError | None = None
         """Why the producer cannot send any more: it was fenced, or the cluster refuses it."""
         self.wants_turn = False
         """A batch was filled, so the event loop should run. The producer clears the flag."""
-        self.transaction: TransactionScope | None = None
+        self.transaction: OngoingTransaction | None = None
         """With a transactional id: the transaction that records belong to now."""
         self._config = config
         self._session = session
         self._clock = session.clock
         self._accumulator = accumulator
-        self._deliveries = Deliveries(config.on_batch, self._callback_raised, are_observed=config.is_transactional)
+        self.deliveries = DeliveryReporter(config.on_batch, self._callback_raised, are_observed=config.is_transactional)
         self._loop = asyncio.get_running_loop()
-        self._streams: dict[str, LeaderStream] = {}
+        self._streams: dict[str, LeaderProduceStream] = {}
         self._tasks: list[asyncio.Task[None]] = []
-        self._ids = ProducerIds(session, self._adopted, self._without_id)
-        self.held = HeldRecords(session.metadata, self, session.clock, config.buffer_bytes, config.delivery_timeout_ms)
-        self._retrying: dict[SendLane, None] = {}
-        self._waits = Waits()
-        self._waits_of_held = Waits()
+        self._ids = ProducerIdRequester(session, self._adopted, self._without_id)
+        self.held = MetadataWaitQueue(
+            session.metadata, self, session.clock, config.buffer_bytes, config.delivery_timeout_ms
+        )
+        self._retrying: dict[PartitionSendQueue, None] = {}
+        self._waits = BufferAndFlushWaiters()
+        self._waits_of_held = BufferAndFlushWaiters()
         """Of records that are held, and found no room when their topic was known."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0.0
@@ -84,11 +197,13 @@ class Dispatcher:
         """Follow the metadata and get a producer id. A transaction brings its own."""
         self._session.metadata.listeners.append(self._metadata_changed)
         self._session.connections.cluster.on_gone.append(self._start_afresh)
+        self._session.restarts.are_needed = lambda: self.unsettled_records() > 0
         if self._config.is_idempotent and not self._config.is_transactional:
             self._ids.renew()
 
-    def begun(self, lane: SendLane) -> None:
+    def begun(self, lane: PartitionSendQueue) -> None:
         """Note that a batch was begun in this lane. The batch before it may be full now."""
+        self._session.restarts.resume()
         if self.transaction is not None:
             self.transaction.is_used = True
             self.transaction.partitions[lane.topic_id, lane.partition] = lane.topic
@@ -105,13 +220,25 @@ class Dispatcher:
         if self._timer is None:  # else it checks the deadlines already
             self._arm(self._next_expiry_ms)
 
-    def append(self, route: Route, record: Held) -> SendLane:
+    def append(self, route: TopicPartitioner, record: Held) -> PartitionSendQueue:
         """Add a record to its lane, and return that. Raises the errors of `lane_of` and `append_record`."""
         value, key, headers, timestamp_ms, partition, waiter = record
         lane = route.lane_of(key, partition, value)
+        if lane.open is None:
+            self.check_loop()
         if self._accumulator.append_record(lane, key, value, headers, timestamp_ms, waiter):
             self.begun(lane)
         return lane
+
+    def hold(self, topic: str, record: Held) -> None:
+        """Take a record whose topic has no route yet. Raises as `check_loop` and `MetadataWaitQueue.hold` do."""
+        self.check_loop()
+        self.held.hold(topic, record)
+        self._session.restarts.resume()
+
+    def check_loop(self) -> None:
+        """Raise ClientClosedError in another event loop than the producer's."""
+        self._session.check_loop("producer")
 
     def end_linger(self, topic: str, key: bytes | None, partition: int | None) -> None:
         """Mark the batch with the latest record of this topic, key and partition as due."""
@@ -125,6 +252,7 @@ class Dispatcher:
 
     async def wait_for_room(self) -> None:
         """Return when memory is free. Lets the event loop run in any case."""
+        self.check_loop()
         if self._has_room():
             await asyncio.sleep(0)
             return
@@ -132,12 +260,13 @@ class Dispatcher:
         await self._waits.room()
 
     async def wait_for_memory(self) -> None:
-        """See HeldRecordsDependencies."""
+        """See MetadataWaitQueueOwner."""
         self._flush_open()
         await self._waits_of_held.room()
 
     async def flush(self) -> None:
         """Return when all records that were sent before have a result."""
+        self.check_loop()
         await self.held.handed_over()
         self._flush_open()
         await self._waits.results(self._accumulator.live)
@@ -146,7 +275,7 @@ class Dispatcher:
         """Send nothing more of what was taken so far: the transaction is aborted. Records without a result fail."""
         self.held.refuse_all(error)
         for lane in dict.fromkeys(batch.lane for batch in self._accumulator.live):
-            if isinstance(lane, SendLane):
+            if isinstance(lane, PartitionSendQueue):
                 self._abort_lane(lane, error)
 
     async def finish(self) -> None:
@@ -158,9 +287,23 @@ class Dispatcher:
         """Return the number of records without a result."""
         return self.held.count + sum(batch.record_count for batch in self._accumulator.live)
 
+    def hindrance(self) -> str:
+        """Say why records wait, if that is known."""
+        errors = [stream.hindrance() for stream in self._streams.values()]
+        return next((error.message for error in errors if error is not None), "")
+
+    def disown(self) -> None:
+        """Send nothing any more, and tell nobody: this is a forked process, and the records are its parent's."""
+        self._session.restarts.close()
+        self._session.connections.is_disowned = self.held.is_closed = True
+        for stream in self._streams.values():
+            stream.disown()
+        if self._timer is not None:
+            self._timer.cancel()
+
     def raise_unobserved(self) -> None:
         """Raise the first failure since the last call that no future or callback got."""
-        error = self._deliveries.take_unobserved()
+        error = self.deliveries.losses.take()
         if error is not None:
             raise error
 
@@ -168,7 +311,7 @@ class Dispatcher:
         """Report the failure of a record that never got into a batch."""
         if self.transaction is not None:
             self.transaction.fail(error)
-        self._deliveries.refuse(waiter, error)
+        self.deliveries.refuse(waiter, error)
 
     async def end(self, error: PenstockError) -> None:
         """End all tasks. Records without a result fail with `error`, or as unknown if they may have been appended."""
@@ -181,15 +324,15 @@ class Dispatcher:
         if self._timer is not None:
             self._timer.cancel()
 
-    # -- called by streams (StreamOwner)
+    # -- called by streams (ProduceStreamListener)
 
     def next_attempt(self) -> int:
-        """See StreamOwner."""
+        """See ProduceStreamListener."""
         self._last_attempt += 1
         return self._last_attempt
 
-    def answered(self, lane: SendLane, attempt: int, result: pb.BatchResult) -> None:
-        """See StreamOwner."""
+    def answered(self, lane: PartitionSendQueue, attempt: int, result: pb.BatchResult) -> None:
+        """See ProduceStreamListener."""
         if result.HasField("appended"):
             self._after(lane, lane.window.appended(attempt, result.appended))
             return
@@ -205,12 +348,15 @@ class Dispatcher:
             metadata.refresh_soon()
         self._after(lane, lane.window.failed(attempt, error, self._clock.monotonic_ms()))
 
-    def written(self, lane: SendLane, attempt: int) -> None:
-        """See StreamOwner."""
+    def written(self, lane: PartitionSendQueue, attempt: int) -> None:
+        """See ProduceStreamListener."""
         self._after(lane, lane.window.appended(attempt, None))
 
-    def lost(self, lanes: Iterable[SendLane], error: PenstockError, last_read: int | None) -> None:
-        """See StreamOwner. A leader that refuses the client is asked once more: a new token may be there already."""
+    def lost(self, lanes: Iterable[PartitionSendQueue], error: PenstockError, last_read: int | None) -> None:
+        """See ProduceStreamListener.
+
+        A leader that refuses the client is asked once more: a new token may be there already.
+        """
         self._session.metadata.refresh_soon()
         for lane in lanes:
             is_final = error.outcome is Outcome.DEFINITE and lane.window.failed_before(error.reason)
@@ -219,34 +365,36 @@ class Dispatcher:
                 self._abort_lane(lane, error)
 
     def unreachable(self) -> None:
-        """See StreamOwner."""
+        """See ProduceStreamListener."""
         self._session.metadata.refresh_soon()
 
-    # -- called by the held records (HeldRecordsDependencies)
+    # -- called by the held records (MetadataWaitQueueOwner)
 
-    def begin_route(self, known: KnownTopic) -> Route:
-        """See HeldRecordsDependencies."""
-        route = self._known[known.name] = Route(known.topic_id, known.name, self._accumulator, self._session.rng)
+    def begin_route(self, known: CachedTopicMetadata) -> TopicPartitioner:
+        """See MetadataWaitQueueOwner."""
+        route = self._known[known.name] = TopicPartitioner(
+            known.topic_id, known.name, self._accumulator, self._session.rng
+        )
         self._lead(route, known.partitions)
         return route
 
-    def put(self, route: Route, record: Held, deadline_ms: int) -> None:
-        """See HeldRecordsDependencies."""
+    def put(self, route: TopicPartitioner, record: Held, deadline_ms: int) -> None:
+        """See MetadataWaitQueueOwner."""
         lane = self.append(route, record)
         if lane.open is not None:
             lane.open.deadline_ms = min(lane.open.deadline_ms, deadline_ms)
 
-    def open_route(self, route: Route) -> None:
-        """See HeldRecordsDependencies."""
+    def open_route(self, route: TopicPartitioner) -> None:
+        """See MetadataWaitQueueOwner."""
         self.routes[route.topic] = route
 
-    def flush_route(self, route: Route) -> None:
-        """See HeldRecordsDependencies."""
+    def flush_route(self, route: TopicPartitioner) -> None:
+        """See MetadataWaitQueueOwner."""
         self._flush_lanes(route.lanes)
 
     # -- results
 
-    def _after(self, lane: SendLane, settled: list[Done]) -> None:
+    def _after(self, lane: PartitionSendQueue, settled: list[Done]) -> None:
         """Report the results, then send what the lane can send now."""
         if settled:
             self._settle(settled, append_time=lane.append_time)
@@ -263,17 +411,19 @@ class Dispatcher:
         fenced: PenstockError | None = None
         for batch, answer, error in settled:
             self._accumulator.release(batch)
-            if error is not None and self.transaction is not None:
+            if error is None and self.transaction is not None:
+                self.transaction.records += batch.record_count
+            elif error is not None and self.transaction is not None:
                 self.transaction.fail(error)  # also if the leader says "fenced": only the coordinator knows why
             elif error is not None and error.reason is Reason.PRODUCER_FENCED:
                 fenced = error
-            self._deliveries.tell(batch, answer, error, append_time=append_time)
+            self.deliveries.tell(batch, answer, error, append_time=append_time)
             self._waits.settled(batch)
         self.memory_freed()
         if fenced is not None and self.fatal is None:
             self._fail(fenced)
 
-    def _callback_raised(self, error: Exception) -> None:
+    def _callback_raised(self, error: BaseException) -> None:
         """In a transaction this counts like an exception in the block: something may not have been sent."""
         if self.transaction is not None:
             self.transaction.fail(callback_failure(error))
@@ -295,14 +445,14 @@ class Dispatcher:
         if self._ids.present is not None:
             self._ids.renew()
 
-    def _abort(self, route: Route, error: PenstockError) -> None:
+    def _abort(self, route: TopicPartitioner, error: PenstockError) -> None:
         self.routes.pop(route.topic, None)
         self._known.pop(route.topic, None)
         route.is_closed = True
         for lane in route.lanes:
             self._abort_lane(lane, error)
 
-    def _abort_lane(self, lane: SendLane, error: PenstockError) -> None:
+    def _abort_lane(self, lane: PartitionSendQueue, error: PenstockError) -> None:
         self._accumulator.close(lane)
         self._retrying.pop(lane, None)
         if lane.stream is not None:
@@ -313,7 +463,7 @@ class Dispatcher:
         return self._accumulator.has_room() and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
 
     def memory_freed(self) -> None:
-        """See HeldRecordsDependencies. Also called when a batch has a result."""
+        """See MetadataWaitQueueOwner. Also called when a batch has a result."""
         self._waits_of_held.has_room()
         if self._waits.for_room and self._has_room():
             self._waits.has_room()
@@ -333,7 +483,7 @@ class Dispatcher:
         self._timer = None
         now_ms = self._clock.monotonic_ms()
         for lane in self._accumulator.take_due(now_ms):
-            if isinstance(lane, SendLane):
+            if isinstance(lane, PartitionSendQueue):
                 self._mark(lane)
         for retrying in [lane for lane in self._retrying if lane.window.retry_at_ms <= now_ms]:
             del self._retrying[retrying]
@@ -351,7 +501,7 @@ class Dispatcher:
 
     def _expire(self, now_ms: float) -> None:
         for lane in dict.fromkeys(batch.lane for batch in self._accumulator.live):
-            if not isinstance(lane, SendLane):
+            if not isinstance(lane, PartitionSendQueue):
                 continue
             if lane.open is not None and lane.open.deadline_ms <= now_ms:
                 self._accumulator.close(lane)
@@ -369,24 +519,24 @@ class Dispatcher:
 
     # -- leaders
 
-    def _await_leader(self, lane: SendLane) -> None:
+    def _await_leader(self, lane: PartitionSendQueue) -> None:
         """The lane has no leader that can be reached. Only the metadata can name another one."""
         refusal = self._session.metadata.refusal
         if refusal is not None:
             self._abort_lane(lane, refusal)
         self._session.metadata.refresh_soon()
 
-    def _mark(self, lane: SendLane) -> None:
+    def _mark(self, lane: PartitionSendQueue) -> None:
         if lane.stream is not None:
             lane.stream.mark(lane)
 
     def _flush_open(self) -> None:
         self._flush_lanes([batch.lane for batch in self._accumulator.live])
 
-    def _flush_lanes(self, lanes: Sequence[Lane]) -> None:
+    def _flush_lanes(self, lanes: Sequence[PartitionBatchQueue]) -> None:
         self._accumulator.flush(lanes)
         for lane in lanes:
-            if isinstance(lane, SendLane):
+            if isinstance(lane, PartitionSendQueue):
                 self._mark(lane)
 
     def _metadata_changed(self) -> None:
@@ -400,7 +550,7 @@ class Dispatcher:
             else:
                 self._lead(route, known.partitions)
 
-    def _refuse_unsent(self, route: Route, denial: PenstockError) -> None:
+    def _refuse_unsent(self, route: TopicPartitioner, denial: PenstockError) -> None:
         """Give up what the leaders cannot answer. The route stays: its sequence numbers count if the right comes back.
 
         The leaders refuse what is under way and what is sent later, so it is certain that it was not appended.
@@ -409,11 +559,11 @@ class Dispatcher:
             if not lane.window.under_way:
                 self._abort_lane(lane, denial)
 
-    def _lead(self, route: Route, leaders: tuple[Leadership, ...]) -> None:
+    def _lead(self, route: TopicPartitioner, leaders: tuple[LeaderAndEpoch, ...]) -> None:
         known = self._session.metadata.catalog.topics[route.topic]
         for partition in range(len(route.lanes), len(leaders)):
-            lane = SendLane(route.topic_id, route.topic, partition)
-            lane.window = Window(
+            lane = PartitionSendQueue(route.topic_id, route.topic, partition)
+            lane.window = InFlightBatchWindow(
                 lane.closed,
                 Backoff(self._session.rng),
                 idempotent=self._config.is_idempotent,
@@ -430,7 +580,7 @@ class Dispatcher:
             if leadership.leader_epoch >= lane.leader_epoch:
                 self._follow(lane, leadership)
 
-    def _follow(self, lane: SendLane, leadership: Leadership) -> None:
+    def _follow(self, lane: PartitionSendQueue, leadership: LeaderAndEpoch) -> None:
         address = self._session.metadata.catalog.leader_address(leadership)
         stream = self._stream_to(address) if address is not None else None
         if stream is lane.stream and leadership.leader_epoch == lane.leader_epoch:
@@ -447,15 +597,24 @@ class Dispatcher:
             lane.window.retry_now()
         self._after(lane, settled)
 
-    def _stream_to(self, address: str) -> LeaderStream:
+    def _stream_to(self, address: str) -> LeaderProduceStream:
         stream = self._streams.get(address)
         if stream is None:
             template = pb.ProduceRequest(acks=ACKS[self._config.acks], names_partitions=self._config.is_transactional)
             template.timeout.FromMilliseconds(self._config.request_timeout_ms)
-            stream = LeaderStream(address, self, self._accumulator, template, self._clock)
+            stream = LeaderProduceStream(address, self, self._accumulator, template, self._clock)
             self._streams[address] = stream
-            self._tasks.append(asyncio.create_task(stream.run(self._session.connections, self._session.rng)))
+            self._run(stream)
         return stream
+
+    def _run(self, stream: LeaderProduceStream) -> None:
+        self._tasks.append(asyncio.create_task(stream.run(self._session.connections, self._session.rng)))
+        self._session.restarts.watch(self._tasks[-1], partial(self._run_again, stream))
+
+    def _run_again(self, stream: LeaderProduceStream) -> None:
+        self._tasks = [task for task in self._tasks if not task.done()]
+        self._run(stream)
+        stream.interrupted()
 
     def _without_id(self, error: PenstockError) -> None:
         """The cluster refuses a producer id. Who may write to no topic yet gets one with the first right."""
@@ -477,3 +636,7 @@ class Dispatcher:
                 if lane.window.needs_producer:
                     lane.window.adopt(*self._ids.present)
                     self._mark(lane)
+
+
+# Former names, which programs may still import.
+Dispatcher = BatchDispatcher

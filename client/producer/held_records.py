@@ -5,15 +5,16 @@ Owns one task for each topic that is being looked up. Each record is either pass
 
 import asyncio
 from collections import deque
+from functools import partial
 from typing import Protocol, TypeAlias
 
 from penstock.client.clock import Clock
 from penstock.client.errors import BufferFullError, RecordTooLargeError
-from penstock.client.network.catalog import KnownTopic
-from penstock.client.network.metadata import Metadata
+from penstock.client.network.catalog import CachedTopicMetadata
+from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import Waiter
+from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import refusal_of
-from penstock.client.producer.routing import Route
 from penstock.client.records import Headers
 from penstock.client.tasks import end_tasks
 from penstock.protocol.errors import PenstockError
@@ -26,19 +27,19 @@ Held: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None, Wa
 """Value, key, headers, timestamp, partition, waiter."""
 
 
-class HeldRecordsDependencies(Protocol):
+class MetadataWaitQueueOwner(Protocol):
     """The producer's parts that take the records."""
 
-    def begin_route(self, known: KnownTopic) -> Route:
+    def begin_route(self, known: CachedTopicMetadata) -> TopicPartitioner:
         """Make the route of a topic. Only `put` uses it for now."""
 
-    def put(self, route: Route, record: Held, deadline_ms: int) -> None:
+    def put(self, route: TopicPartitioner, record: Held, deadline_ms: int) -> None:
         """Add a record, which fails at `deadline_ms` at the latest. Raises BufferFullError and other PenstockErrors."""
 
-    def open_route(self, route: Route) -> None:
+    def open_route(self, route: TopicPartitioner) -> None:
         """Let the producer use the route directly from now on."""
 
-    def flush_route(self, route: Route) -> None:
+    def flush_route(self, route: TopicPartitioner) -> None:
         """Send the records of the route without lingering."""
 
     def refuse(self, waiter: Waiter, error: PenstockError) -> None:
@@ -51,11 +52,16 @@ class HeldRecordsDependencies(Protocol):
         """Note that `bytes_held` has decreased."""
 
 
-class HeldRecords:
-    """See the module."""
+class MetadataWaitQueue:
+    """The records that wait for the metadata of their topics, in order."""
 
     def __init__(
-        self, metadata: Metadata, dependencies: HeldRecordsDependencies, clock: Clock, limit_bytes: int, timeout_ms: int
+        self,
+        metadata: MetadataUpdater,
+        dependencies: MetadataWaitQueueOwner,
+        clock: Clock,
+        limit_bytes: int,
+        timeout_ms: int,
     ) -> None:
         self.bytes_held = 0
         self._metadata = metadata
@@ -68,6 +74,7 @@ class HeldRecords:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._awaited: set[str] = set()
         """Topics whose records do not linger, because a caller waits for one of them."""
+        self.is_closed = False
 
     @property
     def count(self) -> int:
@@ -90,7 +97,18 @@ class HeldRecords:
         self.bytes_held += size
         self._records.setdefault(topic, deque()).append((record, self._clock.monotonic_ms() + self._timeout_ms))
         if topic not in self._tasks:
-            self._tasks[topic] = asyncio.create_task(self._resolve(topic))
+            self._look_up(topic)
+
+    def _look_up(self, topic: str) -> None:
+        self._tasks[topic] = asyncio.create_task(self._resolve(topic))
+        self._tasks[topic].add_done_callback(partial(self._ended, topic))
+
+    def _ended(self, topic: str, task: "asyncio.Task[None]") -> None:
+        """Go on after a task that somebody else has cancelled, as asyncio.run does at its end."""
+        if self._tasks.get(topic) is task:  # it was cancelled before it began
+            del self._tasks[topic]
+        if self._records.get(topic) and topic not in self._tasks and not self.is_closed:
+            self._look_up(topic)
 
     def end_linger(self, topic: str) -> None:
         """Send the held records of this topic without lingering, once the topic is known."""
@@ -99,8 +117,14 @@ class HeldRecords:
 
     async def handed_over(self) -> None:
         """Return when all records that are held now were passed on or have failed."""
-        if self._tasks:
-            await asyncio.wait(list(self._tasks.values()))
+        topics = list(dict.fromkeys([*self._tasks, *self._records]))
+        while topics and not self.is_closed:
+            tasks = {topic: self._tasks.get(topic) for topic in topics}
+            if running := [task for task in tasks.values() if task is not None]:
+                await asyncio.wait(running)
+            else:
+                await asyncio.sleep(0)  # `_ended` is about to start them again
+            topics = [topic for topic, task in tasks.items() if self._records.get(topic) and not _is_through(task)]
 
     def refuse_all(self, error: PenstockError) -> None:
         """Let all held records fail."""
@@ -109,6 +133,7 @@ class HeldRecords:
 
     async def close(self) -> None:
         """End the tasks."""
+        self.is_closed = True
         await end_tasks(self._tasks.values())
 
     async def _resolve(self, topic: str) -> None:
@@ -124,7 +149,7 @@ class HeldRecords:
             self._tasks.pop(topic, None)
             self._awaited.discard(topic)
 
-    async def _hand_over(self, topic: str, route: Route) -> None:
+    async def _hand_over(self, topic: str, route: TopicPartitioner) -> None:
         while held := self._records.get(topic):  # looked up each time: `refuse_all` may have taken them meanwhile
             route.check_open()
             record, deadline_ms = held[0]
@@ -150,5 +175,14 @@ class HeldRecords:
         self._dependencies.memory_freed()
 
 
+def _is_through(task: "asyncio.Task[None] | None") -> bool:
+    return task is not None and not task.cancelled() and task.exception() is None
+
+
 def _size(record: Held) -> int:
     return RECORD_MEMORY + len(record[0] or b"") + len(record[1] or b"")
+
+
+# Former names, which programs may still import.
+HeldRecords = MetadataWaitQueue
+HeldRecordsDependencies = MetadataWaitQueueOwner

@@ -15,8 +15,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import (
     DEFAULT_TRANSACTION_TIMEOUT_MS,
     MAX_MEMBER_ID,
-    MAX_TRANSACTION_TIMEOUT_MS,
     MAX_TRANSACTIONAL_ID,
+    TRANSACTION_TIMEOUT_CEILING_MS,
 )
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2
@@ -90,7 +90,7 @@ class ProducerConfig:
         between("request_timeout_ms", self.request_timeout_ms, 1, 1 << 31)
         if self.idempotence and self.acks != "all":
             raise invalid("idempotence needs acks='all'")
-        between("transaction_timeout_ms", self.transaction_timeout_ms, 1, MAX_TRANSACTION_TIMEOUT_MS)
+        between("transaction_timeout_ms", self.transaction_timeout_ms, 1, TRANSACTION_TIMEOUT_CEILING_MS)
         name = self.client_id
         if name is not None and not (0 < len(name) <= MAX_MEMBER_ID and name.isascii() and name.isprintable()):
             raise invalid(f"client_id is {name!r:.300}, not 1 to {MAX_MEMBER_ID} printable ASCII characters")

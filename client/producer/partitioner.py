@@ -6,7 +6,12 @@ Records without a key stay with one partition until its batch is closed, so that
 import random
 from functools import lru_cache
 
+from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
+from penstock.client.producer.accumulator import RecordAccumulator
+from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.produce_stream import PartitionSendQueue
 from penstock.protocol.keys import murmur2
+from penstock.protocol.reasons import Reason
 
 KEY_CACHE = 16_384
 """How many hashes of recent keys are cached. A cache hit is about ten times as fast as the hash."""
@@ -30,3 +35,97 @@ def next_sticky(rng: random.Random, partitions: int, present: int | None) -> int
         return rng.randrange(partitions)
     chosen = rng.randrange(partitions - 1)
     return chosen + 1 if chosen >= present else chosen
+
+
+class TopicPartitioner:
+    """The route of a topic: the lanes of its partitions, and the choice among them.
+
+    A topic that was deleted and created again has another id and another route.
+    """
+
+    def __init__(self, topic_id: bytes, topic: str, accumulator: RecordAccumulator, rng: random.Random) -> None:
+        self.topic_id = topic_id
+        self.topic = topic
+        self.lanes: list[PartitionSendQueue] = []
+        self.is_closed = False
+        """The topic was deleted, or the producer cannot send any more."""
+        self._accumulator = accumulator
+        self._rng = rng
+        self._no_lane = PartitionSendQueue(topic_id, topic, -1)
+        """The sticky lane of a compacted topic. It never has a batch. So each record without a key gets to `lane_of`,
+        which refuses it."""
+        self._not_chosen = PartitionSendQueue(topic_id, topic, -1)
+        """The sticky lane before the first record. It never has a batch, so `lane_of` chooses another one."""
+        self.sticky = self._not_chosen
+        """The lane for records without a key, while its batch has room."""
+        self._needs_keys = False
+        self._lanes_of_keys: dict[bytes, PartitionSendQueue] = {}
+        """Lanes of recent keys, at most KEY_CACHE."""
+
+    def add_lane(self, lane: PartitionSendQueue) -> None:
+        """Add the lane of the next partition. This changes the partitions of keys."""
+        self.lanes.append(lane)
+        self._lanes_of_keys.clear()
+
+    def require_keys(self, needed: bool) -> None:
+        """Set whether the topic is compacted."""
+        if needed is not self._needs_keys:
+            self._needs_keys = needed
+            self.sticky = self._no_lane if needed else self._not_chosen
+
+    def check_open(self) -> None:
+        """Raise UnknownTopicError if the route is closed."""
+        if self.is_closed:
+            message = f"topic {self.topic!r} was deleted"
+            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, message, {"topic": self.topic})
+
+    def lane_of(self, key: bytes | None, partition: int | None, value: bytes | None) -> PartitionSendQueue:
+        """Choose the lane of a record: its partition, else by its key, else the sticky lane while its batch has room.
+
+        Raises UnknownPartitionError, and InvalidRequestError for a record without a key in a compacted topic.
+        """
+        if partition is not None:
+            if key is None and self._needs_keys:
+                raise self._keyless()
+            if 0 <= partition < len(self.lanes):
+                return self.lanes[partition]
+            raise UnknownPartitionError(
+                Reason.UNKNOWN_PARTITION,
+                f"topic {self.topic!r} has partitions 0 to {len(self.lanes) - 1}, not {partition}",
+                {"topic": self.topic, "partition": str(partition)},
+            )
+        if key is not None:
+            return self._lanes_of_keys.get(key) or self._lane_of_key(key)
+        lane = self.sticky
+        if lane is self._no_lane:
+            raise self._keyless()
+        batch = lane.open
+        if batch is None or batch.room < (RECORD_OVERHEAD if value is None else RECORD_OVERHEAD + len(value)):
+            return self._turn(lane)
+        return lane
+
+    def last_lane(self, partition: int | None) -> PartitionSendQueue:
+        """Return the lane that `lane_of` chose for the last record without a key."""
+        return self.sticky if partition is None else self.lanes[partition]
+
+    def _keyless(self) -> InvalidRequestError:
+        message = f"topic {self.topic!r} is compacted: every record must have a key"
+        return InvalidRequestError(Reason.KEY_REQUIRED, message, {"topic": self.topic})
+
+    def _lane_of_key(self, key: bytes) -> PartitionSendQueue:
+        lane = self.lanes[partition_of_key(key, len(self.lanes))]
+        if len(self._lanes_of_keys) >= KEY_CACHE:
+            self._lanes_of_keys.clear()
+        self._lanes_of_keys[key] = lane
+        return lane
+
+    def _turn(self, full: PartitionSendQueue) -> PartitionSendQueue:
+        """Close the sticky lane's full batch and choose another sticky lane. Prefers partitions that have a leader."""
+        if full.open is not None:
+            self._accumulator.close(full)
+            if full.stream is not None:
+                full.stream.mark(full)
+        led = [lane for lane in self.lanes if lane.stream is not None] or self.lanes
+        present = led.index(full) if full in led else None
+        self.sticky = led[next_sticky(self._rng, len(led), present)]
+        return self.sticky

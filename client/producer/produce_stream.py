@@ -14,20 +14,23 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.client.clock import Clock
-from penstock.client.errors import OutcomeUnknownError
-from penstock.client.network.connection import Connections
-from penstock.client.network.failures import error_of_call
-from penstock.client.network.final_status import FinalStatus
+from penstock.client.errors import OutcomeUnknownError, is_unknown
+from penstock.client.network.connection import BrokerConnectionPool
+from penstock.client.network.failures import StreamEndStatus, error_of_call
 from penstock.client.network.retry import Backoff
-from penstock.client.producer.accumulator import Accumulator, Lane, PendingBatch
-from penstock.client.producer.produce_request import ProduceRequest, open_call
-from penstock.client.producer.sequencing import Flight, Window
-from penstock.client.producer.unread import last_read
+from penstock.client.producer.accumulator import EncodedBatch, PartitionBatchQueue, PendingBatch, RecordAccumulator
+from penstock.client.producer.sequencing import InFlightBatch, InFlightBatchWindow
+from penstock.protocol.batch import ProducerStamp, serialized_head
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.record_set import varint
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 
+PRODUCE = "/penstock.v1.ProducerService/Produce"
+_BATCHES = b"\x1a"  # tag of ProduceRequest.batches
+_BATCH = b"2"  # tag of PartitionBatch.batch
+NOTHING_READ = -1
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
 """A request takes no more batches at this size."""
 HOLD_MS = 50
@@ -45,31 +48,74 @@ IN_LINE_MS = 2_000
 _LIMITED = "the limit %s of this user or client slows it down: `penstock quota list` shows its value"
 _SOME_QUOTA = "producer_byte_rate or request_percentage"
 """Older nodes do not say which."""
-
 _LOG = logging.getLogger("penstock.client")
 
 
-class SendLane(Lane):
-    """A lane with its window, and with the stream to its leader."""
+class ProduceRequestBuilder:
+    """A serialized ProduceRequest that is built around the records, so that their bytes are copied only once.
+
+    `settings` is the serialized request without batches. The result is the same as protobuf's for
+    `penstock.v1.ProduceRequest`, byte for byte. Protobuf serializes the messages around the records. Each of them
+    contains the next one in its last field.
+    """
+
+    def __init__(self, settings: bytes) -> None:
+        self.size = 0
+        """The size of the batches in bytes."""
+        self._parts = [settings]
+
+    def add_batch(self, place: pb.PartitionBatch, sealed: EncodedBatch, stamp: ProducerStamp) -> None:
+        """Add a batch with this stamp. `place` is its PartitionBatch without the batch."""
+        head = serialized_head(sealed.header.stamped(stamp), sealed.records)
+        batch_size = len(head) + len(sealed.records)
+        placed = place.SerializeToString() + _BATCH + varint(batch_size) + head
+        self._parts += (_BATCHES, varint(len(placed) + len(sealed.records)), placed, sealed.records)
+        self.size += batch_size
+
+    def serialized(self) -> bytes:
+        """Return the serialized request."""
+        return b"".join(self._parts)
+
+
+def open_call(channel: grpc.aio.Channel) -> Any:
+    """Start a Produce call that takes serialized requests."""
+    return channel.stream_stream(PRODUCE, None, pb.ProduceResponse.FromString)()
+
+
+def last_read(error: PenstockError, *, was_served: bool) -> int | None:
+    """Return the `batch_number` of the last batch that the leader may have read, or None: it may have read all.
+
+    `error`: with which the stream ended. `was_served`: something had arrived on it before. Later batches have higher
+    numbers.
+    """
+    if "stream" in error.metadata:  # it was accepted, and ended later
+        number = error.metadata.get("last_batch", "")  # older nodes do not say it
+        return int(number) if number.isdecimal() else NOTHING_READ if number == "none" else None
+    is_refusal = not (was_served or is_unknown(error) or error.reason is Reason.OVERLOADED)
+    return NOTHING_READ if is_refusal else None  # OVERLOADED: gRPC also says so of a message that is too large
+
+
+class PartitionSendQueue(PartitionBatchQueue):
+    """A partition's lane of unsent batches, with its in-flight window and the stream to its leader."""
 
     def __init__(self, topic_id: bytes, topic: str, partition: int) -> None:
         super().__init__(topic_id, topic, partition)
-        self.window: Window[PendingBatch, pb.BatchAppended | None]
-        self.stream: LeaderStream | None = None
+        self.window: InFlightBatchWindow[PendingBatch, pb.BatchAppended | None]
+        self.stream: LeaderProduceStream | None = None
         self.leader_epoch = -1
         self.append_time = False
 
 
-class StreamOwner(Protocol):
-    """What a stream reports to its producer."""
+class ProduceStreamListener(Protocol):
+    """The dispatcher, as a Produce stream sees it: it supplies the attempts and gets their results."""
 
-    def answered(self, lane: SendLane, attempt: int, result: pb.BatchResult) -> None:
+    def answered(self, lane: PartitionSendQueue, attempt: int, result: pb.BatchResult) -> None:
         """A result has arrived."""
 
-    def written(self, lane: SendLane, attempt: int) -> None:
+    def written(self, lane: PartitionSendQueue, attempt: int) -> None:
         """The batch was sent with acks none, so there will be no answer."""
 
-    def lost(self, lanes: Iterable[SendLane], error: PenstockError, last_read: int | None) -> None:
+    def lost(self, lanes: Iterable[PartitionSendQueue], error: PenstockError, last_read: int | None) -> None:
         """The attempts of these lanes on this stream will get no answer. `last_read`: see unread.last_read."""
 
     def unreachable(self) -> None:
@@ -79,11 +125,16 @@ class StreamOwner(Protocol):
         """Return a new number for an attempt."""
 
 
-class LeaderStream:
-    """See the module. Used from one event loop."""
+class LeaderProduceStream:
+    """The Produce stream to one broker, opened again after each break. Used from one event loop."""
 
     def __init__(
-        self, address: str, owner: StreamOwner, accumulator: Accumulator, request: pb.ProduceRequest, clock: Clock
+        self,
+        address: str,
+        owner: ProduceStreamListener,
+        accumulator: RecordAccumulator,
+        request: pb.ProduceRequest,
+        clock: Clock,
     ) -> None:
         self.address = address
         self.trouble: PenstockError | None = None
@@ -93,8 +144,8 @@ class LeaderStream:
         self._template = request.SerializeToString()
         self._clock = clock
         self._acked = request.acks != common_pb2.ACKS_NONE
-        self._dirty: dict[SendLane, None] = {}
-        self._attempts: dict[int, tuple[SendLane, float, int]] = {}
+        self._dirty: dict[PartitionSendQueue, None] = {}
+        self._attempts: dict[int, tuple[PartitionSendQueue, float, int]] = {}
         """The unanswered attempts, in order: the lane, when it was sent, and the number of its request."""
         self._requests = 0
         self._sent_ms = 0.0
@@ -114,15 +165,16 @@ class LeaderStream:
         self._wake = asyncio.Event()
         self._serving: asyncio.Task[None] | None = None
         self._finishing = False
+        self._is_disowned = False
         self._finished = asyncio.Event()
         self._finished.set()
 
-    def mark(self, lane: SendLane) -> None:
+    def mark(self, lane: PartitionSendQueue) -> None:
         """Check soon what this lane can send."""
         self._dirty[lane] = None
         self._wake.set()
 
-    def forget(self, lane: SendLane) -> None:
+    def forget(self, lane: PartitionSendQueue) -> None:
         """Remove a lane that has another leader now. Its attempts here do not count any more."""
         self._dirty.pop(lane, None)
         for attempt in [n for n, entry in self._attempts.items() if entry[0] is lane]:
@@ -164,13 +216,22 @@ class LeaderStream:
         if self._serving is not None:
             self._serving.cancel()
 
+    def interrupted(self) -> None:
+        """Note that `run` was cancelled, and is called again. Its unanswered attempts are lost."""
+        error = OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, f"the stream to {self.address} was cancelled")
+        self._owner.lost(self._take_all(), error, None)
+
+    def disown(self) -> None:
+        """Send nothing any more: this is a forked process, and the connection is its parent's."""
+        self._is_disowned = True
+
     async def finish(self) -> None:
         """End the sending side of the stream, and return when the server has read everything."""
         self._finishing = True
         self._wake.set()
         await self._finished.wait()
 
-    async def run(self, connections: Connections, rng: random.Random) -> None:
+    async def run(self, connections: BrokerConnectionPool, rng: random.Random) -> None:
         """Run until cancelled. Connect when there is something to send, and again after each failure."""
         backoff = Backoff(rng)
         while True:
@@ -193,7 +254,7 @@ class LeaderStream:
     async def _serve(self, call: Any) -> PenstockError:
         """Write and read until one of them ends. Return the error."""
         self._served = False
-        status = FinalStatus(call)
+        status = StreamEndStatus(call)
         self._serving = asyncio.create_task(self._read(call))
         writer = asyncio.create_task(self._write(call))
         tasks = (self._serving, writer)
@@ -218,7 +279,7 @@ class LeaderStream:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            while self._may_send() and (request := self._collect()) is not None:
+            while not self._is_disowned and self._may_send() and (request := self._collect()) is not None:
                 await call.write(request)
                 if not self._acked:
                     self._all_written()
@@ -241,7 +302,7 @@ class LeaderStream:
                 if lane is not None:
                     self._owner.answered(lane, result.batch_number, result)
 
-    def _take(self, attempt: int) -> SendLane | None:
+    def _take(self, attempt: int) -> PartitionSendQueue | None:
         """Remove an attempt and return its lane. None: it was removed before."""
         lane, _, request = self._attempts.pop(attempt, (None, 0, 0))
         if lane is None:
@@ -252,7 +313,7 @@ class LeaderStream:
                 self._wake.set()
         return lane
 
-    def _take_all(self) -> list[SendLane]:
+    def _take_all(self) -> list[PartitionSendQueue]:
         """Remove all attempts and return their lanes."""
         lanes = list(dict.fromkeys(lane for lane, _, _ in self._attempts.values()))
         self._attempts.clear()
@@ -283,7 +344,7 @@ class LeaderStream:
     def _collect(self) -> bytes | None:
         """Make a request from what the marked lanes can send now, up to MAX_REQUEST_BYTES."""
         now_ms = self._clock.monotonic_ms()
-        request = ProduceRequest(self._template)
+        request = ProduceRequestBuilder(self._template)
         self._requests += 1
         self._sent_ms, self._unanswered = now_ms, 0
         while self._dirty and request.size < MAX_REQUEST_BYTES:
@@ -295,14 +356,20 @@ class LeaderStream:
             self._add(request, lane, flight, now_ms)
         return request.serialized() if request.size else None
 
-    def _next_of(self, lane: SendLane, now_ms: float) -> Flight[PendingBatch] | None:
+    def _next_of(self, lane: PartitionSendQueue, now_ms: float) -> InFlightBatch[PendingBatch] | None:
         flight = lane.window.next_to_send(now_ms)
         if flight is None and lane.open is not None and lane.open.due and lane.window.has_room and not lane.closed:
             self._accumulator.close(lane)
             flight = lane.window.next_to_send(now_ms)
         return flight
 
-    def _add(self, request: ProduceRequest, lane: SendLane, flight: Flight[PendingBatch], now_ms: float) -> None:
+    def _add(
+        self,
+        request: ProduceRequestBuilder,
+        lane: PartitionSendQueue,
+        flight: InFlightBatch[PendingBatch],
+        now_ms: float,
+    ) -> None:
         attempt = self._owner.next_attempt()
         place = pb.PartitionBatch(
             batch_number=attempt,
@@ -314,3 +381,9 @@ class LeaderStream:
         lane.window.sent(flight, attempt)
         self._attempts[attempt] = (lane, now_ms, self._requests)
         self._unanswered += 1
+
+
+# Former names, which programs may still import.
+LeaderStream = LeaderProduceStream
+SendLane = PartitionSendQueue
+StreamOwner = ProduceStreamListener

@@ -1,39 +1,44 @@
 """The asyncio producer.
 
-A shell around the accumulator, routing and sequencing (which are pure), and one LeaderStream for each broker. It has no
-task for each record: one for each stream, two for the metadata, one for the producer id, and one for the first use of a
-topic. `close` waits for all of them. One timer serves linger, retries and timeouts. With a transactional id,
-records are sent only by its transactions.
+A shell around the accumulator, the partitioner and sequencing (which are pure), and one LeaderProduceStream for each
+broker. It has no task for each record: one for each stream, two for the metadata, one for the producer id, and one for
+the first use of a topic. `close` waits for all of them. One timer serves linger, retries and timeouts. With a
+transactional id, records are sent only by its transactions.
 
 Each record gets exactly one result. Its future, its callback or the batch callback gets it. The next `flush` or `close`
-raises the first failure that none of them got.
+raises the first failure that none of them got. Failures that nobody hears of are counted in a warning (see
+UnreportedFailures).
 """
 
 import asyncio
+import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Self
 
 import grpc
 
+from penstock.client import exits, uwsgi
 from penstock.client.checks import invalid, not_open
-from penstock.client.errors import ClientClosedError
+from penstock.client.errors import ClientClosedError, UnknownPartitionError, UnknownTopicError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.session import ClientSession
-from penstock.client.producer.accumulator import Accumulator, AccumulatorLimits
-from penstock.client.producer.appending import publish
-from penstock.client.producer.dispatcher import Dispatcher
+from penstock.client.network.forks import made_elsewhere
+from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.session import ClientSession, other_loop
+from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
+from penstock.client.producer.deliveries import CLOSED
+from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.options import DELIVERY_TIMEOUT_MS, Acks, CompressionName, OnBatch, ProducerConfig
+from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.record_types import check_record
-from penstock.client.producer.sending import Sending
-from penstock.client.producer.staging import TransactionalConsumer
-from penstock.client.producer.transaction import Transaction, TransactionParts
-from penstock.client.producer.transactional_id import TransactionalId
+from penstock.client.producer.transaction import ProducerTransactionDependencies, Transaction, warn_of_abort
+from penstock.client.producer.transaction_manager import TransactionManager
+from penstock.client.producer.transaction_offsets import TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
 from penstock.client.schemas.schema import Schema
-from penstock.client.schemas.writing import Writing, writing_of
-from penstock.client.tasks import cancelled_afterwards
-from penstock.client.tracing import Tracing
+from penstock.client.schemas.serdes import RecordSerializer, serializer_of
+from penstock.client.tasks import LoopShutdownTask, cancelled_afterwards, end_tasks
+from penstock.client.tracing import RecordTracer
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
 from penstock.protocol.reasons import Reason
@@ -42,10 +47,12 @@ from penstock.v1 import producer_service_pb2 as pb
 FLUSH_AT_CLOSE_S = 30.0
 ABORT_AT_CLOSE_S = 3.0
 """How long closing after an exception waits until the cluster knows that an open transaction is aborted."""
+QUIET_ENDS = (SystemExit, GeneratorExit)
+"""Exceptions that end a block without a failure. So the producer flushes."""
 
 
-class Producer(Sending[V, K]):
-    """Appends records to topics. Use it as an async context manager, from one event loop.
+class Producer(RecordSender[V, K]):
+    """The client that appends records to topics. Use it as an async context manager, from one event loop.
 
     Records of one partition are appended in the order of the calls. Settings:
 
@@ -66,7 +73,8 @@ class Producer(Sending[V, K]):
       and proxies.
     - `transactional_id`: write in transactions only (see `transaction`). Names the program across its restarts; one
       running instance may use it. The one that was opened last keeps it, and the transaction of the former is aborted.
-    - `transaction_timeout_ms`: a transaction that is open for longer is aborted. At most 900,000.
+    - `transaction_timeout_ms`: a transaction that is open for longer is aborted. At most the nodes'
+      `transaction_max_timeout_ms`, by default 900,000.
     - `client_id`: how the program calls itself. Limits can be set for this name (docs/security.md).
     - `tracing`: make a span of OpenTelemetry for each record (docs/tracing.md).
     - `value_schema`, `key_schema`: what values and keys are, instead of bytes: a dataclass, a pydantic model, a
@@ -114,7 +122,7 @@ class Producer(Sending[V, K]):
             client_id=client_id,
             tracing=tracing,
         )
-        self._writing = writing_of(key_schema, value_schema)
+        self._writing = serializer_of(key_schema, value_schema)
         self._waits_for_start = delivery_timeout_ms is not None
         self._bootstrap = parse_bootstrap(bootstrap)
         self._dependencies = ClientDependencies()
@@ -122,18 +130,23 @@ class Producer(Sending[V, K]):
         self._is_open = False
         self._refusal = not_open("Producer", is_async=True)
         self._routes = {}
-        self._transactional_id: TransactionalId | None = None
+        self._transactional_id: TransactionManager | None = None
+        self._held: exits.ProducerExitHooks | None = None
+        """Until its warning was given. None in a blocking producer, which has its own."""
+        self._loop_end: LoopShutdownTask | None = None
 
     async def __aenter__(self) -> Self:
         await self.open()
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        """Close. After an exception in the block, do not wait for deliveries."""
-        if kind is None:
+        """Close. After an exception in the block, do not wait for deliveries; but do after sys.exit."""
+        if not isinstance(kind, type):
             await self.close()
+        elif issubclass(kind, QUIET_ENDS) or (self._loop_end is not None and self._loop_end.has_come):
+            await self._close(FLUSH_AT_CLOSE_S, exits.EXITING)
         else:
-            await self.abandon()
+            await self._close(None, f"{kind.__name__} ended the producer's block")
 
     async def open(self) -> None:
         """Start. This needs no broker.
@@ -144,6 +157,15 @@ class Producer(Sending[V, K]):
         With a `transactional_id` this waits for the cluster, and until the transaction of the former instance has
         ended. What that one has committed can be read then.
         """
+        self._drop_orphan()
+        if not self._is_open:
+            self._start()
+            if self._dependencies.watches_exit:
+                self._watch_exit()
+            if self.config.is_transactional:
+                await self._take_over()
+
+    def _start(self) -> None:
         config = self.config
         limits = AccumulatorLimits(
             config.batch_bytes,
@@ -164,19 +186,18 @@ class Producer(Sending[V, K]):
         )
         self._session.metadata.operation = "WRITE"
         self._session.connections.client_id = config.client_id or ""
-        self._accumulator = Accumulator(limits, dependencies.clock.monotonic_ms)
-        self._dispatcher = Dispatcher(config, self._session, self._accumulator)
+        self._accumulator = RecordAccumulator(limits, dependencies.clock.monotonic_ms)
+        self._dispatcher = BatchDispatcher(config, self._session, self._accumulator)
         self._session.start()
         self._dispatcher.start()
         if self._writing is not None:
             self.connect(self._writing)
         if config.tracing:
-            self.trace_with(Tracing.configured(self._bootstrap, config.client_id))
+            self.trace_with(RecordTracer.configured(self._bootstrap, config.client_id))
         self._loop = asyncio.get_running_loop()
         self._is_open = True
-        if config.is_transactional:
-            await self._take_over()
-        else:
+        self._transactional_id = None
+        if not config.is_transactional:
             self._routes, self._refusal = {} if self._writing else self._dispatcher.routes, None
 
     @property
@@ -184,7 +205,7 @@ class Producer(Sending[V, K]):
         """Whether keys or values are objects instead of bytes."""
         return self._writing is not None
 
-    def connect(self, writing: Writing) -> None:
+    def connect(self, writing: RecordSerializer) -> None:
         """Let it use the connections of this producer. For the blocking producer, which encodes by itself."""
         writing.open(self._session, self.config.delivery_timeout_ms)
 
@@ -200,9 +221,10 @@ class Producer(Sending[V, K]):
         """
         if not self._is_open:
             raise self._refused()
+        self._dispatcher.check_loop()
         if self._transactional_id is None:
             raise invalid("transactions need a name for this program: Producer(..., transactional_id='billing-1')")
-        parts = TransactionParts(
+        parts = ProducerTransactionDependencies(
             self._accumulator, self._dispatcher, self._transactional_id, self._wall_ms, self._writing
         )
         made: Transaction[V, K] = Transaction(parts, consumers)
@@ -225,6 +247,7 @@ class Producer(Sending[V, K]):
         not append twice. Raises OutcomeUnknownError if there was no answer in time.
         """
         self._open_loop()
+        self._dispatcher.check_loop()
         plain: Sequence[NewRecord[Any, Any]] = records
         if self._writing is not None:
             plain = await self._writing.plain(topic, records)
@@ -250,36 +273,62 @@ class Producer(Sending[V, K]):
 
         Records without a result fail with OutcomeUnknownError if they may have been appended, else with
         ClientClosedError. Raises the first failure that no future or callback got, after everything has ended.
+        Logs a warning with the number of failed records whose futures nobody has asked.
         An open transaction is aborted, and closing waits for at most `timeout` seconds until the cluster knows it.
         """
-        if not self._is_open:
-            return
-        if self._transactional_id is not None:
-            await self._end(timeout)
-            return
-        self._refuse_more()
-        try:
-            async with asyncio.timeout(timeout):
-                await self._dispatcher.flush()
-                await self._dispatcher.finish()
-        except TimeoutError:
-            pass
-        finally:
-            await self._end()
-        self.raise_unobserved()
+        await self._close(timeout, "the producer was closed", raises=True)
 
     def raise_unobserved(self) -> None:
         """Raise the first failure since the last flush that no future or callback got."""
         self._dispatcher.raise_unobserved()
 
     async def abandon(self) -> None:
-        """Close without waiting for deliveries. Records without a result fail as in `close`."""
-        if self._is_open:
+        """Close without waiting for deliveries. Records without a result fail as in `close`, with a warning."""
+        await self._close(None, "the producer was abandoned")
+
+    # -- closing. The blocking producer calls the steps itself: it has records of its own in between.
+
+    async def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
+        """`timeout_s`: None does not flush. `raises`: else the warning also counts the records that have no future."""
+        self._drop_orphan()
+        if not self._is_open:
+            return
+        dispatcher, held = self._dispatcher, self._held
+        try:
+            occasion = await self._flush_and_end(timeout_s, occasion)
+            if dispatcher.deliveries.losses.has_futures:
+                await asyncio.sleep(0)  # tasks that wait for them get their errors
+            if raises:
+                dispatcher.raise_unobserved()
+        finally:
+            dispatcher.deliveries.losses.warn(occasion)
+            if held is not None:
+                exits.closed(held)
+
+    async def _flush_and_end(self, timeout_s: float | None, occasion: str, spent_s: float = 0.0) -> str:
+        """Return the occasion, and why records were left. `spent_s`: how much of the timeout is over."""
+        self._refuse_more()
+        if self._transactional_id is not None:
+            self._warn_of_transaction(occasion)
+            await self._end(ABORT_AT_CLOSE_S if timeout_s is None else timeout_s)
+            return occasion
+        try:
+            if timeout_s is not None:
+                async with asyncio.timeout(max(0.0, timeout_s - spent_s)):
+                    await self._dispatcher.flush()
+                    await self._dispatcher.finish()
+        except TimeoutError:
+            waited = f", and waited {timeout_s:g} s for the cluster" if timeout_s else ""
+            occasion = "; ".join(filter(None, (occasion + waited, self._dispatcher.hindrance())))
+        finally:
             await self._end()
+        return occasion
 
     async def _end(self, abort_s: float = ABORT_AT_CLOSE_S) -> None:
-        self._refuse_more()
+        self._session.restarts.close()
         with cancelled_afterwards():
+            if self._loop_end is not None:
+                await end_tasks([self._loop_end])
             if self._writing is not None:
                 await self._writing.close()
             try:
@@ -291,12 +340,69 @@ class Producer(Sending[V, K]):
                 await self._dispatcher.end(self._refused())
                 await self._session.close()
 
+    def _warn_of_transaction(self, why: str) -> None:
+        if self._transactional_id is not None and self._transactional_id.open is not None:
+            warn_of_abort(self._transactional_id.open, self._dispatcher, why)
+
+    # -- ends that the application does not announce
+
+    def _watch_exit(self) -> None:
+        self._held = exits.ProducerExitHooks(
+            self._loop, self._flush_at_exit, self._close, self._is_busy, self._give_up, self._disown
+        )
+        exits.opened(self._held)
+        uwsgi.watch()
+        self._watch_loop()
+
+    def _watch_loop(self) -> None:
+        self._loop_end = LoopShutdownTask(self._close_with_loop)
+        self._session.restarts.watch(self._loop_end, self._watch_loop)
+
+    async def _close_with_loop(self) -> None:
+        if self._is_open:
+            await self._close(exits.EXIT_S, "the producer's event loop ended")
+            self._refusal = other_loop("producer", has_ended=True)
+
+    async def _flush_at_exit(self) -> None:
+        if self._is_open and self._transactional_id is None:
+            await self._dispatcher.flush()
+        if self._is_open:  # else closing says why
+            self._dispatcher.deliveries.losses.warn()
+
+    def _is_busy(self) -> bool:
+        has_transaction = self._transactional_id is not None and self._transactional_id.open is not None
+        return has_transaction or self._dispatcher.unsettled_records() > 0
+
+    def _give_up(self, why: str, queued: int = 0) -> None:
+        """Warn without the event loop. `queued`: records that a blocking producer has not passed on."""
+        self._refuse_more()
+        self._refusal = other_loop("producer", has_ended=True)
+        self._dispatcher.disown()
+        if self._transactional_id is None:
+            self._dispatcher.deliveries.losses.warn(why, queued + self._dispatcher.unsettled_records())
+        else:
+            self._warn_of_transaction(why)
+
+    def _drop_orphan(self) -> None:
+        """Give up what was opened in an event loop that has ended. Raises ClientClosedError if that runs elsewhere."""
+        if self._is_open and self._session.is_orphaned:
+            self._give_up("its event loop ended while the producer was open")
+            if self._held is not None:
+                exits.closed(self._held)
+        elif self._is_open:
+            self._dispatcher.check_loop()
+
+    def _disown(self) -> None:
+        self._refuse_more()
+        self._refusal = made_elsewhere("Producer", os.getppid())
+        self._dispatcher.disown()
+
     async def _take_over(self) -> None:
-        transactional_id = TransactionalId(self._session, self.config)
+        transactional_id = TransactionManager(self._session, self.config)
         try:
             await transactional_id.take_over()
         except BaseException:
-            await self._end()
+            await self._close(None, "")
             raise
         self._transactional_id = transactional_id
         text = "this producer has a transactional_id: use `async with producer.transaction() as tx`, and tx.send"
@@ -304,5 +410,35 @@ class Producer(Sending[V, K]):
 
     def _refuse_more(self) -> None:
         self._is_open = False
-        self._refusal = ClientClosedError(Reason.NOT_SERVING, "the producer is closed")
+        self._refusal = ClientClosedError(Reason.NOT_SERVING, CLOSED)
         self._routes = {}
+
+
+async def publish(session: ClientSession, request: pb.PublishRequest, timeout_ms: int) -> pb.PublishResponse:
+    """Publish records with one call, which any broker takes. The request has a partition and a request id.
+
+    A broker may not know a topic or a partition that was made a moment ago. The controller does. So only what it does
+    not know either is refused, and otherwise the call is repeated. Raises PenstockError.
+    """
+    deadline = session.clock.monotonic_ms() + timeout_ms
+    backoff = Backoff(session.rng)
+    left_ms = timeout_ms
+    while True:
+        try:
+            return await session.caller.call(
+                lambda c: c.producer.Publish, request, pb.PublishResponse, CallRetryPolicy(left_ms, write=True)
+            )
+        except (UnknownTopicError, UnknownPartitionError):
+            left_ms = deadline - session.clock.monotonic_ms()
+            if left_ms <= 0 or not await _exists(session, request, left_ms):
+                raise
+        await session.clock.sleep_ms(backoff.next_ms())
+        left_ms = max(1, deadline - session.clock.monotonic_ms())
+
+
+async def _exists(session: ClientSession, request: pb.PublishRequest, timeout_ms: int) -> bool:
+    try:
+        known = await session.metadata.newest_topic(request.topic, timeout_ms)
+    except UnknownTopicError:
+        return False
+    return 0 <= request.partition < len(known.partitions)

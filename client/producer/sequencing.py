@@ -38,8 +38,8 @@ MAX_PRODUCER_EPOCH = 0x7FFF
 _SEQUENCE_ERRORS = frozenset({Reason.OUT_OF_ORDER_SEQUENCE, Reason.UNKNOWN_PRODUCER})
 
 
-class Sendable(Protocol):
-    """What the window needs to know about a batch."""
+class SendableBatch(Protocol):
+    """A batch, as far as the window needs to know it."""
 
     deadline_ms: int
 
@@ -48,8 +48,8 @@ class Sendable(Protocol):
         """The number of its records. Each record has a sequence number."""
 
 
-class Waits(Protocol):
-    """How long to wait before the next attempt. See retry.Backoff."""
+class RetryDelays(Protocol):
+    """The waits between attempts. See retry.Backoff."""
 
     def next_ms(self) -> float:
         """Return the next wait."""
@@ -58,11 +58,11 @@ class Waits(Protocol):
         """Start again with the shortest wait."""
 
 
-B = TypeVar("B", bound=Sendable)
+B = TypeVar("B", bound=SendableBatch)
 A = TypeVar("A")
 
 
-class Flight(Generic[B]):
+class InFlightBatch(Generic[B]):
     """A batch in the window."""
 
     __slots__ = ("attempt", "batch", "error", "stamp", "uncertain")
@@ -78,7 +78,7 @@ class Flight(Generic[B]):
         """The error of the last attempt."""
 
 
-class Settled(NamedTuple, Generic[B, A]):
+class BatchSendResult(NamedTuple, Generic[B, A]):
     """The result of a batch: an answer or an error."""
 
     batch: B
@@ -86,13 +86,22 @@ class Settled(NamedTuple, Generic[B, A]):
     error: PenstockError | None
 
 
-class Window(Generic[B, A]):
-    """See the module. `closed` is the queue of batches that are not in the window yet. The accumulator fills it."""
+class InFlightBatchWindow(Generic[B, A]):
+    """The batches of one partition that were sent and have no result yet, with their sequence numbers.
+
+    `closed` is the queue of batches that are not in the window yet. The accumulator fills it.
+    """
 
     def __init__(
-        self, closed: deque[B], backoff: Waits, *, idempotent: bool, max_in_flight: int, transactional: bool = False
+        self,
+        closed: deque[B],
+        backoff: RetryDelays,
+        *,
+        idempotent: bool,
+        max_in_flight: int,
+        transactional: bool = False,
     ) -> None:
-        self.flights: deque[Flight[B]] = deque()
+        self.flights: deque[InFlightBatch[B]] = deque()
         self.retry_at_ms: float = 0.0
         """No retry before this time. Has no meaning when there is nothing to retry."""
         self._closed = closed
@@ -144,7 +153,7 @@ class Window(Generic[B, A]):
             self._backoff.reset()
             self.adopt(producer_id, producer_epoch)
 
-    def next_to_send(self, now_ms: float) -> Flight[B] | None:
+    def next_to_send(self, now_ms: float) -> InFlightBatch[B] | None:
         """Return the next flight to send, or None. Call `sent` with it, and ask again."""
         if self.needs_producer or (self._transactional and self._gap):
             return None
@@ -158,24 +167,24 @@ class Window(Generic[B, A]):
         if not self._closed or len(self.flights) >= self._max_in_flight:
             return None
         batch = self._closed.popleft()
-        flight = Flight(batch, self._stamp(batch.record_count))
+        flight = InFlightBatch(batch, self._stamp(batch.record_count))
         self.flights.append(flight)
         return flight
 
-    def sent(self, flight: Flight[B], attempt: int) -> None:
+    def sent(self, flight: InFlightBatch[B], attempt: int) -> None:
         """Note that the flight is sent as this attempt. Each attempt has its own number."""
         flight.attempt = attempt
 
-    def appended(self, attempt: int, answer: A) -> list[Settled[B, A]]:
+    def appended(self, attempt: int, answer: A) -> list[BatchSendResult[B, A]]:
         """Note that the leader has appended the batch of this attempt. Return the results."""
         flight = self._landed(attempt)
         if flight is None:
             return []
         self._backoff.reset()
         self.flights.remove(flight)
-        return [Settled(flight.batch, answer, None), *self._mend()]
+        return [BatchSendResult(flight.batch, answer, None), *self._mend()]
 
-    def failed(self, attempt: int, error: PenstockError, now_ms: float) -> list[Settled[B, A]]:
+    def failed(self, attempt: int, error: PenstockError, now_ms: float) -> list[BatchSendResult[B, A]]:
         """Note that the leader answered this attempt with an error. Return the results."""
         flight = self._landed(attempt)
         if flight is None:
@@ -192,12 +201,12 @@ class Window(Generic[B, A]):
             return self._mend()
         return [self._given_up(flight, error), *self._mend()]
 
-    def lost(self, error: PenstockError, now_ms: float, last_read: int | None = None) -> list[Settled[B, A]]:
+    def lost(self, error: PenstockError, now_ms: float, last_read: int | None = None) -> list[BatchSendResult[B, A]]:
         """Note that the unanswered attempts will get no answer, or that it would not count. Return the results.
 
         Those above `last_read` had no effect: the leader has not read them. None: it may have read all.
         """
-        settled: list[Settled[B, A]] = []
+        settled: list[BatchSendResult[B, A]] = []
         for flight, attempt in [(flight, flight.attempt) for flight in self.flights if flight.attempt is not None]:
             flight.attempt, flight.error = None, error
             if last_read is None or attempt <= last_read:
@@ -215,7 +224,7 @@ class Window(Generic[B, A]):
         self.retry_at_ms = 0.0
         self._backoff.reset()
 
-    def expire(self, now_ms: float, trouble: PenstockError | None = None) -> list[Settled[B, A]]:
+    def expire(self, now_ms: float, trouble: PenstockError | None = None) -> list[BatchSendResult[B, A]]:
         """Give up the batches whose deadline is over. Return the results. `trouble`: why nothing can be sent now."""
         settled = []
         for flight in [flight for flight in self.flights if flight.batch.deadline_ms <= now_ms]:
@@ -227,18 +236,18 @@ class Window(Generic[B, A]):
             self._pause(now_ms)
         while self._closed and self._closed[0].deadline_ms <= now_ms:
             settled.append(
-                Settled(self._closed.popleft(), None, _timeout("not sent within the delivery timeout", trouble))
+                BatchSendResult(self._closed.popleft(), None, _timeout("not sent within the delivery timeout", trouble))
             )
         return settled + self._mend()
 
-    def abort(self, error: PenstockError) -> list[Settled[B, A]]:
+    def abort(self, error: PenstockError) -> list[BatchSendResult[B, A]]:
         """Give up all batches with this error. Return the results."""
         settled = [self._given_up(flight, error) for flight in list(self.flights)]
-        settled += [Settled(batch, None, error) for batch in self._closed]
+        settled += [BatchSendResult(batch, None, error) for batch in self._closed]
         self._closed.clear()
         return settled + self._mend()
 
-    def _landed(self, attempt: int) -> Flight[B] | None:
+    def _landed(self, attempt: int) -> InFlightBatch[B] | None:
         for flight in self.flights:
             if flight.attempt == attempt:
                 flight.attempt = None
@@ -257,13 +266,13 @@ class Window(Generic[B, A]):
             self._draining = True
             self.retry_at_ms = now_ms + self._backoff.next_ms()
 
-    def _unanswered(self, flight: Flight[B], error: PenstockError, now_ms: float) -> list[Settled[B, A]]:
+    def _unanswered(self, flight: InFlightBatch[B], error: PenstockError, now_ms: float) -> list[BatchSendResult[B, A]]:
         flight.uncertain = True
         flight.error = error
         self._pause(now_ms)
         return [] if self._idempotent else [self._given_up(flight, error)]
 
-    def _out_of_sequence(self, flight: Flight[B], now_ms: float) -> list[Settled[B, A]]:
+    def _out_of_sequence(self, flight: InFlightBatch[B], now_ms: float) -> list[BatchSendResult[B, A]]:
         """The leader expects another sequence number.
 
         If an earlier batch has no result yet, this one must wait for it. Else the leader has forgotten the producer.
@@ -276,16 +285,16 @@ class Window(Generic[B, A]):
         self._gap = True
         return []
 
-    def _given_up(self, flight: Flight[B], error: PenstockError) -> Settled[B, A]:
+    def _given_up(self, flight: InFlightBatch[B], error: PenstockError) -> BatchSendResult[B, A]:
         self.flights.remove(flight)
         if self._idempotent:
             self._gap = True
             self._draining = True
         if flight.attempt is None and not flight.uncertain:
-            return Settled(flight.batch, None, error)
-        return Settled(flight.batch, None, _unknown(error))
+            return BatchSendResult(flight.batch, None, error)
+        return BatchSendResult(flight.batch, None, _unknown(error))
 
-    def _mend(self) -> list[Settled[B, A]]:
+    def _mend(self) -> list[BatchSendResult[B, A]]:
         """Close a gap in the sequence when no attempt is unanswered.
 
         Batches that were certainly not appended get a new producer epoch. The others fail with an unknown outcome.
@@ -293,10 +302,10 @@ class Window(Generic[B, A]):
         if not self._gap or self._transactional or self.under_way or self._producer is None:
             return []
         self._gap = False
-        settled: list[Settled[B, A]] = []
+        settled: list[BatchSendResult[B, A]] = []
         for flight in [flight for flight in self.flights if flight.uncertain]:
             self.flights.remove(flight)
-            settled.append(Settled(flight.batch, None, _unknown(flight.error)))
+            settled.append(BatchSendResult(flight.batch, None, _unknown(flight.error)))
         producer_id, producer_epoch = self._producer
         if producer_epoch < MAX_PRODUCER_EPOCH:
             self.adopt(producer_id, producer_epoch + 1)
@@ -317,3 +326,11 @@ def _unknown(error: PenstockError | None) -> PenstockError:
         return error
     message = f"the batch may have been appended; last error: {error}"
     return OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, message, error.metadata if error else None)
+
+
+# Former names, which programs may still import.
+Flight = InFlightBatch
+Sendable = SendableBatch
+Settled = BatchSendResult
+Waits = RetryDelays
+Window = InFlightBatchWindow

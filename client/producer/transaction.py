@@ -7,32 +7,32 @@ from typing import Any, NamedTuple, Self
 
 from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError, TransactionAbortedError
-from penstock.client.producer.accumulator import Accumulator
-from penstock.client.producer.dispatcher import Dispatcher
-from penstock.client.producer.sending import Sending
-from penstock.client.producer.staging import Offsets, StagedOffsets, TransactionalConsumer
-from penstock.client.producer.transaction_errors import after_failure
-from penstock.client.producer.transaction_scope import TransactionScope
-from penstock.client.producer.transactional_id import TransactionalId
+from penstock.client.producer.accumulator import RecordAccumulator
+from penstock.client.producer.deliveries import counted, warn
+from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.record_sender import RecordSender
+from penstock.client.producer.transaction_manager import OngoingTransaction, TransactionManager
+from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer, TransactionOffsets
+from penstock.client.producer.transaction_outcomes import after_failure
 from penstock.client.records import K, V
-from penstock.client.schemas.writing import Writing
+from penstock.client.schemas.serdes import RecordSerializer
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 
-class TransactionParts(NamedTuple):
-    """What a transaction has from its producer."""
+class ProducerTransactionDependencies(NamedTuple):
+    """The parts of its producer that a transaction works with."""
 
-    accumulator: Accumulator
-    dispatcher: Dispatcher
-    transactional_id: TransactionalId
+    accumulator: RecordAccumulator
+    dispatcher: BatchDispatcher
+    transactional_id: TransactionManager
     wall_ms: Callable[[], int]
-    writing: Writing | None = None
+    writing: RecordSerializer | None = None
     """Of a producer with schemas."""
 
 
-class Transaction(Sending[V, K]):
+class Transaction(RecordSender[V, K]):
     """Records, and offsets of consumers, that become visible together or not at all. See `Producer.transaction`.
 
     `send` and the other methods for records are those of the producer. The end of the block waits for all results and
@@ -49,16 +49,16 @@ class Transaction(Sending[V, K]):
       missing.
     """
 
-    def __init__(self, parts: TransactionParts, consumers: Sequence[TransactionalConsumer]) -> None:
+    def __init__(self, parts: ProducerTransactionDependencies, consumers: Sequence[TransactionalConsumer]) -> None:
         self._accumulator, self._dispatcher, self._id, self._wall_ms, self._writing = parts
         self._consumers = consumers
-        self._own: list[StagedOffsets] = []
+        self._own: list[TransactionOffsets] = []
         """The parts of `consumers`, whose offsets are staged at the end of the block."""
-        self._named: list[StagedOffsets] = []
+        self._named: list[TransactionOffsets] = []
         """The parts for which the application has named offsets. Nothing else is staged for them."""
-        self._staged: list[StagedOffsets] = []
+        self._staged: list[TransactionOffsets] = []
         """The consumers that take part."""
-        self._scope: TransactionScope | None = None
+        self._scope: OngoingTransaction | None = None
         self._is_aborted = False
         self._routes = {}
         self._refusal: PenstockError | None = invalid(
@@ -95,11 +95,13 @@ class Transaction(Sending[V, K]):
                 part.go_back()
             return
         if kind is not None:
+            if isinstance(kind, type) and not issubclass(kind, Exception) and self._id.open is scope:  # else it is said
+                warn_of_abort(scope, self._dispatcher, f"{kind.__name__} ended its block")
             self._abort()
         else:
             await self._commit(scope)
 
-    async def flush(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 - as in Sending
+    async def flush(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 - as in RecordSender
         """Wait until all records so far have a result. The end of the block does this, too.
 
         Raises RequestTimeoutError after `timeout` seconds, and the errors of the end of the block if one has failed.
@@ -122,7 +124,7 @@ class Transaction(Sending[V, K]):
         joined = len(self._staged)
         part = self._part_of(consumer)  # also after a failure: then the consumer must go back, too
         self._open_loop()
-        if len(self._staged) > joined and self._id.take_backs.is_due(part):
+        if len(self._staged) > joined and self._id.rewinds.is_due(part):
             text = "the consumer had records of an aborted transaction; it is back at its committed offsets"
             scope.fail(TransactionAbortedError(Reason.TRANSACTION_ABORTED, text, {"cause": text}))
             raise after_failure(scope.failed.result())
@@ -139,7 +141,7 @@ class Transaction(Sending[V, K]):
 
     # -- inside
 
-    def _part_of(self, consumer: TransactionalConsumer) -> StagedOffsets:
+    def _part_of(self, consumer: TransactionalConsumer) -> TransactionOffsets:
         if not hasattr(consumer, "staged_offsets"):
             raise invalid(f"a transaction takes the offsets of a Consumer, not of a {type(consumer).__name__}")
         part = consumer.staged_offsets()
@@ -150,7 +152,7 @@ class Transaction(Sending[V, K]):
             self._staged.append(part)
         return part
 
-    def _check_cluster(self, part: StagedOffsets) -> None:
+    def _check_cluster(self, part: TransactionOffsets) -> None:
         if not part.cluster.may_be(self._id.cluster):
             raise invalid("the consumer reads from another cluster than the producer writes to: open both for one")
 
@@ -159,7 +161,7 @@ class Transaction(Sending[V, K]):
             part.leave()
         self._staged = []
 
-    async def _stage(self, scope: TransactionScope, part: StagedOffsets, offsets: Offsets | None) -> None:
+    async def _stage(self, scope: OngoingTransaction, part: TransactionOffsets, offsets: Offsets | None) -> None:
         try:
             points = part.to_stage(offsets)
             if points:
@@ -171,7 +173,7 @@ class Transaction(Sending[V, K]):
             scope.fail(error)
             raise after_failure(error) from error
 
-    async def _commit(self, scope: TransactionScope) -> None:
+    async def _commit(self, scope: OngoingTransaction) -> None:
         try:
             self._check_open(scope)
             await self._stage_own(scope)
@@ -190,11 +192,11 @@ class Transaction(Sending[V, K]):
             self._dispatcher.give_up(scope.failure)
             raise await self._id.abort_after(scope.failure, self._staged)
 
-    def _check_open(self, scope: TransactionScope) -> None:
+    def _check_open(self, scope: OngoingTransaction) -> None:
         if self._id.open is not scope:
             raise ClientClosedError(Reason.NOT_SERVING, "the producer was closed, and the transaction was aborted")
 
-    async def _stage_own(self, scope: TransactionScope) -> None:
+    async def _stage_own(self, scope: OngoingTransaction) -> None:
         """Stage the offsets of the consumers that were given at the start, while the last records are sent."""
         flushing = asyncio.create_task(self._dispatcher.flush())
         try:
@@ -206,7 +208,7 @@ class Transaction(Sending[V, K]):
             with cancelled_afterwards():
                 await end_tasks([flushing])
 
-    async def _complete(self, scope: TransactionScope) -> None:
+    async def _complete(self, scope: OngoingTransaction) -> None:
         """Wait until everything has its result, or something has failed."""
         flushing = asyncio.create_task(self._dispatcher.flush())
         try:
@@ -230,3 +232,13 @@ class Transaction(Sending[V, K]):
         if not failed.cancelled() and self._refusal is None:
             self._routes, self._refusal = {}, after_failure(failed.result())
             self._dispatcher.give_up(failed.result())  # nobody must wait for what is not sent any more
+
+
+def warn_of_abort(scope: OngoingTransaction, dispatcher: BatchDispatcher, why: str) -> None:
+    """Warn that an open transaction is given up, if it has records."""
+    if records := scope.records + dispatcher.unsettled_records():
+        warn(f"a producer aborted its open transaction with {counted(records)}: {why}")
+
+
+# Former names, which programs may still import.
+TransactionParts = ProducerTransactionDependencies

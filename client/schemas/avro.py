@@ -1,23 +1,75 @@
 """Avro: encodes with the application's schema, and reads with the writer's schema and its own."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from io import BytesIO
 from typing import Any
 
 from penstock.client.errors import InvalidSchemaError
-from penstock.client.schemas.avro_defaults import set_defaults
-from penstock.client.schemas.codec import Decode, EncodingError, SchemaText
-from penstock.client.schemas.frame import HEAD_BYTES
-from penstock.client.schemas.missing import library
+from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, library
 from penstock.protocol.reasons import Reason
+
+# ---- Gives the defaults of a parsed Avro schema the values that fastavro reads.
+#
+# fastavro returns the default of a new field as it stands in the schema: a number of microseconds instead of a
+# datetime. It returns other values unchanged, so they are put there once.
+
+
+def set_defaults(schema: Any) -> None:
+    """Change the defaults of logical types in all records of a parsed schema."""
+    readers = library("fastavro.read", "Avro").LOGICAL_READERS
+    records = {one["name"]: one for one in _records(schema)}
+    named = schema.get("__named_schemas", {}) if isinstance(schema, dict) else {}
+    known = {**named, **records}
+    for record in [*records.values(), *(one for one in named.values() if one.get("type") == "record")]:
+        for field in record["fields"]:
+            if "default" in field:
+                field["default"] = _native(field["type"], field["default"], known, readers)
+
+
+def _records(schema: Any) -> Iterator[dict[str, Any]]:
+    """Find all records that are defined in a schema."""
+    if isinstance(schema, list):
+        for part in schema:
+            yield from _records(part)
+    elif isinstance(schema, dict):
+        if schema["type"] == "record":
+            yield schema
+            for field in schema["fields"]:
+                yield from _records(field["type"])
+        for inside in ("items", "values", "type"):
+            if isinstance(schema.get(inside), (dict, list)):
+                yield from _records(schema[inside])
+
+
+def _native(schema: Any, value: Any, known: Mapping[str, Any], readers: Mapping[str, Any]) -> Any:
+    if isinstance(schema, list):
+        return _native(schema[0], value, known, readers)
+    if isinstance(schema, str):
+        return _native(known[schema], value, known, readers) if schema in known else value
+    kind = schema["type"]
+    read = readers.get(f"{kind}-{schema.get('logicalType')}")
+    if read is not None:
+        raw = value.encode("latin-1") if kind in {"bytes", "fixed"} and isinstance(value, str) else value
+        return read(raw, schema) if isinstance(raw, (int, str, bytes)) else raw
+    if kind == "array":
+        return [_native(schema["items"], item, known, readers) for item in value]
+    if kind == "map":
+        return {key: _native(schema["values"], item, known, readers) for key, item in value.items()}
+    if kind == "record":
+        types = {field["name"]: field["type"] for field in schema["fields"]}
+        return {name: _native(types[name], part, known, readers) for name, part in value.items()}
+    return value
+
+
+# ---- The codec.
 
 SHOWN = 80
 """Characters of a wrong value that an error shows."""
 
 
 class AvroCodec:
-    """See the module. Without a mapping, values are as fastavro has them: records are dictionaries."""
+    """The codec for Avro. Without a mapping, values are as fastavro has them: records are dictionaries."""
 
     def __init__(
         self,
@@ -33,7 +85,7 @@ class AvroCodec:
         self._parsed = parse(schema)
 
     def encode(self, value: Any) -> bytes:
-        """See Codec."""
+        """See SchemaCodec."""
         if self._parsed == "bytes" and isinstance(value, bytes):
             return value  # as Confluent's serializers write it: without its length
         try:
@@ -46,7 +98,7 @@ class AvroCodec:
         return out.getvalue()
 
     def decoder(self, written: SchemaText) -> Decode:
-        """See Codec."""
+        """See SchemaCodec."""
         if written.format != "avro":
             raise ValueError(f"it was written with {written.format.upper()}, and the consumer's schema is AVRO")
         writer = self._parsed if written == self.schema else parse(written)
@@ -77,7 +129,7 @@ def parse(schema: SchemaText) -> Any:
     try:
         root = _plain(json.loads(schema.text))
         if schema.uses:
-            parsed = fastavro.load_schema("$root", repo=_Found({"$root": root, **_named(schema.uses)}))
+            parsed = fastavro.load_schema("$root", repo=_ReferencedSchemas({"$root": root, **_named(schema.uses)}))
         else:
             parsed = fastavro.parse_schema(root)
         set_defaults(parsed)
@@ -107,8 +159,8 @@ def _named(uses: Mapping[str, SchemaText]) -> dict[str, Any]:
     return found
 
 
-class _Found:
-    """Gives fastavro the schemas that are referred to."""
+class _ReferencedSchemas:
+    """A repository that gives fastavro the schemas that are referred to."""
 
     def __init__(self, schemas: Mapping[str, Any]) -> None:
         self._schemas = schemas

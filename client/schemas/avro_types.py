@@ -8,20 +8,344 @@ dataclasses, pydantic models          record
 Optional, unions                      union
 """
 
+import dataclasses
 import enum
 import re
+import sys
 import types
 import typing
-from collections.abc import Collection, Mapping, MutableMapping, MutableSequence, MutableSet, Sequence, Set
+from collections.abc import (
+    Callable,
+    Collection,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
+    Sequence,
+    Set,
+)
 from contextlib import suppress
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
-from typing import Any, Literal
+from math import isfinite
+from typing import Any, Literal, NamedTuple, TypeAlias
 from uuid import UUID
 
-from penstock.client.schemas import avro_values as to
-from penstock.client.schemas.avro_values import Mapped, RecordValues, UnionValues
-from penstock.client.schemas.fields import NO_DEFAULT, ModelField, fields_of, is_model
+# ---- The fields of dataclasses and pydantic models: names, types and defaults.
+
+NO_DEFAULT = object()
+_COLLECTIONS = (list, dict, set, frozenset, tuple)
+
+
+class ModelField(NamedTuple):
+    """A field of a dataclass or a pydantic model."""
+
+    name: str
+    """In the schema."""
+    attribute: str
+    """In Python."""
+    kind: Any
+    """Its type, as the class names it."""
+    default: Any
+    """NO_DEFAULT: there is none, or a new one for each object."""
+
+
+def is_model(kind: Any) -> bool:
+    """Return whether this is a dataclass or a pydantic model."""
+    return isinstance(kind, type) and (dataclasses.is_dataclass(kind) or is_pydantic(kind))
+
+
+def is_pydantic(kind: Any) -> bool:
+    """Return whether this is a pydantic model. Does not import pydantic."""
+    pydantic = sys.modules.get("pydantic")
+    return pydantic is not None and isinstance(kind, type) and issubclass(kind, pydantic.BaseModel)
+
+
+def fields_of(model: type) -> list[ModelField]:
+    """Return the fields in their order. Raises TypeError if the name of a type cannot be found."""
+    if hasattr(model, "__pydantic_fields__"):  # also of pydantic's dataclasses
+        return list(_of_pydantic(model.__pydantic_fields__))
+    try:
+        hints = typing.get_type_hints(model, include_extras=True)
+    except NameError as error:
+        raise TypeError(
+            f"{model.__name__}: {error}: types of its fields must be known at the top of its module"
+        ) from error
+    return [
+        ModelField(one.name, one.name, hints[one.name], _default(one.default, one.default_factory, dataclasses.MISSING))
+        for one in dataclasses.fields(model)
+        if one.init
+    ]
+
+
+def maker_of(model: type) -> Callable[[Mapping[str, Any]], Any]:
+    """Return what makes an object of the values of its attributes."""
+    if not is_pydantic(model):
+        return lambda values: model(**values)
+    validate: Callable[..., Any] = model.model_validate  # type: ignore[attr-defined]  # of pydantic
+    if any(field.validation_alias for field in model.model_fields.values()):  # type: ignore[attr-defined]  # the same
+        return lambda values: validate(values, by_alias=False, by_name=True)
+    return validate
+
+
+def _of_pydantic(fields: Mapping[str, Any]) -> Iterator[ModelField]:
+    for name, field in fields.items():
+        kind = typing.Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
+        default = _default(field.default, field.default_factory, sys.modules["pydantic_core"].PydanticUndefined)
+        yield ModelField(field.serialization_alias or field.alias or name, name, kind, default)
+
+
+def _default(default: Any, factory: Any, missing: Any) -> Any:
+    """Return the default that all objects share. A new id or time for each object is none."""
+    if default is not missing:
+        return default
+    if factory is missing or factory is None:
+        return NO_DEFAULT
+    try:
+        made, again = factory(), factory()
+    except TypeError:  # pydantic's factories may take the other values
+        return NO_DEFAULT
+    return made if made == again and (isinstance(made, _COLLECTIONS) or is_model(type(made))) else NO_DEFAULT
+
+
+# ---- Turns values of Python types into those of fastavro, and back.
+
+Convert: TypeAlias = Callable[[Any], Any]
+SHOWN = 60
+"""Characters of a wrong value that an error shows."""
+_DEFAULTS = {"null": type(None), "boolean": bool, "long": int, "double": float, "string": str, "bytes": bytes}
+"""The classes of default values, which choose the type in a union."""
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class MismatchError(TypeError):
+    """A value is not of the type that its field has. The message names the field."""
+
+
+class AvroTypeMapping(NamedTuple):
+    """The Avro schema of a Python type, with the conversions of its values."""
+
+    schema: Any
+    kinds: tuple[type, ...]
+    """The classes of its values."""
+    dump: Convert | None = None
+    """Makes fastavro's value of a value. None: it is the same."""
+    load: Convert | None = None
+    """The opposite."""
+
+
+class AvroRecordConverter:
+    """A converter between the objects of a dataclass or a pydantic model and fastavro's dictionaries."""
+
+    def __init__(self, model: type) -> None:
+        self._model = model
+        self._parts: list[tuple[str, str, Convert | None]] = []
+        self._loads: list[tuple[str, str, Convert | None]] = []
+        self._make = maker_of(model)
+
+    def add(self, name: str, attribute: str, part: AvroTypeMapping) -> None:
+        """Add a field."""
+        self._parts.append((name, attribute, part.dump))
+        self._loads.append((name, attribute, part.load))
+
+    def dump(self, value: Any) -> dict[str, Any]:
+        """Return the fields of an object. Raises MismatchError."""
+        if not isinstance(value, self._model):
+            raise MismatchError(f"{shown(value)} is no {self._model.__name__}")
+        out = {}
+        for name, attribute, dump in self._parts:
+            part = getattr(value, attribute)
+            if dump is not None:
+                try:
+                    part = dump(part)
+                except MismatchError as error:
+                    raise MismatchError(f"{name}: {error}") from None
+            out[name] = part
+        return out
+
+    def load(self, values: dict[str, Any]) -> Any:
+        """Make the object."""
+        return self._make(
+            {attribute: values[name] if load is None else load(values[name]) for name, attribute, load in self._loads}
+        )
+
+
+class AvroUnionConverter:
+    """A converter of the values of a union. fastavro has pairs of name and dictionary for records in unions."""
+
+    def __init__(self, branches: Sequence[AvroTypeMapping], records: Mapping[str, AvroTypeMapping]) -> None:
+        """`records`: those of the branches that are records, by their full names."""
+        self._branches = branches
+        self._records = records
+        self._names = {id(branch): name for name, branch in records.items()}
+        self._others = [branch for branch in branches if id(branch) not in self._names]
+
+    def dump(self, value: Any) -> Any:
+        """Return fastavro's value. Raises MismatchError."""
+        exact = (branch for branch in self._branches if type(value) in branch.kinds)
+        near = (branch for branch in self._branches if isinstance(value, branch.kinds))
+        branch = next(exact, None) or next(near, None)
+        if branch is None:
+            raise MismatchError(f"{shown(value)} has none of the types that are allowed here")
+        dumped = value if branch.dump is None else branch.dump(value)
+        name = self._names.get(id(branch))
+        return dumped if name is None else (name, dumped)
+
+    def load(self, value: Any) -> Any:
+        """Return the value."""
+        branch = self._branch(value)
+        if type(value) is tuple:
+            value = value[1]
+        return value if branch.load is None else branch.load(value)
+
+    def _branch(self, value: Any) -> AvroTypeMapping:
+        if type(value) is tuple:
+            return self._records[value[0]]
+        if isinstance(value, dict) and self._records:  # it was written where the type was not a union yet
+            return max(self._records.values(), key=lambda one: _common(one.schema, value))
+        return next(branch for branch in self._others if isinstance(value, _read_as(branch)))
+
+
+def _common(schema: Any, values: Mapping[str, Any]) -> int:
+    fields = schema["fields"] if isinstance(schema, dict) else []
+    return sum(field["name"] in values for field in fields) - abs(len(fields) - len(values))
+
+
+def _read_as(branch: AvroTypeMapping) -> tuple[type, ...]:
+    """Return the classes that fastavro returns for a branch."""
+    kind = branch.schema["type"] if isinstance(branch.schema, dict) else branch.schema
+    return {"array": (list,), "map": (dict,), "enum": (str,)}.get(kind, branch.kinds)
+
+
+def of_optional(dump: Convert | None) -> Convert | None:
+    """Return the same, but None stays None."""
+    return None if dump is None else lambda value: None if value is None else dump(value)
+
+
+def to_optional(load: Convert | None) -> Convert:
+    """Return the same for what fastavro returns from a union."""
+
+    def convert(value: Any) -> Any:
+        if value is None:
+            return None
+        if type(value) is tuple:  # a record with its name
+            value = value[1]
+        return value if load is None else load(value)
+
+    return convert
+
+
+def each(make: Convert, convert: Convert | None) -> Convert:
+    """Make a collection of the converted items."""
+    if convert is None:
+        return make
+    return lambda items: make([convert(item) for item in items])
+
+
+def listed(dump: Convert | None) -> Convert:
+    """Make a list of the items of a collection. Text is none."""
+
+    def convert(items: Any) -> list[Any]:
+        if isinstance(items, (str, bytes, Mapping)):
+            raise MismatchError(f"{shown(items)} is no list")
+        return list(items) if dump is None else [dump(item) for item in items]
+
+    return convert
+
+
+def values(convert: Convert | None) -> Convert | None:
+    """Convert the values of a dictionary."""
+    return None if convert is None else lambda items: {key: convert(value) for key, value in items.items()}
+
+
+def lookup(known: Mapping[Any, Any], what: str) -> Convert:
+    """Return what belongs to a value. Others are refused."""
+
+    def convert(value: Any) -> Any:
+        try:
+            return known[value]
+        except (KeyError, TypeError):
+            raise MismatchError(f"{shown(value)} is no {what}") from None
+
+    return convert
+
+
+def instant(value: Any) -> Any:
+    """Refuse a time without a time zone: readers elsewhere would take it for another one."""
+    if isinstance(value, datetime) and value.tzinfo is None:
+        raise MismatchError(f"{value!r} has no time zone, so it is no certain time: use datetime.now(timezone.utc)")
+    return value
+
+
+def short_decimal(value: Decimal) -> Decimal:
+    """Drop the zeros at the end that the schema's scale has added."""
+    sign, digits, exponent = value.as_tuple()
+    if not isinstance(exponent, int):
+        return value
+    drop = 0
+    while drop < -exponent and drop < len(digits) - 1 and digits[-1 - drop] == 0:
+        drop += 1
+    if not any(digits):
+        return Decimal(0)
+    return Decimal((sign, digits[: len(digits) - drop], exponent + drop)) if drop else value
+
+
+def default_of(schema: Any, value: Any, named: Mapping[str, Any]) -> Any:
+    """Return a default value as it stands in a schema. `value` is fastavro's. Raises ValueError if there is no form."""
+    if isinstance(schema, list):
+        return default_of(schema[0], value, named)
+    if isinstance(schema, str):
+        return default_of(named[schema], value, named) if schema in named else _plain_default(schema, value)
+    match schema["type"], schema.get("logicalType"):
+        case "record", _:
+            name, record = value if type(value) is tuple else (schema["name"], value)
+            if name != schema["name"]:
+                raise ValueError(f"it is a {name}")
+            return {one["name"]: default_of(one["type"], record[one["name"]], named) for one in schema["fields"]}
+        case "array", _:
+            return [default_of(schema["items"], item, named) for item in value]
+        case "map", _:
+            return {key: default_of(schema["values"], item, named) for key, item in value.items()}
+        case _, None:
+            return _plain_default(schema["type"], value)
+        case _, logical:
+            return _logical_default(logical, schema, value)
+
+
+def _plain_default(kind: str, value: Any) -> Any:
+    if type(value) is not _DEFAULTS.get(kind, type(value)) and not (kind == "double" and type(value) is int):
+        raise ValueError(f"{shown(value)} is no {kind}")
+    if isinstance(value, bytes):
+        return value.decode("latin-1")
+    if isinstance(value, float) and not isfinite(value):
+        raise ValueError(f"JSON has no {value}")
+    return value
+
+
+def _logical_default(logical: str, schema: Mapping[str, Any], value: Any) -> Any:
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, datetime):
+        passed = value - _EPOCH
+        return (passed.days * 86_400 + passed.seconds) * 1_000_000 + passed.microseconds
+    if isinstance(value, date):
+        return value.toordinal() - _EPOCH.toordinal()
+    if isinstance(value, time):
+        return ((value.hour * 60 + value.minute) * 60 + value.second) * 1_000_000 + value.microsecond
+    if isinstance(value, Decimal):
+        unscaled = int(value.scaleb(schema["scale"]))
+        return unscaled.to_bytes(unscaled.bit_length() // 8 + 1, "big", signed=True).decode("latin-1")
+    raise ValueError(f"{shown(value)} is no {logical}")
+
+
+def shown(value: Any) -> str:
+    """Return the beginning of a value's text."""
+    text = repr(value)
+    return text if len(text) <= SHOWN else f"{text[:SHOWN]}…"
+
+
+# ---- The schemas of Python types.
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 PRECISION, SCALE = 38, 9
@@ -53,25 +377,25 @@ _ARRAYS: dict[Any, Any] = {
 _MAPS = (dict, Mapping, MutableMapping)
 
 
-def mapped(kind: Any, namespace: str | None = None) -> Mapped:
+def mapped(kind: Any, namespace: str | None = None) -> AvroTypeMapping:
     """Return how Avro has values of a type. `namespace` is that of its named types.
 
     Raises TypeError for a type that has no schema. The message names the field.
     """
-    return _Types(namespace).of(kind, "")
+    return _AvroTypeMapper(namespace).of(kind, "")
 
 
-class _Types:
-    """Maps the types of one schema. A named type is defined where it comes first, and named after that."""
+class _AvroTypeMapper:
+    """The mapper of the types of one schema. A named type is defined where it comes first, and named after that."""
 
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
-        self._known: dict[Any, Mapped] = {}
+        self._known: dict[Any, AvroTypeMapping] = {}
         """Records and enums by their Python type. The schema is the name."""
         self._named: dict[str, Any] = {}
         """The same by their full names, with all of the schema."""
 
-    def of(self, kind: Any, place: str) -> Mapped:
+    def of(self, kind: Any, place: str) -> AvroTypeMapping:
         """Map a type. `place`: where it stands, as `Order.items`."""
         kind, limits = _bare(kind)
         if kind in self._known:
@@ -79,9 +403,9 @@ class _Types:
         if kind is Decimal:
             return _decimal(limits)
         if kind is datetime:
-            return Mapped({"type": "long", "logicalType": "timestamp-micros"}, (datetime,), to.instant)
+            return AvroTypeMapping({"type": "long", "logicalType": "timestamp-micros"}, (datetime,), instant)
         if kind in _PLAIN:
-            return Mapped(_PLAIN[kind], (float, int) if kind is float else (kind,))
+            return AvroTypeMapping(_PLAIN[kind], (float, int) if kind is float else (kind,))
         if is_model(kind):
             return self._record(kind)
         if isinstance(kind, type) and issubclass(kind, enum.Enum):
@@ -90,10 +414,10 @@ class _Types:
             if kind.__name__ in _OF_PYDANTIC:
                 return self.of(_OF_PYDANTIC[kind.__name__], place)
             if kind.__name__.endswith("Url"):
-                return Mapped("string", (kind,), str, kind)
+                return AvroTypeMapping("string", (kind,), str, kind)
         return self._composed(kind, place)
 
-    def _composed(self, kind: Any, place: str) -> Mapped:
+    def _composed(self, kind: Any, place: str) -> AvroTypeMapping:
         origin, parts = typing.get_origin(kind), typing.get_args(kind)
         if origin is Literal:
             return self._literal(parts, place)
@@ -101,12 +425,12 @@ class _Types:
             return self._union([self.of(part, place) for part in parts], place)
         if origin in _ARRAYS and (len(parts) == 1 or (origin is tuple and parts[1:] == (...,))):
             item = self.of(parts[0], place)
-            load = to.each(_ARRAYS[origin], item.load)
-            return Mapped({"type": "array", "items": item.schema}, (Collection,), to.listed(item.dump), load)
+            load = each(_ARRAYS[origin], item.load)
+            return AvroTypeMapping({"type": "array", "items": item.schema}, (Collection,), listed(item.dump), load)
         if origin in _MAPS and parts[0] is str:
             item = self.of(parts[1], place)
             schema = {"type": "map", "values": item.schema}
-            return Mapped(schema, (Mapping,), to.values(item.dump), to.values(item.load))
+            return AvroTypeMapping(schema, (Mapping,), values(item.dump), values(item.load))
         if origin in _MAPS:
             raise TypeError(f"{_at(place)} has keys of the type {_name(parts[0])}: the keys of Avro's maps are str")
         raise TypeError(
@@ -127,10 +451,10 @@ class _Types:
         self._named[full] = None
         return full
 
-    def _record(self, model: type) -> Mapped:
+    def _record(self, model: type) -> AvroTypeMapping:
         full = self._define(model, model.__name__)
-        objects = RecordValues(model)
-        self._known[model] = Mapped(full, (model,), objects.dump, objects.load)
+        objects = AvroRecordConverter(model)
+        self._known[model] = AvroTypeMapping(full, (model,), objects.dump, objects.load)
         fields: list[dict[str, Any]] = []
         schema = {"type": "record", "name": full, "fields": fields}
         for field in fields_of(model):
@@ -141,39 +465,39 @@ class _Types:
         self._named[full] = schema
         return self._known[model]._replace(schema=schema)
 
-    def _field(self, name: str, field: ModelField, part: Mapped) -> dict[str, Any]:
+    def _field(self, name: str, field: ModelField, part: AvroTypeMapping) -> dict[str, Any]:
         if field.default is NO_DEFAULT:
             return {"name": name, "type": part.schema}
         try:
             value = field.default if part.dump is None else part.dump(field.default)
             for schema in _beginning_with_each(part.schema):  # a default is of the first type of a union
                 with suppress(TypeError, ValueError, ArithmeticError, AttributeError, LookupError):
-                    return {"name": name, "type": schema, "default": to.default_of(schema, value, self._named)}
+                    return {"name": name, "type": schema, "default": default_of(schema, value, self._named)}
         except (TypeError, AttributeError):  # the model has a default of another type
             pass
         return {"name": name, "type": part.schema}
 
-    def _enum(self, kind: Any, symbols: Mapping[Any, str], name: str) -> Mapped:
+    def _enum(self, kind: Any, symbols: Mapping[Any, str], name: str) -> AvroTypeMapping:
         full = self._define(kind, name)
         if any(not NAME.fullmatch(symbol) for symbol in symbols.values()):
             raise TypeError(f"{name} has members that Avro does not allow: letters, digits and _ are")
         members = {symbol: member for member, symbol in symbols.items()}
         schema = self._named[full] = {"type": "enum", "name": full, "symbols": list(members)}
         kinds = tuple(dict.fromkeys(map(type, symbols)))
-        self._known[kind] = Mapped(full, kinds, to.lookup(symbols, name), to.lookup(members, name))
+        self._known[kind] = AvroTypeMapping(full, kinds, lookup(symbols, name), lookup(members, name))
         return self._known[kind]._replace(schema=schema)
 
-    def _literal(self, allowed: tuple[Any, ...], place: str) -> Mapped:
+    def _literal(self, allowed: tuple[Any, ...], place: str) -> AvroTypeMapping:
         if all(isinstance(value, str) and NAME.fullmatch(value) for value in allowed):
             name = "".join(part[:1].upper() + part[1:] for part in place.split(".")) or "Choice"
             return self._enum(Literal[allowed], {value: value for value in allowed}, name)
         kinds = {type(value) for value in allowed}
         if len(kinds) != 1 or not kinds <= _PLAIN.keys():
             raise TypeError(f"{_at(place)} is a Literal of several types: use values of one type")
-        check = to.lookup({value: value for value in allowed}, f"value of {_at(place)}")
-        return Mapped(_PLAIN[kinds.pop()], tuple({type(value) for value in allowed}), check, check)
+        check = lookup({value: value for value in allowed}, f"value of {_at(place)}")
+        return AvroTypeMapping(_PLAIN[kinds.pop()], tuple({type(value) for value in allowed}), check, check)
 
-    def _union(self, parts: Sequence[Mapped], place: str) -> Mapped:
+    def _union(self, parts: Sequence[AvroTypeMapping], place: str) -> AvroTypeMapping:
         branches = sorted(parts, key=lambda one: one.schema != "null")
         written = [self._written(one.schema) for one in branches]
         for kind in written:
@@ -183,10 +507,10 @@ class _Types:
         schema = [one.schema for one in branches]
         kinds = tuple(kind for one in branches for kind in one.kinds)
         if len(branches) == 2 and schema[0] == "null":
-            return Mapped(schema, kinds, to.of_optional(branches[1].dump), to.to_optional(branches[1].load))
+            return AvroTypeMapping(schema, kinds, of_optional(branches[1].dump), to_optional(branches[1].load))
         records = {name: one for name, one in zip(written, branches, strict=True) if name in self._named}
-        union = UnionValues(branches, records)
-        return Mapped(schema, kinds, union.dump, union.load)
+        union = AvroUnionConverter(branches, records)
+        return AvroTypeMapping(schema, kinds, union.dump, union.load)
 
     def _written(self, schema: Any) -> str:
         """Return what must be different in each type of a union: the name of a record, else the type."""
@@ -220,7 +544,7 @@ def _bare(kind: Any) -> tuple[Any, tuple[Any, ...]]:
             return (type(None) if kind is None else kind), limits
 
 
-def _decimal(limits: Sequence[Any]) -> Mapped:
+def _decimal(limits: Sequence[Any]) -> AvroTypeMapping:
     """Map a Decimal, with the digits that pydantic's Field(max_digits=..., decimal_places=...) allows."""
     parts = [part for limit in limits for part in (limit, *getattr(limit, "metadata", ()))]
     digits = next((one.max_digits for one in parts if getattr(one, "max_digits", None) is not None), None)
@@ -228,7 +552,7 @@ def _decimal(limits: Sequence[Any]) -> Mapped:
     scale = SCALE if places is None else places
     precision = max(PRECISION if digits is None else digits, scale, 1)
     schema = {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
-    return Mapped(schema, (Decimal,), None, to.short_decimal if places is None else None)
+    return AvroTypeMapping(schema, (Decimal,), None, short_decimal if places is None else None)
 
 
 def _at(place: str) -> str:

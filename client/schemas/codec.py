@@ -1,9 +1,14 @@
-"""What each format offers: makes bytes of objects, and objects of bytes. Without the frame."""
+"""What the codecs of all formats share: their interface, the frame around their bytes, and optional libraries.
 
-from collections.abc import Callable, Mapping
+A codec makes bytes of objects, and objects of bytes. It does not write the schema's id: the serializer does.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from importlib import import_module
 from typing import Any, Literal, Protocol, TypeAlias
 
+from penstock._extras import install_command
 from penstock.client.errors import InvalidRequestError
 
 Format: TypeAlias = Literal["avro", "json", "protobuf"]
@@ -27,8 +32,8 @@ class SchemaText:
     """The schemas that it refers to, by the name that they have in the text."""
 
 
-class Codec(Protocol):
-    """See the module. Used from several threads."""
+class SchemaCodec(Protocol):
+    """The encoder and the decoders of one schema, in one format. Used from several threads."""
 
     @property
     def schema(self) -> SchemaText:
@@ -39,3 +44,105 @@ class Codec(Protocol):
 
     def decoder(self, written: SchemaText) -> Decode:
         """Return what reads data that was written with this schema. Raises ValueError if nothing can."""
+
+
+# ---- The frame around a key or value that has a schema: the same bytes that Confluent's serializers write. Pure.
+#
+#     byte 0       0
+#     bytes 1-4    id of the schema, big-endian
+#     then         for Protobuf, the path to the message type in its file; then the encoded data
+#
+# The path is the number of its steps and each step, as zigzag varints. A single 0 stands for [0], the first type.
+
+MAGIC = 0
+HEAD_BYTES = 5
+MAX_ID = (1 << 32) - 1
+MAX_STEPS = 100
+"""Types in Protobuf are not nested more deeply."""
+MAX_VARINT_BYTES = 10
+
+
+class NotFramedError(ValueError):
+    """The data does not begin like that of a serializer with a schema."""
+
+
+def head_of(schema_id: int) -> bytes:
+    """Return what comes before data of this schema."""
+    return schema_id.to_bytes(HEAD_BYTES, "big")  # the highest byte is the magic byte 0
+
+
+def id_of(data: bytes) -> int:
+    """Return the id of the schema. The rest begins at HEAD_BYTES. Raises NotFramedError."""
+    if len(data) < HEAD_BYTES or data[0] != MAGIC:
+        raise NotFramedError(
+            f"it does not begin with a 0 byte and the id of a schema, but with {data[:HEAD_BYTES].hex(' ')}"
+            if data
+            else "it is empty"
+        )
+    return int.from_bytes(data[1:HEAD_BYTES], "big")
+
+
+def encode_path(steps: Sequence[int]) -> bytes:
+    """Return the path to a message type: its index in the file, and then in each type around it."""
+    if list(steps) == [0]:
+        return b"\0"
+    return b"".join(_varint(step << 1) for step in (len(steps), *steps))
+
+
+def decode_path(data: bytes, start: int = HEAD_BYTES) -> tuple[list[int], int]:
+    """Return the path that begins at `start`, and where the message begins. Raises NotFramedError."""
+    count, at = _read(data, start)
+    if count == 0:
+        return [0], at
+    if not 0 < count <= MAX_STEPS:
+        raise NotFramedError(f"the path to its message type has {count} steps")
+    steps = []
+    for _ in range(count):
+        step, at = _read(data, at)
+        steps.append(step)
+    return steps, at
+
+
+def _varint(number: int) -> bytes:
+    out = bytearray()
+    while number > 0x7F:
+        out.append(number & 0x7F | 0x80)
+        number >>= 7
+    out.append(number)
+    return bytes(out)
+
+
+def _read(data: bytes, at: int) -> tuple[int, int]:
+    """Read a zigzag varint. Return it and the place behind it."""
+    number = 0
+    for index, byte in enumerate(data[at : at + MAX_VARINT_BYTES]):
+        number |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return (number >> 1) ^ -(number & 1), at + index + 1
+    raise NotFramedError("the path to its message type is incomplete")
+
+
+# ---- Imports libraries that only schemas need. Without them the error names the command that installs them.
+
+INSTALL = install_command("schemas")
+
+
+class MissingLibraryError(ImportError):
+    """A library is not installed. The message names the command."""
+
+
+def library(name: str, purpose: str) -> Any:
+    """Import a library. Raises MissingLibraryError."""
+    try:
+        return import_module(name)
+    except ImportError as error:
+        needed = name.partition(".")[0]
+        if error.name is not None and error.name.partition(".")[0] != needed:
+            raise
+        raise MissingLibraryError(
+            f"{purpose} needs {needed}, which is not installed: {INSTALL}", name=needed
+        ) from error
+
+
+# Former names, which programs may still import.
+Codec = SchemaCodec

@@ -8,15 +8,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from penstock.client.errors import InvalidSchemaError
-from penstock.client.schemas.avro_values import shown
-from penstock.client.schemas.codec import Decode, EncodingError, SchemaText
-from penstock.client.schemas.frame import HEAD_BYTES
-from penstock.client.schemas.missing import library
+from penstock.client.schemas.avro_types import shown
+from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, library
 from penstock.protocol.reasons import Reason
 
 
 class JsonCodec:
-    """For a plain schema: values are what `json` makes of text."""
+    """The codec for a plain JSON Schema: values are what `json` makes of text."""
 
     def __init__(self, schema: SchemaText) -> None:
         """Raises InvalidSchemaError."""
@@ -24,7 +22,7 @@ class JsonCodec:
         self._problems = validator(schema)
 
     def encode(self, value: Any) -> bytes:
-        """See Codec."""
+        """See SchemaCodec."""
         try:
             check(self._problems, value)
             return _bytes_of(value)
@@ -32,7 +30,7 @@ class JsonCodec:
             raise EncodingError(Reason.INVALID_ARGUMENT, f"it does not fit the schema: {error}") from error
 
     def decoder(self, written: SchemaText) -> Decode:
-        """See Codec."""
+        """See SchemaCodec."""
         _check_format(written)
 
         def decode(data: bytes) -> Any:
@@ -44,7 +42,7 @@ class JsonCodec:
 
 
 class JsonModelCodec:
-    """For dataclasses, pydantic models and other types that pydantic knows. It also makes their schema."""
+    """The JSON codec for dataclasses, pydantic models and other types that pydantic knows. It makes their schema."""
 
     def __init__(self, kind: Any) -> None:
         """Raises TypeError for a type without a schema."""
@@ -58,7 +56,7 @@ class JsonModelCodec:
         self.schema = SchemaText("json", json.dumps(_closed(schema)))
 
     def encode(self, value: Any) -> bytes:
-        """See Codec."""
+        """See SchemaCodec."""
         if isinstance(self._kind, type) and not isinstance(value, self._kind):
             raise EncodingError(Reason.INVALID_ARGUMENT, f"{shown(value)} is no {self._kind.__name__}")
         try:
@@ -68,7 +66,7 @@ class JsonModelCodec:
             raise EncodingError(Reason.INVALID_ARGUMENT, f"it does not fit the schema: {error}") from error
 
     def decoder(self, written: SchemaText) -> Decode:
-        """See Codec."""
+        """See SchemaCodec."""
         _check_format(written)
         load = self._adapter.validate_json
         return lambda data: load(data[HEAD_BYTES:])

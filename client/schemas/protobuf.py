@@ -9,8 +9,7 @@ from typing import Any
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError, Message
 
-from penstock.client.schemas.codec import Decode, EncodingError, SchemaText
-from penstock.client.schemas.frame import HEAD_BYTES, decode_path, encode_path
+from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, decode_path, encode_path
 from penstock.protocol.reasons import Reason
 
 BUILT_IN = ("google/protobuf/", "google/type/", "confluent/")
@@ -20,7 +19,7 @@ _BUILT_IN_NAME = re.compile(r"(google/(?:protobuf|type)/[a-z_]+)\.proto")
 
 
 class ProtobufCodec:
-    """See the module."""
+    """The codec for the messages of one generated Protobuf class."""
 
     def __init__(self, kind: type[Message]) -> None:
         self._kind = kind
@@ -28,7 +27,7 @@ class ProtobufCodec:
         self.schema = schema_of(kind.DESCRIPTOR.file)
 
     def encode(self, value: Any) -> bytes:
-        """See Codec."""
+        """See SchemaCodec."""
         if not isinstance(value, self._kind):
             text = f"it is a {type(value).__name__}, not a {self._kind.DESCRIPTOR.full_name}"
             raise EncodingError(Reason.INVALID_ARGUMENT, text)
@@ -38,7 +37,7 @@ class ProtobufCodec:
             raise EncodingError(Reason.INVALID_ARGUMENT, f"it cannot be serialized: {error}") from error
 
     def decoder(self, written: SchemaText) -> Decode:
-        """See Codec. The writer's schema tells which type a message has. Protobuf needs no more of it."""
+        """See SchemaCodec. The writer's schema tells which type a message has. Protobuf needs no more of it."""
         if written.format != "protobuf":
             raise ValueError(f"it was written with {written.format.upper()}, and the consumer's class is PROTOBUF")
         file = _file(written.text)

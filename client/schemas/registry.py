@@ -1,7 +1,7 @@
 """Asks the cluster's registry: for the ids of schemas, and for schemas by their id."""
 
 from penstock.client.errors import IncompatibleSchemaError, UnknownSchemaError
-from penstock.client.network.retry import CallPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.schemas.codec import Format, SchemaText
 from penstock.protocol.reasons import Reason
@@ -17,8 +17,8 @@ MAX_DEPTH = 50
 """How deeply references are followed."""
 
 
-class Registry:
-    """See the module. Used from one event loop."""
+class SchemaRegistryClient:
+    """A client of the cluster's schema registry. Used from one event loop."""
 
     def __init__(self, session: ClientSession, timeout_ms: int) -> None:
         self.session = session
@@ -50,7 +50,7 @@ class Registry:
         request = pb.FindSchemaRequest(subject=subject, schema=message)
         try:
             answer = await self.session.caller.call(
-                lambda c: c.schemas.FindSchema, request, pb.FindSchemaResponse, CallPolicy(self.timeout_ms)
+                lambda c: c.schemas.FindSchema, request, pb.FindSchemaResponse, CallRetryPolicy(self.timeout_ms)
             )
         except UnknownSchemaError as error:
             text = f"{error.message}. Register it first (`penstock schema register`), or set register=True"
@@ -58,7 +58,7 @@ class Registry:
         return answer.found
 
     async def _register(self, subject: str, message: pb.Schema) -> pb.SchemaVersion:
-        policy = CallPolicy(self.timeout_ms, write=True)
+        policy = CallRetryPolicy(self.timeout_ms, write=True)
         request = pb.RegisterSchemaRequest(subject=subject, schema=message)
         try:
             answer = await self.session.caller.call(
@@ -71,7 +71,7 @@ class Registry:
 
     async def _fetch(self, request: pb.GetSchemaRequest, depth: int) -> SchemaText:
         answer = await self.session.caller.call(
-            lambda c: c.schemas.GetSchema, request, pb.GetSchemaResponse, CallPolicy(self.timeout_ms)
+            lambda c: c.schemas.GetSchema, request, pb.GetSchemaResponse, CallRetryPolicy(self.timeout_ms)
         )
         found = answer.schema.schema
         if depth > MAX_DEPTH:
@@ -83,3 +83,7 @@ class Registry:
             )
             uses[one.name] = await self._fetch(wanted, depth + 1)
         return SchemaText(NAMES.get(found.type, "avro"), found.text, uses)
+
+
+# Former names, which programs may still import.
+Registry = SchemaRegistryClient

@@ -9,9 +9,40 @@ from typing import Any, Generic, overload
 from google.protobuf.message import Message
 
 from penstock.client.checks import invalid, one_of
+from penstock.client.errors import InvalidSchemaError
 from penstock.client.records import V
-from penstock.client.schemas.codec import FORMATS, Codec, Decode, Format, SchemaText
-from penstock.client.schemas.files import format_of, read_text
+from penstock.client.schemas.codec import FORMATS, Decode, Format, SchemaCodec, SchemaText
+from penstock.protocol import text_files
+from penstock.protocol.reasons import Reason
+from penstock.protocol.text_files import FileError
+
+# ---- Schemas in files, as people save them.
+
+ENDINGS: dict[str, Format] = {".avsc": "avro", ".json": "json", ".proto": "protobuf"}
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file, without a byte-order mark, and with \\n at the ends of lines.
+
+    Raises OSError, and InvalidSchemaError if it is empty, or no text in a known encoding.
+    """
+    try:
+        text = text_files.read_text(path)
+    except FileError as error:
+        if isinstance(error.__cause__, OSError):
+            raise error.__cause__ from None
+        raise InvalidSchemaError(Reason.INVALID_SCHEMA, str(error)) from None
+    if not text.strip():
+        raise InvalidSchemaError(Reason.INVALID_SCHEMA, f"{path} is empty")
+    return text
+
+
+def format_of(path: Path) -> Format | None:
+    """Return the format that the file's ending names."""
+    return ENDINGS.get(path.suffix.lower())
+
+
+# ---- Schemas and their codecs.
 
 _JSON_WORDS = frozenset(
     ("$schema", "$id", "$ref", "$defs", "definitions", "properties", "anyOf", "oneOf", "allOf", "const", "enum")
@@ -75,9 +106,9 @@ class Schema(Generic[V]):
 
         Data without a schema that the cluster knows stays bytes.
         """
-        return _AsWritten()
+        return _WriterSchema()
 
-    def codec(self, format: Format) -> Codec:  # noqa: A002
+    def codec(self, format: Format) -> SchemaCodec:  # noqa: A002
         """Return what writes and reads this format. Raises ValueError if there is none."""
         make = self._codecs.get(format)
         if make is None:
@@ -91,8 +122,8 @@ class Schema(Generic[V]):
         return self.codec(written.format).decoder(written)
 
 
-class _AsWritten(Schema[Any]):
-    """See Schema.as_written."""
+class _WriterSchema(Schema[Any]):
+    """The schema of `Schema.as_written`: each record is read with the schema that it was written with."""
 
     keeps_others = True
 
@@ -122,7 +153,7 @@ def _json_value(data: bytes) -> Any:
     return json.loads(data[5:])
 
 
-def _codecs_of(of: Any, wanted: Format | None, namespace: str | None) -> dict[Format, Callable[[], Codec]]:
+def _codecs_of(of: Any, wanted: Format | None, namespace: str | None) -> dict[Format, Callable[[], SchemaCodec]]:
     """Return what makes each format that is possible. Each is made once, when it is needed."""
     if isinstance(of, (Mapping, str, Path)) or type(of) is list:
         text = text_of(of, wanted)
@@ -134,11 +165,11 @@ def _codecs_of(of: Any, wanted: Format | None, namespace: str | None) -> dict[Fo
     return {"avro": _once(partial(_avro_of_type, of, namespace)), "json": _once(partial(_json_of_type, of))}
 
 
-def _once(make: Callable[[], Codec]) -> Callable[[], Codec]:
+def _once(make: Callable[[], SchemaCodec]) -> Callable[[], SchemaCodec]:
     return lru_cache(1)(make)
 
 
-def _of_text(text: SchemaText) -> Codec:
+def _of_text(text: SchemaText) -> SchemaCodec:
     if text.format == "avro":
         from penstock.client.schemas.avro import AvroCodec  # noqa: PLC0415 - only what is used is imported
 
@@ -148,13 +179,13 @@ def _of_text(text: SchemaText) -> Codec:
     return JsonCodec(text)
 
 
-def _of_message(kind: type[Message]) -> Codec:
+def _of_message(kind: type[Message]) -> SchemaCodec:
     from penstock.client.schemas.protobuf import ProtobufCodec  # noqa: PLC0415 - only what is used is imported
 
     return ProtobufCodec(kind)
 
 
-def _avro_of_type(kind: Any, namespace: str | None) -> Codec:
+def _avro_of_type(kind: Any, namespace: str | None) -> SchemaCodec:
     from penstock.client.schemas.avro import AvroCodec  # noqa: PLC0415 - only what is used is imported
     from penstock.client.schemas.avro_types import mapped  # noqa: PLC0415 - the same
 
@@ -162,7 +193,7 @@ def _avro_of_type(kind: Any, namespace: str | None) -> Codec:
     return AvroCodec(SchemaText("avro", json.dumps(found.schema)), found.dump, found.load)
 
 
-def _json_of_type(kind: Any) -> Codec:
+def _json_of_type(kind: Any) -> SchemaCodec:
     from penstock.client.schemas.json_codec import JsonModelCodec  # noqa: PLC0415 - only what is used is imported
 
     return JsonModelCodec(kind)

@@ -6,20 +6,39 @@ Invariant: what is wrong with a file is said when the credentials are made, not 
 import logging
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Self, TypeAlias
+from typing import Self, TypeAlias, TypeVar
 
 import grpc
 
+from penstock import _system
 from penstock.client.checks import invalid
-from penstock.client.security.authorities import system_authorities
-from penstock.client.security.failures import OTHERS, Presented
-from penstock.client.security.settings import SYSTEM, TlsSettings, check_token, settings_from
-from penstock.client.security.validity import valid_until
+from penstock.client.security.failures import OTHERS, ClientTlsSummary, valid_until
+from penstock.client.security.settings import SYSTEM, CredentialSettings, check_token, settings_from
+from penstock.protocol.certificate import problem_of_authorities, problem_of_chain
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.text_files import FileError, read_pem, read_text
+
+# ---- The authorities that this machine trusts, as Python's module ssl finds them. gRPC has a list of its own.
+
+
+def system_authorities() -> bytes | None:
+    """Return their certificates in PEM. None: none were found, and gRPC uses its own list. Raises OSError."""
+    paths = ssl.get_default_verify_paths()
+    if paths.cafile:
+        return Path(paths.cafile).read_bytes()
+    if paths.capath:  # the names are hashes: c_rehash(1)
+        files = sorted(Path(paths.capath).glob("[0-9a-f]*.[0-9]"))
+        return b"\n".join(path.read_bytes() for path in files) or None
+    found: list[bytes] = ssl.create_default_context().get_ca_certs(binary_form=True)  # Windows has them in a store
+    return "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode() or None
+
+
+# ---- The credentials.
 
 _LOG = logging.getLogger("penstock.client")
+_T = TypeVar("_T")
 _File: TypeAlias = str | os.PathLike[str]
 
 
@@ -41,7 +60,7 @@ def tls(
     """
     files = {"certificate": certificate, "key": key, "token_file": token_file}
     named = {name: os.fspath(path) for name, path in files.items() if path is not None}
-    return FileCredentials(TlsSettings(ca=os.fspath(ca or SYSTEM), token=token or "", **named))
+    return FileCredentials(CredentialSettings(ca=os.fspath(ca or SYSTEM), token=token or "", **named))
 
 
 def credentials_from(environment: Mapping[str, str]) -> grpc.ChannelCredentials | None:
@@ -55,7 +74,7 @@ def renewed(credentials: grpc.ChannelCredentials | None) -> grpc.ChannelCredenti
     return credentials.renewed() if isinstance(credentials, FileCredentials) else credentials
 
 
-def presented_by(credentials: grpc.ChannelCredentials | None) -> Presented | None:
+def presented_by(credentials: grpc.ChannelCredentials | None) -> ClientTlsSummary | None:
     """Return what a client with these credentials uses for TLS. None: it does not use it."""
     if isinstance(credentials, FileCredentials):
         return credentials.presented
@@ -63,9 +82,9 @@ def presented_by(credentials: grpc.ChannelCredentials | None) -> Presented | Non
 
 
 class FileCredentials(grpc.ChannelCredentials):
-    """See `tls`. They never change: `renewed` makes others."""
+    """Channel credentials read from files, as `tls` returns them. They never change: `renewed` makes others."""
 
-    def __init__(self, settings: TlsSettings) -> None:
+    def __init__(self, settings: CredentialSettings) -> None:
         self._settings = settings
         self._stamps = _stamps(settings)
         made, self.presented = _load(settings)
@@ -82,10 +101,10 @@ class FileCredentials(grpc.ChannelCredentials):
             return self
 
 
-class _Token(grpc.AuthMetadataPlugin):
-    """Adds the token to the metadata of a call. gRPC calls it in a thread of its own."""
+class _TokenAuthPlugin(grpc.AuthMetadataPlugin):
+    """The plugin that adds the token to the metadata of a call. gRPC calls it in a thread of its own."""
 
-    def __init__(self, settings: TlsSettings) -> None:
+    def __init__(self, settings: CredentialSettings) -> None:
         self._settings = settings
 
     def __call__(self, _context: grpc.AuthMetadataContext, callback: grpc.AuthMetadataPluginCallback) -> None:
@@ -97,7 +116,7 @@ class _Token(grpc.AuthMetadataPlugin):
             callback((("authorization", f"Bearer {token}"),), None)
 
 
-def _load(settings: TlsSettings) -> tuple[grpc.ChannelCredentials, Presented]:
+def _load(settings: CredentialSettings) -> tuple[grpc.ChannelCredentials, ClientTlsSummary]:
     """Read and check all files."""
     authorities = system_authorities() if settings.ca == SYSTEM else _read(settings.ca)
     if authorities is not None:
@@ -107,26 +126,32 @@ def _load(settings: TlsSettings) -> tuple[grpc.ChannelCredentials, Presented]:
     if settings.certificate:
         key_file = settings.key or settings.certificate
         certificate, key = _read(settings.certificate), _read(key_file)
-        _check_pair(settings.certificate, key_file)
+        _check_pair(settings.certificate, key_file, certificate, key)
         until = valid_until(certificate.decode("ascii", "ignore"))
     made = grpc.ssl_channel_credentials(authorities, key, certificate)
     if settings.token or settings.token_file:
         _token(settings)
-        made = grpc.composite_channel_credentials(made, grpc.metadata_call_credentials(_Token(settings)))
-    return made, Presented(settings.ca, settings.certificate, until)
+        made = grpc.composite_channel_credentials(made, grpc.metadata_call_credentials(_TokenAuthPlugin(settings)))
+    return made, ClientTlsSummary(settings.ca, settings.certificate, until)
 
 
-def _token(settings: TlsSettings) -> str:
+def _token(settings: CredentialSettings) -> str:
     if not settings.token_file:
         return settings.token.strip()
-    return check_token(_read(settings.token_file).decode(errors="replace"), f"the token in {settings.token_file}")
+    return check_token(_read_with(read_text, settings.token_file), f"the token in {settings.token_file}")
 
 
 def _read(path: str) -> bytes:
+    return _read_with(read_pem, path)
+
+
+def _read_with(reader: Callable[[Path], _T], path: str) -> _T:
     try:
-        return Path(path).read_bytes()
-    except OSError as error:
-        raise invalid(f"cannot read {path}: {error.strerror or error}") from error
+        return reader(Path(path))
+    except FileError as error:
+        cause = error.__cause__
+        text = f"cannot read {path}: {cause.strerror or cause}" if isinstance(cause, OSError) else str(error)
+        raise invalid(text) from error
 
 
 def _check_authorities(name: str, pem: bytes) -> None:
@@ -134,11 +159,16 @@ def _check_authorities(name: str, pem: bytes) -> None:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode("ascii", "ignore"))
     except (ssl.SSLError, ValueError) as error:  # ValueError: it is empty
         raise invalid(f"{name} has no certificate of a CA in the format PEM") from error
+    if name != SYSTEM and (problem := problem_of_authorities(pem)):
+        raise invalid(f"{name} {problem}")
 
 
-def _check_pair(certificate: str, key: str) -> None:
+def _check_pair(certificate: str, key: str, certificate_pem: bytes, key_pem: bytes) -> None:
+    if problem := problem_of_chain(certificate_pem):
+        raise invalid(f"{certificate} {problem}")
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key, password="")  # or it would ask
+        with _system.private_file(certificate_pem) as chain, _system.private_file(key_pem) as private:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, private, password="")  # or it would ask
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
             raise invalid(f"{key} is not the key of the certificate {certificate}") from error
@@ -146,7 +176,7 @@ def _check_pair(certificate: str, key: str) -> None:
         raise invalid(text) from error
 
 
-def _stamps(settings: TlsSettings) -> tuple[tuple[int, int, int] | None, ...]:
+def _stamps(settings: CredentialSettings) -> tuple[tuple[int, int, int] | None, ...]:
     """Return what changes with the contents of the files."""
     paths = [path for path in (settings.ca, settings.certificate, settings.key) if path and path != SYSTEM]
     return tuple(map(_stamp, paths))

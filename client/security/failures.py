@@ -6,9 +6,11 @@ gRPC says what its library for TLS says, and its versions differ. A broker that 
 import re
 from typing import NamedTuple
 
+from penstock.protocol.certificate import first_of_pem, read
 
-class Presented(NamedTuple):
-    """What a client uses for TLS."""
+
+class ClientTlsSummary(NamedTuple):
+    """The authority and the certificate that a client uses, for error messages."""
 
     ca: str
     """The file with the CAs, or "system"."""
@@ -17,7 +19,7 @@ class Presented(NamedTuple):
     valid_until: str
 
 
-OTHERS = Presented("the credentials", "the client's certificate", "")
+OTHERS = ClientTlsSummary("the credentials", "the client's certificate", "")
 """For credentials that the application has made with gRPC."""
 _CLOSED = re.compile(r"socket closed|reset by peer|broken pipe", re.IGNORECASE)
 _TLS = re.compile(
@@ -30,12 +32,12 @@ def was_closed(text: str) -> bool:
     return bool(_CLOSED.search(text))
 
 
-def tls_failure(details: str, host: str, presented: Presented) -> str | None:
+def tls_failure(details: str, host: str, presented: ClientTlsSummary) -> str | None:
     """Explain what gRPC says about a connection to `host` that failed. None: it says nothing about TLS."""
     return _refused_broker(details.lower(), host, presented.ca) if _TLS.search(details) else None
 
 
-def refused_client(presented: Presented | None) -> str:
+def refused_client(presented: ClientTlsSummary | None) -> str:
     """Explain why a broker with TLS closes the connections of a client. `presented`: None without TLS."""
     if presented is None:
         return (
@@ -68,3 +70,15 @@ def _refused_broker(details: str, host: str, ca: str) -> str:
     if "security handshaker" in details or "empty address list" in details:
         return "the credentials have something that is not in the format PEM"
     return f"TLS failed: {details.partition('ssl routines:')[2] or details}"
+
+
+# ---- Until when a certificate is valid, which Python's module ssl does not tell.
+
+
+def valid_until(pem: str) -> str:
+    """Return the day on which the first certificate of a text in PEM expires, as in 2027-01-31. It is well formed."""
+    return f"{read(first_of_pem(pem.encode())).ends:%Y-%m-%d}"
+
+
+# Former names, which programs may still import.
+Presented = ClientTlsSummary

@@ -4,15 +4,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from penstock.client.checks import invalid
+from penstock.protocol.bearer import MAX_TOKEN
 
 SYSTEM = "system"
 """In place of a file: the authorities that this machine trusts."""
-MAX_TOKEN = 7_000
-"""Characters. gRPC refuses calls whose metadata is larger than 8 KiB."""
 
 
 @dataclass(frozen=True, slots=True)
-class TlsSettings:
+class CredentialSettings:
     """Names of files in PEM, and a token. Empty: not given."""
 
     ca: str = SYSTEM
@@ -45,10 +44,10 @@ VARIABLES = {
 """Environment variables, and the fields that they set."""
 
 
-def settings_from(environment: Mapping[str, str]) -> TlsSettings | None:
+def settings_from(environment: Mapping[str, str]) -> CredentialSettings | None:
     """Return the settings in an environment. None: it has none, so connections are not encrypted."""
     given = {field: environment[name] for name, field in VARIABLES.items() if environment.get(name)}
-    return TlsSettings(**given) if given else None
+    return CredentialSettings(**given) if given else None
 
 
 def check_token(token: str, name: str) -> str:
@@ -59,3 +58,7 @@ def check_token(token: str, name: str) -> str:
     if len(token) > MAX_TOKEN:
         raise invalid(f"{name} has {len(token):,} characters; a token has at most {MAX_TOKEN:,}")
     return token
+
+
+# Former names, which programs may still import.
+TlsSettings = CredentialSettings

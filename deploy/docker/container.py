@@ -16,7 +16,6 @@ import re
 import ssl
 import subprocess
 import sys
-import tomllib
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -24,11 +23,13 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
+from penstock.protocol.text_files import FileError, read_text, read_toml
+
 TEMPLATE = Path("/etc/penstock/node.toml")
 FOLDER = Path("/run/penstock")
 """Where the complete configuration is written. Holds nothing that must last."""
 HEALTH_TIMEOUT_S = 5
-THIS_MACHINE = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  nothing listens here
+THIS_MACHINE = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}  # noqa: S104  nothing listens here
 """Where to connect to a node that listens on all addresses."""
 
 
@@ -72,11 +73,11 @@ def format_command(config: Mapping[str, Any], environment: Mapping[str, str], no
 
 def start(template: Path, folder: Path) -> None:
     """Become the node. Returns only by an exception."""
-    text = complete(template.read_text(), os.environ)
+    text = complete(read_text(template), os.environ)
     config, part = folder / "node.toml", folder / "node.toml.part"
     part.write_text(text)
     part.replace(config)  # a health check may read it at any time
-    command = format_command(tomllib.loads(text), os.environ, datetime.now(UTC))
+    command = format_command(read_toml(config), os.environ, datetime.now(UTC))
     if command:
         subprocess.run(command, check=True)  # noqa: S603  the node's own program
     os.execvp("penstockd", ["penstockd", "start", "--config", str(config)])  # noqa: S606, S607  the image's PATH
@@ -91,10 +92,9 @@ def address_to_ask(listen: str) -> tuple[str, int]:
 
 def is_healthy(folder: Path, path: str) -> bool:
     """Ask the node on its port for metrics. Its certificate is not checked, as it may be for other names."""
-    try:
-        config = tomllib.loads((folder / "node.toml").read_text())
-    except FileNotFoundError:
+    if not (folder / "node.toml").exists():
         return False  # the container has just started
+    config = read_toml(folder / "node.toml")
     host, port = address_to_ask(config["listen"]["metrics"])
     connection = HTTPConnection(host, port, timeout=HEALTH_TIMEOUT_S)
     if config.get("security", {}).get("tls"):
@@ -117,8 +117,9 @@ def main(arguments: list[str]) -> int:
         case ["start"]:
             try:
                 start(TEMPLATE, FOLDER)
-            except (SetupError, OSError, KeyError, tomllib.TOMLDecodeError) as error:
-                print(f"container: {TEMPLATE}: {error}", file=sys.stderr)
+            except (SetupError, OSError, KeyError, FileError) as error:
+                problem = error.problem if isinstance(error, FileError) else error
+                print(f"container: {TEMPLATE}: {problem}", file=sys.stderr)
                 return 2
             except subprocess.CalledProcessError as error:
                 return error.returncode

@@ -95,7 +95,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A transaction in {{ $labels.job }} is open for more than 15 minutes"
-          description: "Readers of committed records wait for it. `penstock transaction list` names it, `penstock transaction abort` ends it."
+          description: "Readers of committed records wait for it. `penstock transaction list` names it, `penstock transaction abort` ends it. If programs keep theirs open for longer on purpose, raise this threshold to transaction_max_timeout_ms."
       - alert: PenstockCoordinatorFailed
         expr: increase(penstock_coordinator_restarts_total[10m]) > 0
         labels: {severity: warning}
@@ -122,3 +122,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of the files and connections that it may open"
           description: "Raise the limit of open files of its process (LimitNOFILE in systemd)."
+      - alert: PenstockLimitNear
+        expr: penstock_limit_used / penstock_limit_max >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.limit }} is at {{ $value | humanizePercentage }} of its limit on {{ $labels.instance }}"
+          description: "At the limit, further ones are refused. `penstock cluster health` says whose count it is, and what helps."
+      - alert: PenstockLimitReached
+        expr: penstock_health_problems{reason="LIMIT_REACHED"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses programs because a count is at its limit"
+          description: "`penstock cluster health` says which one, and what helps."

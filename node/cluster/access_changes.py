@@ -1,4 +1,4 @@
-"""Submits changes of users, their limits and ACLs, and waits until they hold on every node."""
+"""Submits changes of users, their quotas and ACLs, and waits until they hold on every node."""
 
 import asyncio
 import contextlib
@@ -7,17 +7,15 @@ from typing import Protocol
 
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.levels import check_level
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access_image import AccessTable, Acl
-from penstock.raft.metadata.access_records import acl_record
-from penstock.raft.metadata.command import ACCESS_LEVEL
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.access import AccessControlImage, AclInfo, acl_record
+from penstock.raft.metadata.command import ACCESS_LEVEL, check_level
+from penstock.raft.metadata.view import MetadataCache
 
 
-class ChangesAccess(Protocol):
-    """What is needed of a ControllerClient."""
+class AccessControllerClient(Protocol):
+    """The part of ControllerClient that changes users, ACLs and quotas."""
 
     async def alter_access(
         self, request: controller_pb2.AlterAccessRequest, timeout_s: float
@@ -26,8 +24,8 @@ class ChangesAccess(Protocol):
         ...
 
 
-class Spreads(Protocol):
-    """What is needed of OtherNodes."""
+class PropagationBarrier(Protocol):
+    """The part of MetadataPropagationWaiter that waits until all nodes have a change."""
 
     async def apply(self, version: int, timeout_s: float) -> None:
         """Return when every other node has applied this version of the metadata, or at the timeout."""
@@ -40,19 +38,19 @@ SPREAD_SHARE = 0.8
 _REASONS = {metadata.REFUSAL_LIMIT: Reason.ACCESS_LIMIT, metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT}
 
 
-class AccessChanges:
-    """Every method raises PenstockError, and may be repeated.
+class AccessChangeSubmitter:
+    """The submitter of changes of users, ACLs and quotas. Every method raises PenstockError, and may be repeated.
 
     When it returns, a new right works at every node, and what was revoked works at none.
     """
 
-    def __init__(self, view: View, controller: ChangesAccess, others: Spreads) -> None:
+    def __init__(self, view: MetadataCache, controller: AccessControllerClient, others: PropagationBarrier) -> None:
         self._view = view
         self._controller = controller
         self._others = others
 
     @property
-    def table(self) -> AccessTable:
+    def table(self) -> AccessControlImage:
         """The users and ACLs that this node knows."""
         return self._view.image.access
 
@@ -66,7 +64,7 @@ class AccessChanges:
         users = metadata.AlterUsers(changes=[change], founding=True)
         return await self._submit(controller_pb2.AlterAccessRequest(users=users), timeout_s)
 
-    async def alter_acls(self, add: Iterable[Acl], remove: Iterable[Acl], timeout_s: float) -> None:
+    async def alter_acls(self, add: Iterable[AclInfo], remove: Iterable[AclInfo], timeout_s: float) -> None:
         """Add ACLs and remove others."""
         acls = metadata.AlterAcls(add=map(acl_record, add), remove=map(acl_record, remove))
         await self._submit(controller_pb2.AlterAccessRequest(acls=acls), timeout_s)

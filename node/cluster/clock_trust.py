@@ -6,6 +6,11 @@ It is trusted again when both clocks have agreed on the new difference for a whi
 node that has not heard about other clocks yet does not trust its own, however long that lasts.
 
 Where the clocks have no majority, as with two that differ, none is trusted. But none is called wrong for that.
+
+A clock that is behind must not stamp anything, because other nodes would delete it early: `corrected` gives the time on
+which a majority last agreed instead, or the disputed median if none ever has. One that is ahead is left alone. It only
+keeps things longer, and it may be the right one: the monotonic clock, which carries the agreed time on, stands still
+while a machine sleeps.
 """
 
 TOLERANCE_MS = 60_000
@@ -14,8 +19,8 @@ SETTLE_MS = 600_000
 """After the wall clock was set, it must run correctly for this long before it is trusted."""
 
 
-class ClockTrust:
-    """Receives times from the node's tick and from the answers to its heartbeats, in ms."""
+class ClockSkewDetector:
+    """A detector of skew and jumps of the wall clock. It gets times in ms, from ticks and answers to heartbeats."""
 
     def __init__(self, tolerance_ms: int = TOLERANCE_MS, settle_ms: int = SETTLE_MS) -> None:
         self._tolerance_ms = tolerance_ms
@@ -27,10 +32,16 @@ class ClockTrust:
         """Wall time minus monotonic time after the clock was set, and the monotonic time at which that was noticed."""
         self._cluster: int | None = None
         """What most nodes' clocks say, minus monotonic time."""
+        self._is_disputed = False
+        """Whether no majority is near that."""
         self._agreed: int | None = None
         """The same, when a majority last agreed on it."""
         self.ahead_ms = 0
         """How far this clock is ahead of that majority, if that is more than the tolerance. Negative: behind."""
+        self._trusted_ms: int | None = None
+        """Monotonic time at which the clock was last trusted, or first observed."""
+        self.is_unconfirmed = False
+        """Whether it has not been trusted for longer than any start or jump explains."""
 
     @property
     def trusted(self) -> bool:
@@ -42,20 +53,37 @@ class ClockTrust:
         """Whether the clock was set, and has not run correctly for long enough since."""
         return self._stepped is not None
 
-    def on_cluster_time(self, cluster_ms: int, monotonic_ms: int, is_disputed: bool = False) -> None:
-        """The controller reports what most nodes' clocks said at this monotonic time. 0: it does not know."""
+    def on_cluster_time(
+        self, cluster_ms: int, monotonic_ms: int, is_disputed: bool = False, is_alone: bool = False
+    ) -> None:
+        """The controller reports what most nodes' clocks said at this monotonic time. 0: it does not know.
+
+        `is_alone`: the cluster has no other node yet. One clock is no agreement that would outweigh a second one.
+        """
         if cluster_ms:
-            self._cluster = cluster_ms - monotonic_ms
-            self._agreed = self._agreed if is_disputed else self._cluster
+            self._cluster, self._is_disputed = cluster_ms - monotonic_ms, is_disputed
+            if not is_disputed:
+                self._agreed = None if is_alone else self._cluster
+
+    def corrected(self, wall_ms: int, monotonic_ms: int) -> int:
+        """Return the time to stamp with, from both clocks as read at the same moment."""
+        offset = self._cluster if self._agreed is None else self._agreed
+        if offset is not None and wall_ms < offset + monotonic_ms - self._tolerance_ms:
+            return offset + monotonic_ms
+        return wall_ms
 
     def observe(self, wall_ms: int, monotonic_ms: int) -> bool:
         """Compare the clocks, both read at the same moment. Return whether `trusted` has changed."""
         offset = wall_ms - monotonic_ms
         agrees = self._cluster is not None and abs(offset - self._cluster) <= self._tolerance_ms
+        agrees = agrees and not self._is_disputed
         ahead_ms = 0 if agrees or self._agreed is None else offset - self._agreed
         self.ahead_ms = ahead_ms if abs(ahead_ms) > self._tolerance_ms else 0
         self._follow(offset, monotonic_ms, agrees=agrees)
         former, self._trusted = self._trusted, agrees and self._stepped is None
+        if self._trusted or self._trusted_ms is None:
+            self._trusted_ms = monotonic_ms
+        self.is_unconfirmed = monotonic_ms - self._trusted_ms > self._settle_ms
         return former != self._trusted
 
     def _follow(self, offset: int, monotonic_ms: int, *, agrees: bool) -> None:

@@ -10,6 +10,7 @@ import grpc
 
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
+from penstock.protocol.address import canonical
 from penstock.protocol.keepalive import (
     BETWEEN_NODES,
     FIXED_WINDOW,
@@ -19,7 +20,7 @@ from penstock.protocol.keepalive import (
     overridden,
 )
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
-from penstock.raft.addressee import AddressedChannel, Addressee, addressed
+from penstock.raft.addressee import IdentityCheckedPeerChannel, NodeAddressee, addressed
 from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
@@ -62,7 +63,7 @@ def channel_to(
     options = overridden(CHANNEL_OPTIONS, overrides)
     if credentials is None:
         return grpc.aio.insecure_channel(str(endpoint), options)
-    return grpc.aio.secure_channel(str(endpoint), credentials, options)
+    return grpc.aio.secure_channel(canonical(str(endpoint)), credentials, options)
 
 
 async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
@@ -118,37 +119,37 @@ async def _closes(endpoint: Endpoint) -> bool:
             await writer.wait_closed()
 
 
-class Peer(NamedTuple):
-    """Where a node is to be found, and which of its processes has registered last."""
+class PeerEndpoint(NamedTuple):
+    """The address of a node, and which of its processes has registered last."""
 
     endpoint: Endpoint
     start_id: bytes = b""
 
 
-class _Open(NamedTuple):
+class _CachedPeerChannel(NamedTuple):
     """A channel, and how it was made."""
 
-    peer: Peer
+    peer: PeerEndpoint
     credentials: grpc.ChannelCredentials | None
     channel: grpc.aio.Channel
     opened_s: float
 
-    def is_good_for(self, peer: Peer, credentials: grpc.ChannelCredentials | None) -> bool:
+    def is_good_for(self, peer: PeerEndpoint, credentials: grpc.ChannelCredentials | None) -> bool:
         """Return whether new calls to this peer may use it."""
         if peer != self.peer:
             return False
         state = self.channel.get_state()
         is_failing = (
             state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
-            or cast("AddressedChannel", self.channel).has_met_stranger
+            or cast("IdentityCheckedPeerChannel", self.channel).has_met_stranger
         )
         if is_failing and loop_s() - self.opened_s > FAILING_S:
             return False
         return state is grpc.ChannelConnectivity.READY or credentials is self.credentials
 
 
-class PeerChannels:
-    """Owns the channels. Each call on them names its addressee.
+class PeerChannelPool:
+    """The gRPC channels to other nodes. Each call on them names its addressee.
 
     A node that registers with a new address gets a new channel. So does one that has started again: its machine may
     have lost power, which closes no connection, and its name may have another address now.
@@ -159,8 +160,8 @@ class PeerChannels:
 
     def __init__(
         self,
-        find: Callable[[int], Peer | None],
-        addressee: Callable[[int], Addressee],
+        find: Callable[[int], PeerEndpoint | None],
+        addressee: Callable[[int], NodeAddressee],
         open_channel: OpenChannel = channel_to,
         credentials: Callable[[], grpc.ChannelCredentials | None] = lambda: None,
     ) -> None:
@@ -168,7 +169,7 @@ class PeerChannels:
         self._addressee = addressee
         self._open_channel = open_channel
         self._credentials = credentials
-        self._channels: dict[int, _Open] = {}
+        self._channels: dict[int, _CachedPeerChannel] = {}
         self._ending: set[asyncio.Task[None]] = set()
 
     async def to(self, node_id: int) -> grpc.aio.Channel | None:
@@ -186,7 +187,7 @@ class PeerChannels:
                 return known.channel
             self._end_later(known.channel, LAST_CALLS_S if known.peer.endpoint == peer.endpoint else None)
         channel = self._open(node_id, peer.endpoint, credentials)
-        self._channels[node_id] = _Open(peer, credentials, channel, loop_s())
+        self._channels[node_id] = _CachedPeerChannel(peer, credentials, channel, loop_s())
         return channel
 
     def dial(self, node_id: int) -> grpc.aio.Channel | None:

@@ -9,8 +9,8 @@ BLOCK = 1000
 DEFAULT_TIMEOUT_S = 30.0
 
 
-class ProducerIds:
-    """Returns ids that no node has returned before. The rest of a block is lost when the node restarts."""
+class ProducerIdManager:
+    """A source of ids that no node has returned before. The rest of a block is lost when the node restarts."""
 
     def __init__(self, allocate: Callable[[int, float], Awaitable[range]]) -> None:
         self._allocate = allocate

@@ -6,38 +6,36 @@ from typing import Any
 from google.protobuf.descriptor_pool import Default
 from google.protobuf.message_factory import GetMessageClass
 
-from penstock.node.listeners.console.connection import Shared
-from penstock.node.listeners.console.entrance import Entrance
-from penstock.node.listeners.console.files import static_files
-from penstock.node.listeners.console.gateway import Gateway, Method
-from penstock.node.listeners.console.listener import ConsoleListener
-from penstock.node.listeners.console.origins import Site
+from penstock.node.listeners.console.authentication import ConsoleAuthenticator
+from penstock.node.listeners.console.gateway import GatewayMethod, JsonGrpcGateway
+from penstock.node.listeners.console.listener import ConsoleListener, ConsoleListenerState, static_files
+from penstock.node.listeners.console.origins import OriginPolicy
 from penstock.node.listeners.console.rules import PUBLIC, RULES
 from penstock.node.listeners.console.service import ConsoleDependencies, ConsoleService
-from penstock.node.listeners.console.sessions import Sessions
+from penstock.node.listeners.console.sessions import LoginSessions
 from penstock.node.listeners.grpc_servers import GrpcServers
-from penstock.node.parts.node_parts import NodeParts
-from penstock.node.process.clock import wall_ms
-from penstock.node.services.producer_service import ProducerService
-from penstock.node.services.reader import MetadataReader
-from penstock.node.services.schema_service import SchemaService
-from penstock.node.services.topic_service import TopicService
+from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.process.clock import machine_ms
+from penstock.node.services.admin.schema_service import SchemaService
+from penstock.node.services.admin.topic_service import TopicService
+from penstock.node.services.records.producer_service import ProducerService
+from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.config import Endpoint
 
 OWN = "penstock.internal.v1.ConsoleService"
 
 
-def console_listener(parts: NodeParts, servers: GrpcServers, address: Endpoint) -> ConsoleListener:
+def console_listener(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> ConsoleListener:
     """Return the console's port, which is not open yet."""
     config, guard = parts.config, parts.access.guard
-    sessions = Sessions(parts.access.authorizer.is_revoked)
-    entrance = Entrance(guard, sessions, f"penstock-{config.node_id}-{address.port}", wall_ms)
-    gateway = Gateway(_methods(parts, servers), guard, lambda: parts.view.image, parts.quotas)
-    site = Site(frozenset({address.host, config.client_advertise.host}), config.console_advertise)
-    return ConsoleListener(Shared(static_files(), entrance, gateway, site), address, parts.tls)
+    sessions = LoginSessions(parts.access.authorizer.is_revoked)
+    authenticator = ConsoleAuthenticator(guard, sessions, f"penstock-{config.node_id}-{address.port}", machine_ms)
+    gateway = JsonGrpcGateway(_methods(parts, servers), guard, lambda: parts.view.image, parts.quotas)
+    site = OriginPolicy(frozenset({address.host, config.client_advertise.host}), config.console_advertise)
+    return ConsoleListener(ConsoleListenerState(static_files(), authenticator, gateway, site), address, parts.tls)
 
 
-def _methods(parts: NodeParts, servers: GrpcServers) -> Mapping[str, Method]:
+def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, GatewayMethod]:
     """Return the calls that handlers of gRPC answer."""
     reader = MetadataReader(parts.view, parts.has_served)
     own = ConsoleService(
@@ -58,6 +56,6 @@ def _methods(parts: NodeParts, servers: GrpcServers) -> Mapping[str, Method]:
     return methods
 
 
-def _method(service: str, name: str, handler: Any) -> Method:
+def _method(service: str, name: str, handler: Any) -> GatewayMethod:
     described = Default().FindServiceByName(service).methods_by_name[name]
-    return Method(GetMessageClass(described.input_type), handler, RULES[name])
+    return GatewayMethod(GetMessageClass(described.input_type), handler, RULES[name])

@@ -8,27 +8,29 @@ import contextlib
 import grpc
 
 from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_pb2_grpc, raft_pb2_grpc
-from penstock.node.cluster.applied import AppliedService
-from penstock.node.cluster.controller import ControllerService
-from penstock.node.cluster.restoring import MetadataRestorer
-from penstock.node.guard.quotas.calls import QuotaInterceptor
-from penstock.node.listeners.metrics.requests import RequestCounter
-from penstock.node.parts.node_parts import NodeParts
-from penstock.node.parts.store_compaction import StoreCompaction
-from penstock.node.schemas.registrar import Registrar
-from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
-from penstock.node.services.backup_service import BackupService
-from penstock.node.services.client_addressee_check import ClientAddresseeCheck
-from penstock.node.services.cluster_service import ClusterService
-from penstock.node.services.consumer_service import ConsumerService
-from penstock.node.services.peer_check import peer_checks
-from penstock.node.services.producer_service import ProducerService
-from penstock.node.services.publish import ForwardService
-from penstock.node.services.reader import MetadataReader
-from penstock.node.services.schema_service import SchemaService
+from penstock.node.cluster.controller import controller_service
+from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
+from penstock.node.cluster.metadata_restore import MetadataRestorer
+from penstock.node.guard.quotas.interceptor import QuotaInterceptor
+from penstock.node.listeners.metrics.requests import GrpcRequestCounter
+from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.parts.store_compaction import StoreCompactionHandler
+from penstock.node.schemas.registrar import SchemaRegistrar
+from penstock.node.services.admin.backup_service import BackupService
+from penstock.node.services.admin.cluster_service import ClusterService, UndrainBrokerHandler
+from penstock.node.services.admin.schema_service import SchemaService
+from penstock.node.services.admin.topic_service import TopicService
+from penstock.node.services.records.consumer_service import ConsumerService
+from penstock.node.services.records.producer_service import ProducerService
+from penstock.node.services.records.publish import LeaderForwardService
+from penstock.node.services.rpc.addressee_check import (
+    ClientAddresseeInterceptor,
+    PeerAddresseeInterceptor,
+    at_both_paths,
+)
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.node.services.rpc.peer_check import peer_checks
 from penstock.node.services.subscriptions.relayed import reading_of_metadata, relayed
-from penstock.node.services.topic_service import TopicService
-from penstock.node.services.undraining import Undraining
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keepalive import BETWEEN_NODES
 from penstock.protocol.reasons import Reason
@@ -36,18 +38,18 @@ from penstock.v1 import cluster_service_pb2_grpc, schema_service_pb2_grpc, topic
 
 
 class GrpcServers:
-    """The servers do not listen yet."""
+    """The node's gRPC servers for clients and for other nodes, with their services. They do not listen yet."""
 
-    def __init__(self, parts: NodeParts, stack: contextlib.AsyncExitStack) -> None:
+    def __init__(self, parts: BrokerComponents, stack: contextlib.AsyncExitStack) -> None:
         """Create the servers. The stack closes what they need."""
         self._parts = parts
         interceptors = (
-            RequestCounter(parts.replicas.counters),
-            ClientAddresseeCheck(lambda: parts.raft.addressee(parts.config.node_id)),
+            GrpcRequestCounter(parts.replicas.counters),
+            ClientAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id)),
             *parts.access.interceptors,
             QuotaInterceptor(parts.quotas),
         )
-        addressee = AddresseeCheck(lambda: parts.raft.addressee(parts.config.node_id))
+        addressee = PeerAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
         self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), BETWEEN_NODES)
         self._peer_services = at_both_paths(self.peer)
         self.client = parts.platform.server(interceptors)
@@ -65,15 +67,17 @@ class GrpcServers:
     def _add_peer_services(self, groups: grpc.GenericRpcHandler) -> None:
         parts, peer = self._parts, self._peer_services
         raft_pb2_grpc.add_RaftServiceServicer_to_server(parts.raft.servicer(), peer)
-        controller_pb2_grpc.add_ControllerServiceServicer_to_server(ControllerService(parts.controller), peer)
-        forward_pb2_grpc.add_ForwardServiceServicer_to_server(ForwardService(parts.publisher, parts.reads), peer)
+        controller_pb2_grpc.add_ControllerServiceServicer_to_server(controller_service(parts.controller), peer)
+        forward_pb2_grpc.add_ForwardServiceServicer_to_server(LeaderForwardService(parts.publisher, parts.reads), peer)
         parts.node_health.add_services(peer)
-        applied_pb2_grpc.add_AppliedServiceServicer_to_server(AppliedService(parts.view, parts.locator.leads), peer)
+        applied_pb2_grpc.add_AppliedServiceServicer_to_server(
+            AppliedMetadataVersionService(parts.view, parts.locator.leads), peer
+        )
         peer.add_generic_rpc_handlers((parts.replicas.handler(), parts.consumer.peer_handler(), groups))
 
     def _new_cluster_service(self, reader: MetadataReader) -> ClusterService:
         parts, node_id = self._parts, self._parts.config.node_id
-        compaction = StoreCompaction(
+        compaction = StoreCompactionHandler(
             node_id, parts.store, lambda: parts.view.image, self._check_not_stopping, parts.compact_store
         )
         service = ClusterService(
@@ -87,7 +91,7 @@ class GrpcServers:
             quotas=parts.quotas,
         )
         service.health = parts.node_health.cluster.report
-        service.undraining = Undraining(node_id, reader, self._check_not_stopping, parts.register_again)
+        service.undraining = UndrainBrokerHandler(node_id, reader, self._check_not_stopping, parts.register_again)
         return service
 
     def _check_not_stopping(self) -> None:
@@ -117,10 +121,10 @@ class GrpcServers:
         relays = relayed((metadata, unlimited.handler(), parts.subscriptions.peer_handler(), groups))
         self._peer_services.add_generic_rpc_handlers((relays,))
 
-    def _add_schemas(self, stack: contextlib.AsyncExitStack) -> Registrar:
+    def _add_schemas(self, stack: contextlib.AsyncExitStack) -> SchemaRegistrar:
         parts = self._parts
         checker = parts.platform.schema_checker()
         stack.push_async_callback(checker.close)
-        schemas = Registrar(parts.view, parts.has_served, parts.controller_client, checker, parts.raft.barrier)
+        schemas = SchemaRegistrar(parts.view, parts.has_served, parts.controller_client, checker, parts.raft.barrier)
         schema_service_pb2_grpc.add_SchemaServiceServicer_to_server(SchemaService(schemas), self.client)
         return schemas

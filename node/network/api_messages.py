@@ -42,6 +42,7 @@ def broker_message(node: NodeInfo) -> cluster.Broker:
         host=node.client_address.host,
         port=node.client_address.port,
         rack=node.rack,
+        machine=node.machine,
         node_epoch=node.node_epoch,
         fenced=node.fenced,
         durability=node.durability,  # type: ignore[arg-type]  # a plain int of the enum

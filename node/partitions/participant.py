@@ -9,12 +9,21 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Protocol
 
-from penstock.node.partitions.requests import PendingAppend
-from penstock.node.partitions.transaction_ports import Registrar, Standing, Transaction
-from penstock.node.partitions.transactions import BatchRefusal, EndAction, LocalTransaction, Transactions
-from penstock.node.partitions.visibility import RecentAborts
-from penstock.node.partitions.waiters import Waiters
+from penstock.node.partitions.requests import OffsetWaitQueue, PendingAppend
+from penstock.node.partitions.transaction_ports import (
+    TransactionKey,
+    TransactionRegistrar,
+    TransactionRegistrationStatus,
+)
+from penstock.node.partitions.transactions import (
+    AbortedTransactionCache,
+    EndTransactionAction,
+    PartitionTransaction,
+    PartitionTransactionTracker,
+    TransactionalAppendRefusal,
+)
 from penstock.protocol.batch import BatchHeader
+from penstock.protocol.count_limits import CountLimit
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import OpenTransaction, PartitionKey
@@ -27,14 +36,14 @@ OPEN_TRANSACTIONS = 10_000
 Ended = Callable[[PenstockError | None], None]
 
 _REASONS = {
-    BatchRefusal.NOT_TRANSACTIONAL: Reason.INVALID_ARGUMENT,
-    BatchRefusal.ENDING: Reason.TRANSACTION_ENDING,
-    BatchRefusal.OVER: Reason.TRANSACTION_OVER,
+    TransactionalAppendRefusal.NOT_TRANSACTIONAL: Reason.INVALID_ARGUMENT,
+    TransactionalAppendRefusal.ENDING: Reason.TRANSACTION_ENDING,
+    TransactionalAppendRefusal.OVER: Reason.TRANSACTION_OVER,
 }
 
 
-class Leader(Protocol):
-    """What is needed from the partition, which this node leads."""
+class LeaderPartition(Protocol):
+    """The part of a Partition, which this node leads, that its transactions need."""
 
     key: PartitionKey
 
@@ -61,7 +70,7 @@ class Leader(Protocol):
         """Return the epoch of a producer, as the log has it."""
         ...
 
-    def append_marker(self, transaction: Transaction, *, committed: bool) -> int:
+    def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
         """Append a marker and return its offset. Raises PenstockError if nothing can be appended now."""
         ...
 
@@ -70,26 +79,36 @@ class Leader(Protocol):
         ...
 
 
-class Participant:
-    """Created when a leadership begins, with the transactions that are open in the log; closed when it ends."""
+class PartitionTransactionManager:
+    """The partition's side of transactions: it registers them with their coordinators and has markers appended.
 
-    def __init__(self, leader: Leader, registrar: Registrar, found: Iterable[OpenTransaction] = ()) -> None:
+    Created when a leadership begins, with the transactions that are open in the log; closed when it ends.
+    """
+
+    def __init__(
+        self, leader: LeaderPartition, registrar: TransactionRegistrar, found: Iterable[OpenTransaction] = ()
+    ) -> None:
         self._leader = leader
         self._registrar = registrar
-        self._transactions = Transactions(found, leader.now_ms())
-        self._held: dict[LocalTransaction, Waiters[PendingAppend]] = {}
+        self._transactions = PartitionTransactionTracker(found, leader.now_ms())
+        self._held: dict[PartitionTransaction, OffsetWaitQueue[PendingAppend]] = {}
         """Results of committed batches whose transactions may not know of this partition yet (rule 33)."""
-        self._ends: Waiters[Ended] = Waiters()
+        self._ends: OffsetWaitQueue[Ended] = OffsetWaitQueue()
         self._is_closed = False
         self.held = 0
         """Number of results that are held back."""
-        self.aborts = RecentAborts(leader.log_end_offset)
+        self.aborts = AbortedTransactionCache(leader.log_end_offset)
         self._ask_due()
 
     @property
     def last_stable_offset(self) -> int:
-        """See `Transactions.last_stable_offset`."""
+        """See `PartitionTransactionTracker.last_stable_offset`."""
         return self._transactions.last_stable_offset(self._leader.high_watermark)
+
+    @property
+    def open_count(self) -> int:
+        """How many transactions are open."""
+        return len(self._transactions)
 
     # ---- batches
 
@@ -100,35 +119,35 @@ class Participant:
         if refusal is None:
             if header.transactional and len(transactions) >= OPEN_TRANSACTIONS and not self.find(header):
                 text = f"partition {self._leader.name}: {OPEN_TRANSACTIONS} transactions are already open in it"
-                raise PenstockError(Reason.OVERLOADED, text)
+                raise PenstockError(Reason.OVERLOADED, f"{text}: {CountLimit.OPEN_TRANSACTIONS.remedy}")
             return
         local = transactions.find(header.producer_id)
-        if local is not None and refusal is BatchRefusal.ENDING:
+        if local is not None and refusal is TransactionalAppendRefusal.ENDING:
             self._ask(local, is_urgent=True)
         stamp = f"producer {header.producer_id} epoch {header.producer_epoch}"
         raise PenstockError(_REASONS[refusal], f"partition {self._leader.name}: {stamp}: {refusal.value}")
 
-    def find(self, header: BatchHeader) -> LocalTransaction | None:
+    def find(self, header: BatchHeader) -> PartitionTransaction | None:
         """Return the open transaction of a batch that is in the log."""
         return self._transactions.find(header.producer_id)
 
-    def open_of(self, producer_id: int) -> LocalTransaction | None:
+    def open_of(self, producer_id: int) -> PartitionTransaction | None:
         """Return the producer's open transaction."""
         return self._transactions.find(producer_id)
 
-    def on_batch(self, header: BatchHeader, base_offset: int, *, is_named: bool) -> LocalTransaction:
+    def on_batch(self, header: BatchHeader, base_offset: int, *, is_named: bool) -> PartitionTransaction:
         """A transactional batch was appended. `is_named`: see AppendRequest."""
         local = self._transactions.on_batch(header, base_offset, self._leader.now_ms(), is_named=is_named)
-        if local.standing is Standing.UNKNOWN:
+        if local.standing is TransactionRegistrationStatus.UNKNOWN:
             self._ask(local)
         return local
 
-    def lets_pass(self, item: PendingAppend, local: LocalTransaction) -> bool:
+    def lets_pass(self, item: PendingAppend, local: PartitionTransaction) -> bool:
         """Decide about the result of a committed batch. False: it was answered, or is held back (rule 33)."""
-        if local.standing is Standing.UNKNOWN and not local.is_named:
-            self._held.setdefault(local, Waiters()).add_waiter(0, item.deadline_ms, item)
+        if local.standing is TransactionRegistrationStatus.UNKNOWN and not local.is_named:
+            self._held.setdefault(local, OffsetWaitQueue()).add_waiter(0, item.deadline_ms, item)
             self.held += 1
-        elif local.standing is Standing.ABORTED:
+        elif local.standing is TransactionRegistrationStatus.ABORTED:
             text = f"partition {self._leader.name}: the batch's transaction was aborted"
             item.done(PenstockError(Reason.TRANSACTION_OVER, text))
         else:
@@ -137,7 +156,7 @@ class Participant:
 
     # ---- questions
 
-    def _ask(self, local: LocalTransaction, *, is_urgent: bool = False) -> None:
+    def _ask(self, local: PartitionTransaction, *, is_urgent: bool = False) -> None:
         if self._transactions.must_ask(local, self._leader.now_ms(), is_urgent=is_urgent):
             self._send(local)
 
@@ -145,18 +164,18 @@ class Participant:
         for local in self._transactions.due(self._leader.now_ms()):
             self._send(local)
 
-    def _send(self, local: LocalTransaction) -> None:
+    def _send(self, local: PartitionTransaction) -> None:
         self._registrar.ask(local.transaction, self._leader.key, partial(self._answered, local))
 
-    def _answered(self, local: LocalTransaction, standing: Standing) -> None:
+    def _answered(self, local: PartitionTransaction, standing: TransactionRegistrationStatus) -> None:
         if self._is_closed:
             return
         self._transactions.on_answer(local, standing, self._leader.now_ms())
         self._release(local)
         self._write_markers()
 
-    def _release(self, local: LocalTransaction) -> None:
-        if local.standing is Standing.UNKNOWN:
+    def _release(self, local: PartitionTransaction) -> None:
+        if local.standing is TransactionRegistrationStatus.UNKNOWN:
             return
         waiting = self._held.pop(local, None)
         if waiting is not None:
@@ -165,7 +184,7 @@ class Participant:
 
     # ---- ends
 
-    def end(self, transaction: Transaction, done: Ended, *, committed: bool) -> None:
+    def end(self, transaction: TransactionKey, done: Ended, *, committed: bool) -> None:
         """End a transaction as its coordinator has decided. `done` is called once, when the committed log shows it."""
         leader, transactions = self._leader, self._transactions
         if len(self._ends) >= WAITING_ENDS:
@@ -174,12 +193,12 @@ class Participant:
             return
         local = transactions.find(transaction.producer_id)
         action = transactions.on_end(transaction, leader.producer_epoch(transaction.producer_id))
-        if action is EndAction.ASK and local is not None:
+        if action is EndTransactionAction.ASK and local is not None:
             self._ask(local, is_urgent=True)
             text = f"partition {leader.name}: a former transaction of producer {transaction.producer_id} is still open"
             done(PenstockError(Reason.TRANSACTION_ENDING, text))
             return
-        if action is EndAction.WRITE:
+        if action is EndTransactionAction.WRITE:
             try:
                 self._write(transaction, local, committed=committed)
             except PenstockError as error:
@@ -195,7 +214,7 @@ class Participant:
         else:
             self._ends.add_waiter(end, self._leader.now_ms() + END_TIMEOUT_MS, done)
 
-    def _write(self, transaction: Transaction, local: LocalTransaction | None, *, committed: bool) -> None:
+    def _write(self, transaction: TransactionKey, local: PartitionTransaction | None, *, committed: bool) -> None:
         if local is None:
             self._leader.append_marker(transaction, committed=committed)
             return
@@ -203,8 +222,8 @@ class Participant:
         self._release(local)
         self._write_marker(local)
 
-    def _write_marker(self, local: LocalTransaction) -> None:
-        committed = local.standing is Standing.COMMITTED
+    def _write_marker(self, local: PartitionTransaction) -> None:
+        committed = local.standing is TransactionRegistrationStatus.COMMITTED
         self._transactions.on_marker(local, self._leader.append_marker(local.transaction, committed=committed))
 
     def _write_markers(self) -> None:
@@ -220,7 +239,7 @@ class Participant:
     def advanced(self, mark: int) -> None:
         """The high watermark has moved."""
         for local in self._transactions.on_high_watermark(mark):
-            if local.standing is Standing.ABORTED and local.marker_offset is not None:
+            if local.standing is TransactionRegistrationStatus.ABORTED and local.marker_offset is not None:
                 self.aborts.add(local.transaction.producer_id, local.first_offset, local.marker_offset)
         if self._ends:
             for done in self._ends.reached(mark):

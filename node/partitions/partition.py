@@ -1,4 +1,4 @@
-"""One replica of one partition, as the API sees it: appends with their acknowledgements, and the ends of transactions.
+"""One replica of one partition, as the API sees it: reads, offset lookups, appends, and the ends of transactions.
 
 Owns the appends that wait for an acknowledgement. The replica core implements the protocol, and the replica shell
 performs its effects. Runs in the loop thread only, without an await between a check and the action that relies on it.
@@ -6,25 +6,42 @@ performs its effects. Runs in the loop thread only, without an await between a c
 
 import asyncio
 import contextlib
+from collections.abc import Callable
+from functools import partial
 
-from penstock.node.partitions.participant import Ended, Participant
-from penstock.node.partitions.producing import Producers
-from penstock.node.partitions.reading import ReadablePartition
-from penstock.node.partitions.replication.events import AppendRefusal
-from penstock.node.partitions.replication.ports import ReplicaDependencies
-from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.partitions.requests import AppendRequest, AppendResult, Done, PendingAppend
-from penstock.node.partitions.transaction_ports import Standing, Transaction
-from penstock.node.partitions.waiters import Waiters
+from penstock.node.partitions.participant import Ended, PartitionTransactionManager
+from penstock.node.partitions.producer_state import ProducerStateManager
+from penstock.node.partitions.replication.events import NO_EPOCH, NO_LEADER, AppendRefusal
+from penstock.node.partitions.replication.replica import ReplicaRole
+from penstock.node.partitions.replication.shell import ReplicaDependencies, ReplicaShell
+from penstock.node.partitions.requests import (
+    AppendRequest,
+    AppendResult,
+    Done,
+    OffsetWaitQueue,
+    PartitionReadRequest,
+    PendingAppend,
+    TimestampAndOffset,
+)
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
+from penstock.node.partitions.transactions import has_transactions, visible
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.node.process.counters import Counters, ReplicationWait
+from penstock.node.process.counters import NodeCounters, ReplicationWaitTimer, TopicTrafficCounters
 from penstock.protocol.batch import BatchHeader, header_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import marker
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
-from penstock.storage import LogBatch, PartitionKey, StorageError, StoreFullError, TransactionEnd
-from penstock.storage.producers import Duplicate, ProducerState, Refusal, Verdict
+from penstock.storage import (
+    LogBatch,
+    LogDroppedError,
+    OffsetBelowStartError,
+    PartitionKey,
+    StorageError,
+    StoreFullError,
+    TransactionEnd,
+)
+from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRefusal, Verdict
 from penstock.v1 import common_pb2
 
 WAITING_APPENDS = 100_000
@@ -37,35 +54,254 @@ _REFUSALS = {
     AppendRefusal.NOT_ENOUGH_REPLICAS: Reason.NOT_ENOUGH_REPLICAS,
 }
 _PRODUCER_REASONS = {
-    Refusal.OUT_OF_ORDER: Reason.OUT_OF_ORDER_SEQUENCE,
-    Refusal.UNKNOWN_PRODUCER: Reason.UNKNOWN_PRODUCER,
-    Refusal.FENCED: Reason.PRODUCER_FENCED,
+    SequenceRefusal.OUT_OF_ORDER: Reason.OUT_OF_ORDER_SEQUENCE,
+    SequenceRefusal.UNKNOWN_PRODUCER: Reason.UNKNOWN_PRODUCER,
+    SequenceRefusal.FENCED: Reason.PRODUCER_FENCED,
 }
 
 
-class Partition(ReadablePartition):
-    """Refuses a request with PenstockError before it has any effect. The API adds details to NOT_LEADER."""
+class Partition:
+    """This node's replica of one partition, to which the API appends and from which it reads.
+
+    Refuses a request with PenstockError before it has any effect. The API adds details to NOT_LEADER.
+    """
+
+    traffic: TopicTrafficCounters
+    """Counts what is written and read here, together with the topic's other partitions."""
 
     def __init__(self, key: PartitionKey, dependencies: ReplicaDependencies[ReplicaShell]) -> None:
-        super().__init__(key, dependencies)
+        self.key = key
+        self.topic_name = ""
+        """Taken from the metadata, for messages."""
+        self._dependencies = dependencies
+        self._watchers: dict[object, Callable[[], None]] = {}
         self.shell = ReplicaShell(key, dependencies, self)
-        self._producers = Producers(self._load_producer, self._load_end)
-        self._in_sync: Waiters[PendingAppend] = Waiters()
-        self._local: Waiters[PendingAppend] = Waiters()
-        self._participant = Participant(self, dependencies.registrar)
+        """The replica itself. Used by ReplicaManager and the streams, not by the API."""
+        self._producers = ProducerStateManager(self._load_producer, self._load_end)
+        self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
+        self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
+        self._participant = PartitionTransactionManager(self, dependencies.registrar)
+        """Of the present leadership. Without one it knows of no transactions."""
         self._own = frozenset({dependencies.node_id})
         self._trims = 0
         """Number of trims in progress."""
         self.is_waiting = False
         """Whether something waited for an answer when `expire` was called last."""
-        self.count_in(Counters())
+        self.count_in(NodeCounters())
 
-    def count_in(self, counters: Counters) -> None:
+    def count_in(self, counters: NodeCounters) -> None:
         """Count in the node's counters from now on, under the present name of the topic."""
         self._counters = counters
         self.traffic = counters.topic(self.topic_name)
         self._acknowledging = counters.acknowledging
-        self._replication_wait = ReplicationWait(counters.replicating)
+        self._replication_wait = ReplicationWaitTimer(counters.replicating)
+
+    # ---- state
+
+    @property
+    def name(self) -> str:
+        """How messages name the partition: its number and its topic's name."""
+        return f"{self.key.partition} of {self.topic_name!r}"
+
+    @property
+    def role(self) -> ReplicaRole:
+        """The current role of this replica."""
+        core = self.shell.core
+        return ReplicaRole.IDLE if core is None else core.role
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node leads the partition."""
+        core = self.shell.core
+        return core is not None and core.role is ReplicaRole.LEADING
+
+    @property
+    def leader(self) -> int:
+        """The leader according to the metadata that this replica acts on, or -1."""
+        view = None if self.shell.core is None else self.shell.core.view
+        return NO_LEADER if view is None else view.leader
+
+    @property
+    def leader_epoch(self) -> int:
+        """The leader epoch of that metadata, or -1."""
+        view = None if self.shell.core is None else self.shell.core.view
+        return NO_EPOCH if view is None else view.leader_epoch
+
+    @property
+    def high_watermark(self) -> int:
+        """Records below this offset are committed."""
+        return 0 if self.shell.core is None else self.shell.core.log.high_watermark
+
+    @property
+    def last_stable_offset(self) -> int:
+        """First offset of an undecided transaction, or else the high watermark (rule 38). Known to the leader only."""
+        return max(self._participant.last_stable_offset, self.log_start_offset)
+
+    @property
+    def log_start_offset(self) -> int:
+        """First offset that is kept."""
+        return 0 if self.shell.core is None else self.shell.core.log.log_start_offset
+
+    @property
+    def log_end_offset(self) -> int:
+        """Offset that the next record will get."""
+        return 0 if self.shell.core is None else self.shell.core.log.log_end_offset
+
+    @property
+    def passed_offset(self) -> int:
+        """Every replica, in sync or not, has the records below this offset, as far as this node knows (rule 19)."""
+        return 0 if self.shell.core is None else self.shell.core.passed_offset
+
+    def begin_removal(self, tombstones_below: int) -> bool:
+        """See ReplicaCore.begin_removal."""
+        return self.shell.core is not None and self.shell.core.begin_removal(tombstones_below)
+
+    def end_removal(self) -> None:
+        """See ReplicaCore.end_removal."""
+        if self.shell.core is not None:
+            self.shell.core.end_removal()
+
+    def on_progress(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Call `callback` on the loop whenever HW, log start or role changes. Returns a function that ends this."""
+        token = object()
+        self._watchers[token] = callback
+        return partial(self._forget_watcher, token)
+
+    def _forget_watcher(self, token: object) -> None:
+        self._watchers.pop(token, None)
+
+    def _notify_watchers(self) -> None:
+        for callback in list(self._watchers.values()):
+            callback()
+
+    # ---- reads
+
+    async def read(self, request: PartitionReadRequest) -> list[LogBatch]:
+        """Return committed batches, from the one that contains `offset` on. []: there are none yet.
+
+        Batches that the reader does not get are empty (see `transactions.visible`). Recent batches come from the tail
+        cache, older ones are read from the store in a thread. Raises OFFSET_BELOW_START, OFFSET_ABOVE_END, DIVERGED,
+        NOT_LEADER, STALE_LEADER_EPOCH.
+        """
+        end = self._readable_end(request)
+        if end is None:
+            return []
+        hot = self.shell.tail.read(request.offset, end, request.max_bytes)
+        if hot is not None:
+            if not has_transactions(hot):
+                return list(hot)
+            recent = self._participant.aborts.among(hot) if is_committed(request.isolation) else frozenset()
+            if recent is not None:
+                return visible(hot, recent)
+        try:
+            found, aborted = await self.shell.read_decided(request.offset, end, request.max_bytes)
+            if not has_transactions(found):
+                return found
+            return visible(found, aborted if is_committed(request.isolation) else frozenset())
+        except OffsetBelowStartError:  # the records were removed during the read
+            raise self._below_start(request.offset) from None
+        except LogDroppedError:
+            raise PenstockError(Reason.NOT_LEADER, f"partition {self.name} was removed from this node") from None
+
+    def _readable_end(self, request: PartitionReadRequest) -> int | None:
+        """Return the offset at which this read must end. None: there is nothing to read yet."""
+        if request.leader_epoch is not None and self.is_leader and request.leader_epoch > self.leader_epoch:
+            return None  # rule 3: an unknown newer epoch waits until the metadata arrives
+        self._check_leading(request.leader_epoch)
+        log = self.shell.leading().log
+        if request.last_fetched_epoch is not None:
+            self._check_divergence(request.offset, request.last_fetched_epoch)
+        if request.offset < log.log_start_offset:  # rule 23: below and above are different errors
+            raise self._below_start(request.offset)
+        if request.offset > log.log_end_offset:
+            text = f"partition {self.name}: offset {request.offset} is above the log end {log.log_end_offset}"
+            raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"log_end_offset": str(log.log_end_offset)})
+        end = log.high_watermark
+        if is_committed(request.isolation):
+            end = self.last_stable_offset if self._knows_end() else log.log_start_offset
+        return end if request.offset < end else None  # rule 12: reads between this and the log end wait
+
+    def _below_start(self, offset: int) -> PenstockError:
+        text = f"partition {self.name}: offset {offset} is below the log start {self.log_start_offset}"
+        return PenstockError(Reason.OFFSET_BELOW_START, text, {"log_start_offset": str(self.log_start_offset)})
+
+    def _check_divergence(self, offset: int, last_epoch: int) -> None:
+        """Check that the record which the consumer read last is in this log (rule 3, KIP-320)."""
+        found = self.shell.leading().log.epochs.end_of(last_epoch)
+        if found is None or (found.leader_epoch == last_epoch and offset <= found.end_offset):
+            return
+        end = min(offset, found.end_offset)
+        text = (
+            f"partition {self.name}: the log diverges at offset {end} from what was read in leader epoch {last_epoch}"
+        )
+        metadata = {"end_offset": str(end), "leader_epoch": str(found.leader_epoch)}
+        raise PenstockError(Reason.DIVERGED, text, metadata)
+
+    def earliest(self, leader_epoch: int | None) -> TimestampAndOffset:
+        """Return the log start."""
+        self._check_leading(leader_epoch)
+        return TimestampAndOffset(self.log_start_offset, None, self.leader_epoch)
+
+    def latest(self, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
+        """Return the log end for consumers.
+
+        Raises LEADER_NOT_AVAILABLE while it is not known. Wait for `on_progress` and ask again.
+        """
+        self._check_leading(leader_epoch)
+        if not self._knows_end():
+            text = f"partition {self.name}: its new leader does not know yet how much is committed"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+        end = self.last_stable_offset if is_committed(isolation) else self.high_watermark
+        return TimestampAndOffset(end, None, self.leader_epoch)
+
+    def _knows_end(self) -> bool:
+        """Rule 12. Before that the last stable offset is not known either."""
+        leader = self.shell.leading().leader
+        return leader is not None and leader.end_is_known
+
+    async def find_timestamp(self, timestamp_ms: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
+        """Return the first record at or after a time. If there is none, return the same as `latest`."""
+        latest = self.latest(leader_epoch, isolation)
+        log = self.shell.log
+        if log is None:
+            return latest
+        search = partial(log.find_timestamp, timestamp_ms, latest.offset, committed=is_committed(isolation))
+        found = await asyncio.to_thread(search)
+        return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
+
+    async def find_offset(self, offset: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
+        """Return the first record at or after an offset, with its time. If there is none, return the same as `latest`.
+
+        Raises OFFSET_ABOVE_END.
+        """
+        latest = self.latest(leader_epoch, isolation)
+        if offset < 0:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"partition {self.name}: offset {offset} is negative")
+        mark = self.high_watermark
+        if offset > mark:
+            text = f"partition {self.name}: offset {offset} is above the end {mark}"
+            raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"high_watermark": str(mark)})
+        log = self.shell.log
+        if log is None or offset >= latest.offset:  # above it: what stands there is not decided yet
+            return latest._replace(offset=max(offset, latest.offset))
+        search = partial(log.find_offset, offset, latest.offset, committed=is_committed(isolation))
+        found = await asyncio.to_thread(search)
+        return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
+
+    # ---- checks
+
+    def _check_leading(self, leader_epoch: int | None) -> None:
+        core = self.shell.core
+        if core is None or core.role is not ReplicaRole.LEADING or core.view is None:
+            raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {self.name}")
+        known = core.view.leader_epoch
+        if leader_epoch is None or leader_epoch == known:
+            return
+        if leader_epoch < known:  # rule 3: stale is fenced
+            text = f"partition {self.name} is in leader epoch {known}, but the request names epoch {leader_epoch}"
+            raise PenstockError(Reason.STALE_LEADER_EPOCH, text, {"leader_epoch": str(known)})
+        text = f"this node does not know leader epoch {leader_epoch} of partition {self.name} yet"
+        raise PenstockError(Reason.NOT_LEADER, text)
 
     # ---- append
 
@@ -88,7 +324,7 @@ class Partition(ReadablePartition):
             text = f"partition {self.name}: transactional batches need acks ALL"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         verdict = self._producers.check(header, continues=request.continues_sequence)
-        if isinstance(verdict, Duplicate):  # rule 14: before expected_offset
+        if isinstance(verdict, DuplicateBatch):  # rule 14: before expected_offset
             self._answer_duplicate(request, verdict, done)
             return
         self._check_append(request, verdict)
@@ -143,13 +379,13 @@ class Partition(ReadablePartition):
         self._check_open()
         header = request.header
         self._participant.check(header)
-        if isinstance(verdict, Refusal):
+        if isinstance(verdict, SequenceRefusal):
             reason = _PRODUCER_REASONS[verdict]
-            if verdict is Refusal.FENCED and header.transactional:
+            if verdict is SequenceRefusal.FENCED and header.transactional:
                 reason = Reason.TRANSACTION_OVER
             stamp = f"producer {header.producer_id} epoch {header.producer_epoch} sequence {header.base_sequence}"
             known = {}
-            if verdict is Refusal.OUT_OF_ORDER:
+            if verdict is SequenceRefusal.OUT_OF_ORDER:
                 known["next_sequence"] = str(self._producers.next_sequence(header))
             raise PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", known)
         self._check_place(request.expected_offset)
@@ -163,7 +399,7 @@ class Partition(ReadablePartition):
             text = f"partition {self.name}: {WAITING_APPENDS} appends are already waiting for acknowledgement"
             raise PenstockError(Reason.OVERLOADED, text)
 
-    def _answer_duplicate(self, request: AppendRequest, original: Duplicate, done: Done) -> None:
+    def _answer_duplicate(self, request: AppendRequest, original: DuplicateBatch, done: Done) -> None:
         """Acknowledge a duplicate once the original is below the high watermark, whatever its acks (rule 14)."""
         core = self.shell.leading()
         item = PendingAppend(
@@ -205,7 +441,7 @@ class Partition(ReadablePartition):
 
     # ---- transactions
 
-    def end_transaction(self, transaction: Transaction, committed: bool, done: Ended) -> None:
+    def end_transaction(self, transaction: TransactionKey, committed: bool, done: Ended) -> None:
         """End a transaction as its coordinator has decided. May be repeated.
 
         `done` is called once, possibly before this returns: with None when the committed log shows the end (rule 36),
@@ -218,22 +454,31 @@ class Partition(ReadablePartition):
             return
         self._participant.end(transaction, done, committed=committed)
 
-    def open_transaction(self, producer_id: int) -> Transaction | None:
+    @property
+    def open_transaction_count(self) -> int:
+        """How many transactions are open here. 0 on a follower."""
+        return self._participant.open_count
+
+    def open_transaction(self, producer_id: int) -> TransactionKey | None:
         """Return the producer's transaction that is open here."""
         local = self._participant.open_of(producer_id)
         return None if local is None else local.transaction
 
-    def registered_transaction(self, producer_id: int) -> Transaction | None:
+    def registered_transaction(self, producer_id: int) -> TransactionKey | None:
         """Do the same, if its coordinator knows of this partition. Then the next one begins when it has ended here."""
         local = self._participant.open_of(producer_id)
-        return None if local is None or local.standing is not Standing.REGISTERED else local.transaction
+        return (
+            None
+            if local is None or local.standing is not TransactionRegistrationStatus.REGISTERED
+            else local.transaction
+        )
 
     def last_end(self, producer_id: int) -> TransactionEnd | None:
         """Return how the producer's last transaction has ended here. None: that is not known."""
         return self._producers.last_end(producer_id)
 
-    def append_marker(self, transaction: Transaction, *, committed: bool) -> int:
-        """See participant.Leader."""
+    def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
+        """See LeaderPartition."""
         self._check_open()
         now_ms = wall_ms()
         batch = marker(*transaction, committed=committed, now_ms=now_ms)
@@ -241,7 +486,7 @@ class Partition(ReadablePartition):
         return self._append(header_of(batch), batch.SerializeToString(), now_ms, created).base_offset
 
     def producer_epoch(self, producer_id: int) -> int | None:
-        """See participant.Leader."""
+        """See LeaderPartition."""
         return self._producers.epoch_of(producer_id)
 
     def now_ms(self) -> int:
@@ -249,7 +494,7 @@ class Partition(ReadablePartition):
         return self._dependencies.now_ms()
 
     def answer(self, items: list[PendingAppend]) -> None:
-        """See participant.Leader."""
+        """See LeaderPartition."""
         self._succeed(items)
 
     # ---- deadlines
@@ -264,7 +509,7 @@ class Partition(ReadablePartition):
             self._fail(late, Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the batch in time")
         self._participant.tick(now_ms)
         if self._trims:
-            self._tell()
+            self._notify_watchers()
         self.is_waiting = bool(self._in_sync or self._local or self._trims) or self._participant.is_waiting
 
     # ---- removal of old records
@@ -342,7 +587,7 @@ class Partition(ReadablePartition):
                 self._succeed(reached)
             self._participant.advanced(mark)
         if self._watchers:
-            self._tell()
+            self._notify_watchers()
 
     def role_ended(self) -> None:
         """The role has ended. Appends that are not below the high watermark have an unknown outcome."""
@@ -351,15 +596,15 @@ class Partition(ReadablePartition):
         self._finish_all(Reason.OUTCOME_UNKNOWN, text)
         self._participant.close(PenstockError(Reason.OUTCOME_UNKNOWN, f"partition {self.name}: {text}"))
         self._producers.clear()
-        self._tell()
+        self._notify_watchers()
 
     def role_began(self) -> None:
         """A role has begun, on a log whose state is known."""
         self._producers.clear()
         log = self.shell.log
         found = log.open_transactions() if log is not None and self.is_leader else []
-        self._participant = Participant(self, self._dependencies.registrar, found)
-        self._tell()
+        self._participant = PartitionTransactionManager(self, self._dependencies.registrar, found)
+        self._notify_watchers()
 
     def append_failed(self, error: StorageError, *, pushed: bool) -> None:
         """A local write failed, and the log was cut to what is durable.
@@ -391,3 +636,8 @@ class Partition(ReadablePartition):
 
     def _load_end(self, producer_id: int) -> TransactionEnd | None:
         return None if self.shell.log is None else self.shell.log.transaction_end(producer_id)
+
+
+def is_committed(isolation: int) -> bool:
+    """Whether a reader gets only records of committed transactions."""
+    return isolation == common_pb2.ISOLATION_READ_COMMITTED

@@ -19,15 +19,14 @@ from typing import Protocol, TypeVar
 import grpc
 
 from penstock.node.partitions import Partition
-from penstock.node.partitions.replication.copy_pace import CopyPace
-from penstock.node.partitions.replication.events import IsrProposal, PartitionView, SessionKey
-from penstock.node.partitions.replication.fetcher import Fetcher
-from penstock.node.partitions.replication.proposals import Alter, Proposals
+from penstock.node.partitions.replication.events import IsrProposal, LeaderAndIsr, ReplicaSessionKey
+from penstock.node.partitions.replication.fetcher import ReplicaFetcherManager
+from penstock.node.partitions.replication.proposals import Alter, AlterPartitionManager
 from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.partitions.replication.source import Source
-from penstock.node.partitions.replication.tail import TailBudget
-from penstock.node.partitions.transaction_ports import Registrar, Unreachable
-from penstock.node.process.counters import Counters
+from penstock.node.partitions.replication.source import ReassignmentThrottle, ReplicationServer
+from penstock.node.partitions.replication.tail import TailCacheBudget
+from penstock.node.partitions.transaction_ports import NoOpTransactionRegistrar, TransactionRegistrar
+from penstock.node.process.counters import NodeCounters
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 from penstock.storage import (
     ActIn,
@@ -47,8 +46,9 @@ from penstock.storage import (
 )
 from penstock.v1 import common_pb2
 
+LOG = logging.getLogger("penstock.node.partitions.replicas")
+
 Found = TypeVar("Found")
-LOG = logging.getLogger(__name__)
 COLD_READS = 4
 """Number of simultaneous reads from the store for followers and consumers that are behind."""
 TICK_MS = 200
@@ -65,10 +65,13 @@ TOLD_AT_ONCE = 500
 """So many partitions learn at once that a follower is gone."""
 PROBES = 3
 PROBE_PAUSE_MS = 100
+BEGUN_AT_ONCE = 50
+"""So many outcomes that make a replica read its log are in a portion. Others cost much less, and are not counted."""
+_COSTLY = (ActIn, CreateLog)
 
 
-class Store(Protocol):
-    """What is needed from penstock.storage.Store."""
+class ReplicaLogStore(Protocol):
+    """The part of the store in which replicas find their logs."""
 
     def log(self, key: PartitionKey) -> Log | None:
         """Return an existing log."""
@@ -81,7 +84,7 @@ class Store(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ReplicationOptions:
-    """Named limits."""
+    """The limits of replication: lag, credit, cache size and throttle."""
 
     replica_lag_max_ms: int = 3_000
     replication_credit_bytes: int = 8 * 1024 * 1024
@@ -91,8 +94,8 @@ class ReplicationOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicationDependencies:
-    """What the replicas need from the rest of the node."""
+class ReplicaManagerDependencies:
+    """The functions that the replicas need from the rest of the node."""
 
     now_ms: Callable[[], int]
     """Monotonic."""
@@ -110,34 +113,37 @@ class ReplicationDependencies:
     """Whether the store refuses appends because it is full."""
 
 
-class Replicas:
-    """The broker connects it with store, writer, metadata and session. The API looks up partitions here."""
+class ReplicaManager:
+    """All replicas on this node, where the API looks up partitions.
+
+    The broker connects it with store, writer, metadata and session.
+    """
 
     def __init__(
         self,
         identity: tuple[str, int],
-        store: Store,
+        store: ReplicaLogStore,
         submit: Callable[[Write], None],
         options: ReplicationOptions,
-        dependencies: ReplicationDependencies,
+        dependencies: ReplicaManagerDependencies,
     ) -> None:
         self.cluster_id, self.node_id = identity
         self.node_epoch: int | None = None
         """The registration under which the replicas act."""
         self.lag_max_ms = options.replica_lag_max_ms
         self.credit_bytes = options.replication_credit_bytes
-        self.tail_budget = TailBudget(options.tail_cache_bytes)
-        self._copy_pace = CopyPace(options.copy_bytes_per_second)
+        self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
+        self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
         self.submit = submit
         self.store_is_full = dependencies.store_is_full
-        self.registrar: Registrar = Unreachable()
+        self.registrar: TransactionRegistrar = NoOpTransactionRegistrar()
         """How leaders reach the coordinators of transactions. The broker sets it when it has them."""
-        self.counters = Counters()
-        self.source = Source(self)
+        self.counters = NodeCounters()
+        self.source = ReplicationServer(self)
         self._store = store
         self._dependencies = dependencies
-        self._fetcher = Fetcher(self, dependencies.rng)
-        self._proposals = Proposals(dependencies.alter, dependencies.fatal)
+        self._fetcher = ReplicaFetcherManager(self, dependencies.rng)
+        self._proposals = AlterPartitionManager(dependencies.alter, dependencies.fatal)
         self._ticks = 0
         self._partitions: dict[PartitionKey, Partition] = {}
         self._coming: dict[PartitionKey, None] = {}
@@ -147,7 +153,7 @@ class Replicas:
         self._going: set[PartitionKey] = set()
         """Logs that are being deleted. The store has them until that is durable."""
         self._busy: dict[Partition, None] = {}
-        """Those at which ticks look in turn. The others are calm, and nothing waits in them."""
+        """Those at which ticks look in turn. The others are quiescent, and nothing waits in them."""
         self._image: MetadataImage | None = None
         self._durabilities: dict[frozenset[int], int] = {}
         """Answers of `durability_of`, which hold for this image."""
@@ -267,7 +273,7 @@ class Replicas:
     def _create(self, key: PartitionKey) -> Partition:
         partition = self._partitions[key] = Partition(key, self)
         self._busy[partition] = None
-        partition.shell.on_stir = partial(self._busy.__setitem__, partition, None)
+        partition.shell.on_wake = partial(self._busy.__setitem__, partition, None)
         log = None if key in self._going else self._store.log(key)
         if log is None:
             self.submit(CreateLog(key))
@@ -384,7 +390,7 @@ class Replicas:
                 self.submit(CreateLog(partition.key))
             partition.shell.tick(now_ms, checkpoint=partition in turn)
             partition.expire(now_ms)
-            if partition.is_waiting or not partition.shell.is_calm:
+            if partition.is_waiting or not partition.shell.is_quiescent:
                 self._busy[partition] = None  # behind the others
 
     # ---- for replicas and streams
@@ -419,7 +425,7 @@ class Replicas:
         """Open a session for the replica in the stream to `leader`."""
         self._fetcher.follow(replica, leader)
 
-    def leave(self, replica: ReplicaShell, session: SessionKey, *, retry: bool, at_once: bool = False) -> None:
+    def leave(self, replica: ReplicaShell, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False) -> None:
         """A session has ended. With `retry`, open a new one, after a pause unless `at_once`."""
         self._fetcher.leave(replica, session, retry=retry, at_once=at_once)
 
@@ -503,15 +509,15 @@ def _started_again(former: MetadataImage, image: MetadataImage) -> set[int]:
     return {node_id for node_id in both if former.nodes[node_id].start_id != image.nodes[node_id].start_id}
 
 
-def _view_of(topic: TopicInfo, info: PartitionInfo) -> PartitionView:
-    return PartitionView(
+def _view_of(topic: TopicInfo, info: PartitionInfo) -> LeaderAndIsr:
+    return LeaderAndIsr(
         info.leader,
         info.leader_epoch,
         info.partition_epoch,
         info.replicas,
         frozenset(info.isr),
         info.leader_node_epoch,
-        topic.config.min_insync_replicas,
+        topic.config.min_insync_replicas + len(info.isr) - info.copies(info.isr),
         frozenset(info.elr),
     )
 
@@ -520,3 +526,36 @@ def _key_of(write: Write) -> PartitionKey | None:
     if isinstance(write, RecordStart | ForgetStarts | ExpireProducers):
         return None
     return write.key if isinstance(write, CreateLog | DropLog) else write.log.key
+
+
+class WriteOutcomeDispatcher:
+    """A queue that passes on the outcomes of commits in order, in portions where many replicas get a log or a role.
+
+    `receive` gets at most one portion in a turn of the loop while others wait. To it, a portion is like a smaller
+    commit, and an outcome that waits is like a slower disk. Roles do not end by outcomes, so none lasts longer because
+    of this.
+    """
+
+    def __init__(self, receive: Callable[[Sequence[Outcome]], None]) -> None:
+        self._receive = receive
+        self._waiting: list[Outcome] = []
+        """Unless it is empty, a call of `_pass_on` is scheduled."""
+
+    def on_commit(self, outcomes: Sequence[Outcome]) -> None:
+        """Take the outcomes of one commit."""
+        if self._waiting:
+            self._waiting += outcomes
+        elif len(outcomes) <= BEGUN_AT_ONCE:  # nearly always
+            self._receive(outcomes)
+        else:
+            self._waiting += outcomes
+            self._pass_on()
+
+    def _pass_on(self) -> None:
+        outcomes = self._waiting
+        costly = (at for at, outcome in enumerate(outcomes) if type(outcome.write) in _COSTLY)
+        end = next(islice(costly, BEGUN_AT_ONCE, None), len(outcomes))
+        self._waiting = outcomes[end:]
+        if self._waiting:
+            asyncio.get_running_loop().call_soon(self._pass_on)
+        self._receive(outcomes[:end])

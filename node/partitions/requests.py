@@ -1,12 +1,17 @@
-"""Requests of the API to a partition, and their results."""
+"""Requests of the API to a partition, the queue in which they wait for an acknowledgement, and their results."""
 
+from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
-from penstock.node.partitions.transactions import LocalTransaction
+from penstock.node.partitions.transactions import PartitionTransaction
 from penstock.protocol.batch import BatchHeader
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2
+
+T = TypeVar("T")
+NEVER_MS = 1 << 62
+_THRESHOLD: Final = 0
 
 
 class AppendRequest(NamedTuple):
@@ -26,7 +31,7 @@ class AppendRequest(NamedTuple):
     is_named: bool = False
     """The producer names this partition when it ends the transaction of the batch (rule 33)."""
     continues_sequence: bool = False
-    """In a new epoch the producer does not begin its sequence again (node/listeners/kafka/kept_epochs.py)."""
+    """In a new epoch the producer does not begin its sequence again (node/listeners/kafka/records/sequences.py)."""
 
 
 class AppendResult(NamedTuple):
@@ -52,13 +57,13 @@ class PendingAppend(NamedTuple):
     acks: int
     duplicate: bool
     done: Done
-    transaction: LocalTransaction | None = None
+    transaction: PartitionTransaction | None = None
     deadline_ms: int = 0
     """Given with a transaction only."""
 
 
-class ReadRequest(NamedTuple):
-    """Where a consumer reads. The epochs are those of v1.ConsumePosition."""
+class PartitionReadRequest(NamedTuple):
+    """A consumer's position and limits for one read. The epochs are those of v1.ConsumePosition."""
 
     offset: int
     max_bytes: int
@@ -67,9 +72,73 @@ class ReadRequest(NamedTuple):
     last_fetched_epoch: int | None = None
 
 
-class FoundOffset(NamedTuple):
+class TimestampAndOffset(NamedTuple):
     """An answer to ListOffsets."""
 
     offset: int
     timestamp_ms: int | None
     leader_epoch: int
+
+
+class OffsetWaitQueue(deque[tuple[int, int, int, T]]):
+    """A queue of items that wait for an offset to pass, such as appends. Returns them; the caller answers them.
+
+    They are kept in a deque instead of one future each, and are taken from the left as the watched offset passes them.
+    Invariant: thresholds never fall from left to right, so appends are answered in the order in which they arrived.
+
+    It is the deque itself, so that asking whether anything waits costs no call. Change it only by the methods below. An
+    entry has the offset at which it is answered, in order, the one that it needs itself, its deadline, and the item.
+    """
+
+    _earliest_ms = NEVER_MS
+
+    def add_waiter(self, end_offset: int, deadline_ms: int, item: T) -> None:
+        """Wait until the offset reaches `end_offset`, behind the items that are already waiting."""
+        threshold = max(end_offset, self[-1][_THRESHOLD]) if self else end_offset
+        self.append((threshold, end_offset, deadline_ms, item))
+        self._earliest_ms = min(self._earliest_ms, deadline_ms)
+
+    def reached(self, offset: int) -> list[T]:
+        """Remove and return all items whose threshold has been reached."""
+        items = []
+        while self and self[0][_THRESHOLD] <= offset:
+            items.append(self.popleft()[-1])
+        return items
+
+    def expired(self, now_ms: int) -> list[T]:
+        """Remove and return the items whose deadline has passed."""
+        if now_ms < self._earliest_ms:
+            return []
+        late = []
+        for threshold, end_offset, deadline_ms, item in self._take_all():
+            if deadline_ms <= now_ms:
+                late.append(item)
+            else:
+                self.append((threshold, end_offset, deadline_ms, item))
+                self._earliest_ms = min(self._earliest_ms, deadline_ms)
+        return late
+
+    def above(self, offset: int) -> list[T]:
+        """Remove and return the items that need more than `offset`, because it will not be reached.
+
+        The others keep waiting.
+        """
+        taken = []
+        for _, end_offset, deadline_ms, item in self._take_all():
+            if end_offset > offset:
+                taken.append(item)
+            else:
+                self.add_waiter(end_offset, deadline_ms, item)
+        return taken
+
+    def drain(self, offset: int) -> tuple[list[T], list[T]]:
+        """Remove all items. Return those that `offset` satisfies, and those that it does not."""
+        entries = self._take_all()
+        reached = [item for _, end_offset, _, item in entries if end_offset <= offset]
+        return reached, [item for _, end_offset, _, item in entries if end_offset > offset]
+
+    def _take_all(self) -> list[tuple[int, int, int, T]]:
+        entries = list(self)
+        self.clear()
+        self._earliest_ms = NEVER_MS
+        return entries

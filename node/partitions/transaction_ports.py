@@ -10,32 +10,32 @@ from typing import NamedTuple, Protocol
 from penstock.storage.types import PartitionKey
 
 
-class Transaction(NamedTuple):
-    """Identifies a transaction. Each end raises the epoch, so it never means another one (rule 32)."""
+class TransactionKey(NamedTuple):
+    """The identity of a transaction. Each end raises the epoch, so it never means another one (rule 32)."""
 
     producer_id: int
     producer_epoch: int
 
 
-class Present(NamedTuple):
+class CurrentTransaction(NamedTuple):
     """The present transaction of a producer, as its coordinator knows it."""
 
-    transaction: Transaction
+    transaction: TransactionKey
     committed_since: int = 0
     """The transactions of this producer id from this epoch on were committed."""
 
 
-class GroupParticipant(NamedTuple):
+class TransactionGroupParticipant(NamedTuple):
     """A consumer group whose offsets are part of a transaction."""
 
     group_id: str
 
 
-Participant = PartitionKey | GroupParticipant
+Participant = PartitionKey | TransactionGroupParticipant
 
 
-class Standing(Enum):
-    """What a coordinator answers to a participant in which a transaction is open (rule 34)."""
+class TransactionRegistrationStatus(Enum):
+    """A coordinator's answer to a participant in which a transaction is open (rule 34)."""
 
     UNKNOWN = "unknown"  # ask again
     REGISTERED = "registered"
@@ -43,32 +43,42 @@ class Standing(Enum):
     ABORTED = "aborted"
 
 
-class Registrar(Protocol):
-    """Asks the coordinators of transactions, on whatever node they are."""
+class TransactionRegistrar(Protocol):
+    """The interface by which participants ask the coordinators of transactions, on whatever node they are."""
 
-    def ask(self, transaction: Transaction, participant: Participant, answered: Callable[[Standing], None]) -> None:
+    def ask(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        answered: Callable[[TransactionRegistrationStatus], None],
+    ) -> None:
         """Register the participant, or find out how the transaction ended.
 
         `answered` is called once, later, on the event loop. After UNKNOWN the participant must ask again.
         """
         ...
 
-    def abort(self, transaction: Transaction, participant: Participant, cause: str) -> None:
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
         """Ask for the abort of a transaction that is not decided (rule 42). Repeated until a coordinator has it."""
         ...
 
 
-class Unreachable(Registrar):
-    """Reaches no coordinator and never answers. Whoever asks goes on asking from time to time."""
+class NoOpTransactionRegistrar(TransactionRegistrar):
+    """A registrar that reaches no coordinator and never answers. Whoever asks goes on asking from time to time."""
 
-    def ask(self, transaction: Transaction, participant: Participant, answered: Callable[[Standing], None]) -> None:
-        """See Registrar."""
+    def ask(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        answered: Callable[[TransactionRegistrationStatus], None],
+    ) -> None:
+        """See TransactionRegistrar."""
 
-    def abort(self, transaction: Transaction, participant: Participant, cause: str) -> None:
-        """See Registrar."""
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
+        """See TransactionRegistrar."""
 
 
-EndParticipant = Callable[[Transaction, Participant, bool], Awaitable[None]]
+EndParticipant = Callable[[TransactionKey, Participant, bool], Awaitable[None]]
 """Ends a transaction in a participant on this node; True: committed.
 
 Returns when the participant's committed log shows the end, or shows nothing to end (rule 36). Raises PenstockError, for

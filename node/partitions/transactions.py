@@ -12,13 +12,17 @@ What the log held when the leadership began is committed once the leader knows i
 rely on the last stable offset: markers from before the leadership may still be above the high watermark.
 """
 
+from bisect import bisect_right
 from collections import OrderedDict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import Enum
+from operator import attrgetter
 
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.batch import BatchHeader
-from penstock.storage.types import OpenTransaction
+from penstock.protocol.empty_batch import EMPTY_HEADER, EMPTY_PAYLOAD
+from penstock.storage.types import LogBatch, OpenTransaction
+from penstock.v1 import common_pb2
 
 ASK_AGAIN_MS = 60_000
 """How often a leader asks about a transaction that stays open. An answer may have been lost, or the decision missed."""
@@ -28,34 +32,34 @@ by then."""
 ASK_RETRY_MS = 100
 """Pause after an answer that did not help."""
 NEVER_MS = 1 << 62
-_DECIDED = frozenset({Standing.COMMITTED, Standing.ABORTED})
+_DECIDED = frozenset({TransactionRegistrationStatus.COMMITTED, TransactionRegistrationStatus.ABORTED})
 
 
-class BatchRefusal(Enum):
-    """Why a batch may not be appended now."""
+class TransactionalAppendRefusal(Enum):
+    """The reason why a batch may not be appended now."""
 
     NOT_TRANSACTIONAL = "its producer has an open transaction here, and the batch is not part of it"
     ENDING = "the producer's former transaction has not ended here yet"
     OVER = "its transaction has ended"
 
 
-class EndAction(Enum):
-    """What a coordinator's request to end a transaction needs (rule 36)."""
+class EndTransactionAction(Enum):
+    """The action that a coordinator's request to end a transaction needs (rule 36)."""
 
     WRITE = "write the marker"
     WAIT = "the log shows that the transaction is over; wait until that is committed"
     ASK = "a former transaction of the producer must end first; ask about it"
 
 
-class LocalTransaction:
+class PartitionTransaction:
     """One transaction in this log. Keep it to learn later how it stands."""
 
     __slots__ = ("ask_ms", "first_offset", "is_asked", "is_named", "marker_offset", "standing", "transaction")
 
-    def __init__(self, transaction: Transaction, first_offset: int, ask_ms: int) -> None:
+    def __init__(self, transaction: TransactionKey, first_offset: int, ask_ms: int) -> None:
         self.transaction = transaction
         self.first_offset = first_offset
-        self.standing = Standing.UNKNOWN
+        self.standing = TransactionRegistrationStatus.UNKNOWN
         """What a coordinator has said in this leadership."""
         self.marker_offset: int | None = None
         self.ask_ms = ask_ms
@@ -70,21 +74,24 @@ class LocalTransaction:
         return self.standing in _DECIDED
 
 
-class Transactions:
-    """Takes what happens to the log and what coordinators answer. The shell asks, and writes the markers."""
+class PartitionTransactionTracker:
+    """The open and undecided transactions of one log, and its last stable offset.
+
+    Takes what happens to the log and what coordinators answer. The shell asks, and writes the markers.
+    """
 
     def __init__(self, found: Iterable[OpenTransaction] = (), now_ms: int = 0) -> None:
         """`found`: the transactions that are open in the log when the leadership begins."""
         first = [
-            LocalTransaction(Transaction(row.producer_id, row.producer_epoch), row.first_offset, now_ms)
+            PartitionTransaction(TransactionKey(row.producer_id, row.producer_epoch), row.first_offset, now_ms)
             for row in sorted(found, key=lambda row: row.first_offset)
         ]
         self._open = {local.transaction.producer_id: local for local in first}
         self._undecided = OrderedDict((local.transaction, local) for local in first)
         """By first offset."""
-        self._marked: deque[LocalTransaction] = deque()
+        self._marked: deque[PartitionTransaction] = deque()
         """Their markers are appended, but not committed. By offset."""
-        self._unwritten: dict[int, LocalTransaction] = {}
+        self._unwritten: dict[int, PartitionTransaction] = {}
         """By producer id: decided, without a marker."""
         self._ask_ms = min((local.ask_ms for local in first), default=NEVER_MS)
 
@@ -94,32 +101,32 @@ class Transactions:
 
     # ---- batches
 
-    def find(self, producer_id: int) -> LocalTransaction | None:
+    def find(self, producer_id: int) -> PartitionTransaction | None:
         """Return the producer's open transaction."""
         return self._open.get(producer_id)
 
-    def refusal(self, header: BatchHeader) -> BatchRefusal | None:
+    def refusal(self, header: BatchHeader) -> TransactionalAppendRefusal | None:
         """Decide whether a batch may be appended that is no duplicate (rules 36, 37)."""
         local = self._open.get(header.producer_id)
         if local is None:
             return None
         if not header.transactional:
-            return BatchRefusal.NOT_TRANSACTIONAL
+            return TransactionalAppendRefusal.NOT_TRANSACTIONAL
         if header.producer_epoch > local.transaction.producer_epoch:
-            return BatchRefusal.ENDING
-        return BatchRefusal.OVER if local.is_decided else None
+            return TransactionalAppendRefusal.ENDING
+        return TransactionalAppendRefusal.OVER if local.is_decided else None
 
     def on_batch(
         self, header: BatchHeader, base_offset: int, now_ms: int, *, is_named: bool = False
-    ) -> LocalTransaction:
+    ) -> PartitionTransaction:
         """A transactional batch was appended. The first one of a transaction opens it: then it must be asked about.
 
         `is_named`: the producer names this partition when it ends the transaction. Then the question can wait.
         """
         local = self._open.get(header.producer_id)
         if local is None:
-            transaction = Transaction(header.producer_id, header.producer_epoch)
-            local = LocalTransaction(transaction, base_offset, now_ms)
+            transaction = TransactionKey(header.producer_id, header.producer_epoch)
+            local = PartitionTransaction(transaction, base_offset, now_ms)
             self._open[header.producer_id] = self._undecided[transaction] = local
             if is_named:
                 self._ask_at(local, now_ms + ASK_NAMED_MS)
@@ -128,7 +135,7 @@ class Transactions:
 
     # ---- questions to coordinators (rule 34)
 
-    def must_ask(self, local: LocalTransaction, now_ms: int, *, is_urgent: bool = False) -> bool:
+    def must_ask(self, local: PartitionTransaction, now_ms: int, *, is_urgent: bool = False) -> bool:
         """Whether to ask about a transaction now. After True the caller asks.
 
         `is_urgent`: somebody waits for its end. Then it is asked about at once, unless an answer is on its way.
@@ -139,7 +146,7 @@ class Transactions:
         self._ask_at(local, now_ms + ASK_AGAIN_MS)
         return True
 
-    def due(self, now_ms: int) -> list[LocalTransaction]:
+    def due(self, now_ms: int) -> list[PartitionTransaction]:
         """Return the transactions to ask about now. The caller asks about all of them."""
         if now_ms < self._ask_ms:
             return []
@@ -148,24 +155,24 @@ class Transactions:
         self._ask_ms = min((local.ask_ms for local in self._open.values() if not local.is_decided), default=NEVER_MS)
         return found
 
-    def _ask_at(self, local: LocalTransaction, ask_ms: int) -> None:
+    def _ask_at(self, local: PartitionTransaction, ask_ms: int) -> None:
         local.ask_ms = ask_ms
         self._ask_ms = min(self._ask_ms, ask_ms)
 
-    def on_answer(self, local: LocalTransaction, standing: Standing, now_ms: int) -> None:
+    def on_answer(self, local: PartitionTransaction, standing: TransactionRegistrationStatus, now_ms: int) -> None:
         """A coordinator has answered. After UNKNOWN it is asked again soon."""
         local.is_asked = False
-        if standing is Standing.UNKNOWN:
+        if standing is TransactionRegistrationStatus.UNKNOWN:
             self._ask_at(local, now_ms + ASK_RETRY_MS)
-        elif standing is Standing.REGISTERED:
+        elif standing is TransactionRegistrationStatus.REGISTERED:
             if not local.is_decided:
                 local.standing = standing
         else:
-            self.decide(local, committed=standing is Standing.COMMITTED)
+            self.decide(local, committed=standing is TransactionRegistrationStatus.COMMITTED)
 
     # ---- ends
 
-    def on_end(self, transaction: Transaction, known_epoch: int | None) -> EndAction:
+    def on_end(self, transaction: TransactionKey, known_epoch: int | None) -> EndTransactionAction:
         """A coordinator asks to end a transaction here. `known_epoch`: of the producer, as the log has it.
 
         Where the transaction is not open, the marker is written too, unless the log shows that its epoch is over. Only
@@ -175,29 +182,29 @@ class Transactions:
         if local is not None:
             known_epoch = local.transaction.producer_epoch
             if known_epoch < transaction.producer_epoch:
-                return EndAction.ASK
+                return EndTransactionAction.ASK
         is_over = known_epoch is not None and known_epoch > transaction.producer_epoch
-        return EndAction.WAIT if is_over else EndAction.WRITE
+        return EndTransactionAction.WAIT if is_over else EndTransactionAction.WRITE
 
-    def decide(self, local: LocalTransaction, *, committed: bool) -> None:
+    def decide(self, local: PartitionTransaction, *, committed: bool) -> None:
         """The coordinator has decided. The first decision that is heard stands (rule 35)."""
         if local.is_decided or self._open.get(local.transaction.producer_id) is not local:
             return
-        local.standing = Standing.COMMITTED if committed else Standing.ABORTED
+        local.standing = TransactionRegistrationStatus.COMMITTED if committed else TransactionRegistrationStatus.ABORTED
         self._unwritten[local.transaction.producer_id] = local
 
-    def unwritten(self) -> list[LocalTransaction]:
+    def unwritten(self) -> list[PartitionTransaction]:
         """Return the decided transactions whose markers must still be appended."""
         return list(self._unwritten.values())
 
-    def on_marker(self, local: LocalTransaction, offset: int) -> None:
+    def on_marker(self, local: PartitionTransaction, offset: int) -> None:
         """The marker of a decided transaction was appended."""
         producer_id = local.transaction.producer_id
         local.marker_offset = offset
         del self._open[producer_id], self._unwritten[producer_id]
         self._marked.append(local)
 
-    def on_high_watermark(self, high_watermark: int) -> list[LocalTransaction]:
+    def on_high_watermark(self, high_watermark: int) -> list[PartitionTransaction]:
         """The high watermark has moved. Return the transactions that have ended with that."""
         ended = []
         while self._marked and _is_below(self._marked[0].marker_offset, high_watermark):
@@ -226,3 +233,87 @@ class Transactions:
 
 def _is_below(marker_offset: int | None, end_offset: int) -> bool:
     return marker_offset is not None and marker_offset < end_offset
+
+
+# ---- What consumers get of a log with transactions.
+#
+# Markers are hidden from all of them, and the batches of aborted transactions from those that read committed records.
+# They get empty batches instead, as compaction leaves them: so no offset is missing, and every client can read them.
+
+REMEMBERED_ABORTS = 1_000
+"""Per partition. Batches of earlier transactions are looked up in the log."""
+
+_is_transactional = attrgetter("header.transactional")
+
+
+class AbortedTransactionCache:
+    """The transactions that were aborted last, in one leadership."""
+
+    def __init__(self, start_offset: int, limit: int = REMEMBERED_ABORTS) -> None:
+        """`start_offset`: where the leadership begins. Only markers from there on are reported."""
+        self._known_from = start_offset
+        """All aborted transactions whose markers stand at or after this offset are known."""
+        self._limit = limit
+        self._recent: deque[tuple[int, int]] = deque()
+        """Marker offset and producer id, by offset."""
+        self._spans: dict[int, list[tuple[int, int]]] = {}
+        """By producer id: marker offset and first offset of its transactions, by offset."""
+
+    def add(self, producer_id: int, first_offset: int, marker_offset: int) -> None:
+        """A transaction was aborted, and its marker is committed."""
+        self._recent.append((marker_offset, producer_id))
+        self._spans.setdefault(producer_id, []).append((marker_offset, first_offset))
+        if len(self._recent) > self._limit:
+            oldest, producer_id = self._recent.popleft()
+            self._known_from = oldest + 1
+            spans = self._spans[producer_id]
+            del spans[0]
+            if not spans:
+                del self._spans[producer_id]
+
+    def among(self, batches: Sequence[LogBatch]) -> frozenset[int] | None:
+        """Return the base offsets of the batches that were aborted. All of them must be decided.
+
+        None: some are too old, so the log must be asked.
+        """
+        aborted = set()
+        for batch in batches:
+            if not batch.header.transactional or batch.header.control:
+                continue
+            if batch.base_offset < self._known_from:
+                return None
+            spans = self._spans.get(batch.header.producer_id, [])
+            place = bisect_right(spans, batch.base_offset, key=_marker_of)  # the first marker behind the batch
+            if place < len(spans) and spans[place][1] <= batch.base_offset:
+                aborted.add(batch.base_offset)
+        return frozenset(aborted)
+
+
+def _marker_of(span: tuple[int, int]) -> int:
+    return span[0]
+
+
+def has_transactions(batches: Iterable[LogBatch]) -> bool:
+    """Whether some of the batches belong to transactions, or are markers."""
+    return any(map(_is_transactional, batches))
+
+
+def visible(batches: Sequence[LogBatch], aborted: frozenset[int]) -> list[LogBatch]:
+    """Replace markers and aborted batches by empty ones. Neighbours of one leader epoch become one."""
+    shown: list[LogBatch] = []
+    was_hidden = False
+    for batch in batches:
+        is_hidden = batch.header.control or batch.base_offset in aborted
+        if not is_hidden:
+            shown.append(batch)
+        elif was_hidden and shown[-1].leader_epoch == batch.leader_epoch:
+            shown[-1] = shown[-1]._replace(last_offset=batch.last_offset)
+        else:
+            shown.append(_emptied(batch))
+        was_hidden = is_hidden
+    return shown
+
+
+def _emptied(batch: LogBatch) -> LogBatch:
+    created = common_pb2.TIMESTAMP_TYPE_CREATE
+    return batch._replace(header=EMPTY_HEADER, payload=EMPTY_PAYLOAD, timestamp_type=created)

@@ -2,78 +2,77 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
 from functools import partial
 
 import grpc
 
-from penstock.node.cluster.access_changes import AccessChanges, ChangesAccess
-from penstock.node.cluster.applied import OtherNodes
-from penstock.node.guard.access.audit import AuditLog, ChangeLog, NoAuditLog
+from penstock.node.cluster.access_changes import AccessChangeSubmitter, AccessControllerClient
+from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
+from penstock.node.guard.access.audit import AuditLog, ChangesOnlyAuditLog, NoAuditLog
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer
-from penstock.node.guard.access.founding import forget_administrator, named_administrator
-from penstock.node.guard.access.guard import Guard
-from penstock.node.guard.access.interceptor import AccessInterceptor
-from penstock.node.guard.access.leases import Leases
-from penstock.node.guard.access.web_tokens import WebTokens
+from penstock.node.guard.access.first_administrator import forget_administrator, named_administrator
+from penstock.node.guard.access.guard import AccessGuard
+from penstock.node.guard.access.interceptor import AccessInterceptor, CredentialLeases
+from penstock.node.guard.access.web_tokens import JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
-from penstock.node.services.access_service import AccessService
-from penstock.node.services.quota_service import QuotaService
-from penstock.node.services.reader import MetadataReader
-from penstock.node.settings.certificate_names import names_by
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.services.admin.access_service import AccessService
+from penstock.node.services.admin.quota_service import QuotaService
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.node.settings.access import names_by
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import access_service_pb2_grpc, quota_service_pb2_grpc
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.parts.access")
 
 FOUNDING_TIMEOUT_S = 10.0
 RETRY_S = 1.0
 
 
-class Access:
-    """Who may do what at this node.
+class AccessControlSubsystem:
+    """The access control of one node, connected: who may do what here.
 
-    Raises OSError if the audit log cannot be written, and KeysError if the keys for JSON Web Tokens cannot be read.
+    Raises OSError if the audit log cannot be written, and JwksFileError if the keys for JSON Web Tokens cannot be read.
     """
 
     def __init__(
         self,
         config: NodeConfig,
-        view: View,
-        controller: ChangesAccess,
-        others: OtherNodes,
-        wall_ms: Callable[[], int],
+        view: MetadataCache,
+        controller: AccessControllerClient,
+        others: MetadataPropagationWaiter,
+        wall: RetentionClock,
     ) -> None:
         settings = config.access
         self.is_on = settings.mode != "off"
         self._view = view
-        self._wall_ms = wall_ms
+        self._wall, wall_ms = wall, wall.now_ms
         self._data_dir = config.data_dir
         writes = self.is_on or bool(settings.audit_log)
         path = config.data_dir / (settings.audit_log or "audit.log")
         self.audit: AuditLog | NoAuditLog = NoAuditLog()
         if writes:
-            self.audit = (AuditLog if self.is_on else ChangeLog)(path, wall_ms)
+            self.audit = (AuditLog if self.is_on else ChangesOnlyAuditLog)(path, wall_ms)
         self.authorizer = Authorizer(
             lambda: view.image.access, settings.administrators, self.audit, enforces=settings.mode == "on"
         )
-        web_tokens = None if settings.web_tokens is None else WebTokens(settings.web_tokens, wall_ms)
+        web_tokens = None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
         self.authenticator = Authenticator(
             lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens
         )
-        self.guard = Guard(self.authenticator, self.authorizer, self.audit) if writes else None
+        self.guard = AccessGuard(self.authenticator, self.authorizer, self.audit) if writes else None
         """What stands before the APIs. None: everybody may do everything, and nothing is written down."""
-        self.changes = AccessChanges(view, controller, others)
+        self.changes = AccessChangeSubmitter(view, controller, others)
 
     @property
     def interceptors(self) -> tuple[grpc.aio.ServerInterceptor, ...]:
         """What guards the public gRPC API."""
         if self.guard is None:
             return ()
-        leases = Leases(self.authorizer.is_revoked, self._wall_ms)
+        leases = CredentialLeases(self.authorizer.is_revoked, self._wall.now_ms)
         self._view.subscribe(lambda old, new: None if old.access is new.access else leases.check())
         return (AccessInterceptor(self.guard, leases, partial(getattr, self._view, "image"), subject_of_call),)
 
@@ -93,7 +92,7 @@ class Access:
             return
 
     def add_service(self, server: grpc.aio.Server, reader: MetadataReader) -> None:
-        """Add the services for users, their rights and their limits to a server."""
-        service = AccessService(reader, self.changes, self.authorizer, self._wall_ms)
+        """Add the services for users, ACLs and quotas to a server."""
+        service = AccessService(reader, self.changes, self.authorizer, self._wall)
         access_service_pb2_grpc.add_AccessServiceServicer_to_server(service, server)
         quota_service_pb2_grpc.add_QuotaServiceServicer_to_server(QuotaService(reader, self.changes), server)

@@ -1,62 +1,98 @@
 """Connects what watches this node with what tells the health of the cluster."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 import grpc
 
 from penstock.internal.v1 import conditions_pb2_grpc, faults_pb2_grpc
-from penstock.node.cluster.clock_trust import ClockTrust
-from penstock.node.cluster.vitals.pace import LoopPace
-from penstock.node.cluster.vitals.shell import Vitals, VitalsDependencies
-from penstock.node.network.tls.files import CertificateFiles
+from penstock.node.cluster.clock_trust import ClockSkewDetector
+from penstock.node.cluster.vitals.conditions import highest, of_metadata
+from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
+from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
+from penstock.node.network.tls.credentials import CertificateFiles
+from penstock.node.partitions import Partition
+from penstock.node.partitions.participant import OPEN_TRANSACTIONS
 from penstock.node.partitions.replicas import TICK_MS
-from penstock.node.parts.platform import Platform, WriterLike
-from penstock.node.process.counters import Counters
-from penstock.node.services.cluster_health import ClusterHealth, Finder, HealthDependencies
-from penstock.node.services.coordinator_health import CoordinatorFaults
-from penstock.node.services.node_conditions import NodeConditions
+from penstock.node.parts.platform import HostPlatform, StoreWriterInterface
+from penstock.node.process.counters import NodeCounters
+from penstock.node.process.usage import PortConnectionCounter
+from penstock.node.services.health.cluster_health import (
+    ClusterHealthReporter,
+    ClusterHealthSources,
+    CoordinatorFaultsService,
+    Finder,
+    NodeConditionsService,
+)
+from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeConfig
-from penstock.raft.metadata.view import View
+from penstock.protocol.count_limits import Count, CountLimit
+from penstock.raft.metadata.view import MetadataCache
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class HealthSubsystemDependencies:
     """The parts of a node that may be unwell, or know of others that are."""
 
     config: NodeConfig
-    platform: Platform
-    writer: WriterLike
-    clock: ClockTrust
+    platform: HostPlatform
+    writer: StoreWriterInterface
+    clock: ClockSkewDetector
     certificates: Sequence[CertificateFiles]
-    view: View
+    view: MetadataCache
     controller: Callable[[], int | None]
-    counters: Counters
+    counters: NodeCounters
     stuck_transactions: Finder
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
     has_served: Callable[[], bool]
+    partitions: Callable[[], Iterable[Partition]]
+    counted: Sequence[Callable[[], Iterable[Count]]]
+    """Parts that have counts with a limit."""
 
 
-class NodeHealth:
-    """The broker calls `tick`."""
+class HealthSubsystem:
+    """The health monitoring and health reports of one node, connected. The broker calls `tick`."""
 
-    def __init__(self, parts: Watched) -> None:
+    def __init__(self, parts: HealthSubsystemDependencies) -> None:
         node_id, limits = parts.config.node_id, parts.config.limits
         parts.writer.slow_s = limits.slow_commit_ms / 1000
         self.certificates = parts.certificates
         self._has_served = parts.has_served
-        measured = VitalsDependencies(
-            node_id, parts.clock, parts.writer.slow_commits, parts.certificates, parts.platform.open_files
+        self._parts = parts
+        self._counted = [self._own_counts, *parts.counted]
+        self._grpc = PortConnectionCounter(
+            parts.config.client_listen.port, lambda: 2 * parts.platform.open_files()[0] >= MAX_CONNECTIONS
         )
-        self._vitals = Vitals(measured, LoopPace(TICK_MS, limits.slow_loop_ms))
-        self._conditions = NodeConditions(node_id, parts.view, self._vitals.present, parts.channel_to)
+        measured = HealthMonitorDependencies(
+            node_id, parts.clock, parts.writer.slow_commits, parts.certificates, parts.platform.open_files, self.counts
+        )
+        self._vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
+        self._conditions = NodeConditionsService(node_id, parts.view, self._vitals.present, parts.channel_to)
         self.restores = self._conditions.restores
-        self._faults = CoordinatorFaults(node_id, parts.view, parts.counters, parts.channel_to)
-        self.cluster = ClusterHealth(
-            HealthDependencies(
+        self._faults = CoordinatorFaultsService(node_id, parts.view, parts.counters, parts.channel_to)
+        self.cluster = ClusterHealthReporter(
+            ClusterHealthSources(
                 node_id, parts.view, parts.controller, self._conditions, parts.stuck_transactions, self._faults.warnings
             )
         )
+
+    def watch(self, counts: Callable[[], Iterable[Count]]) -> None:
+        """Watch the counts of a part that is created later."""
+        self._counted.append(counts)
+
+    def counts(self) -> list[Count]:
+        """Return the highest count of each limit on this node. Those of the metadata are the controller's."""
+        found = sorted((count for counts in self._counted for count in counts()), key=lambda count: count.used)
+        return list({count.limit: count for count in found}.values())
+
+    def _own_counts(self) -> Iterator[Count]:
+        parts, node_id = self._parts, self._parts.config.node_id
+        if self._has_served() and parts.controller() == node_id:
+            yield from of_metadata(parts.view.image)
+        opened = ((count, one.name) for one in parts.partitions() if (count := one.open_transaction_count))
+        yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", opened)
+        if (connections := self._grpc.last_count()) is not None:
+            yield Count(CountLimit.GRPC_CONNECTIONS, connections, MAX_CONNECTIONS, f"broker {node_id}")
 
     def add_services(self, peers: grpc.aio.Server) -> None:
         """Answer the other nodes."""

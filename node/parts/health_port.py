@@ -2,9 +2,8 @@
 
 from functools import partial
 
-from penstock.node.network.http.listener import HttpListener
-from penstock.node.network.http.pages import Page, PageConnection, Routes
-from penstock.node.network.tls.credentials import ClientSecurity
+from penstock.node.network.http_server import HttpListener, HttpPage, HttpPageConnection, Routes
+from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.settings.config import Endpoint
 
 HEALTH = "/health/"
@@ -13,21 +12,21 @@ MAX_CONNECTIONS = 50
 """Above this number, the oldest one without a request makes room for a new one."""
 
 
-def page_listener(pages: Routes, address: Endpoint, tls: ClientSecurity | None) -> HttpListener:
+def page_listener(pages: Routes, address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:
     """Return a listener that shows these pages. Probes cannot show a certificate, so health never needs one."""
     certified = [path for path in pages if not path.startswith(HEALTH)] if tls is not None and tls.must_show else []
     admitting = None if tls is None else tls.admitting_all()
-    return HttpListener(partial(PageConnection, pages, certified=certified), address, admitting, MAX_CONNECTIONS)
+    return HttpListener(partial(HttpPageConnection, pages, certified=certified), address, admitting, MAX_CONNECTIONS)
 
 
-def compacting_listener(address: Endpoint, tls: ClientSecurity | None) -> HttpListener:
+def compacting_listener(address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:
     """Return a listener for a node that compacts its store: it is alive, but not ready."""
     return page_listener({METRICS: _compacting, LIVE: _live, READY: _compacting}, address, tls)
 
 
-async def _live(_: str) -> Page:
-    return Page(200, b"live\n")
+async def _live(_: str) -> HttpPage:
+    return HttpPage(200, b"live\n")
 
 
-async def _compacting(_: str) -> Page:
-    return Page(503, b"not ready: the node compacts its store\n")
+async def _compacting(_: str) -> HttpPage:
+    return HttpPage(503, b"not ready: the node compacts its store\n")

@@ -6,60 +6,60 @@ from dataclasses import dataclass
 import grpc
 
 from penstock.node.cluster.controller import Controller, ControllerClient
-from penstock.node.cluster.producer_ids import ProducerIds
-from penstock.node.guard.quotas.meter import Quotas
-from penstock.node.network.tls.credentials import ClientSecurity, PeerSecurity
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.replicas import Replicas
-from penstock.node.parts.access import Access
-from penstock.node.parts.groups import Groups
-from penstock.node.parts.health import NodeHealth
-from penstock.node.parts.platform import Platform, WriterLike
-from penstock.node.parts.transactions import Transactions
+from penstock.node.cluster.producer_ids import ProducerIdManager
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTls
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.parts.access import AccessControlSubsystem
+from penstock.node.parts.groups import ConsumerGroupSubsystem
+from penstock.node.parts.health import HealthSubsystem
+from penstock.node.parts.platform import HostPlatform, StoreWriterInterface
+from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.usage import StoreUsage
-from penstock.node.services.consumer_service import ConsumerService
-from penstock.node.services.locate import Locator
-from penstock.node.services.partition_reads import PartitionReads
-from penstock.node.services.publish import Publisher
-from penstock.node.services.server import Health
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.records.consumer_service import ConsumerService
+from penstock.node.services.records.partition_reads import ForwardingPartitionReader
+from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.rpc.server import GrpcHealthStatus
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.node.settings.config import NodeConfig
 from penstock.raft.cluster import RaftNode
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import Store
 
 
 @dataclass(frozen=True, slots=True)
-class NodeParts:
-    """Created by the broker when all of them exist."""
+class BrokerComponents:
+    """The components of a running node that its listeners use. Created by the broker when all of them exist."""
 
     config: NodeConfig
-    platform: Platform
-    tls: ClientSecurity | None
-    peer_tls: PeerSecurity | None
+    platform: HostPlatform
+    tls: ClientListenerTls | None
+    peer_tls: InterNodeTls | None
     store: Store
-    writer: WriterLike
-    view: View
+    writer: StoreWriterInterface
+    view: MetadataCache
     raft: RaftNode
     controller: Controller
     controller_client: ControllerClient
-    replicas: Replicas
-    locator: Locator
-    publisher: Publisher
-    reads: PartitionReads
+    replicas: ReplicaManager
+    locator: PartitionLocator
+    publisher: PublishHandler
+    reads: ForwardingPartitionReader
     consumer: ConsumerService
     subscriptions: SubscriptionService
-    producer_ids: ProducerIds
-    groups: Groups
-    transactions: Transactions
-    wall: WallClock
-    access: Access
-    quotas: Quotas
+    producer_ids: ProducerIdManager
+    groups: ConsumerGroupSubsystem
+    transactions: TransactionSubsystem
+    wall: RetentionClock
+    access: AccessControlSubsystem
+    quotas: QuotaManager
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
     """Opens a node's peer listener."""
-    health: Health
+    health: GrpcHealthStatus
     """gRPC's own service."""
-    node_health: NodeHealth
+    node_health: HealthSubsystem
     store_usage: Callable[[], StoreUsage]
     is_serving: Callable[[], bool]
     """Whether the node's session allows it to serve."""

@@ -19,30 +19,30 @@ import grpc
 
 from penstock._build import commit
 from penstock.node.cluster.peers import channel_to, refuses
-from penstock.node.partitions.cleanup.compaction_process import CompactionProcess, Planner
-from penstock.node.process.clean_stop import CleanMark
+from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
+from penstock.node.process.clean_stop import CleanShutdownFile
 from penstock.node.process.usage import open_files
-from penstock.node.schemas.checker import Checker, CheckerProcess
-from penstock.node.services.server import new_server
+from penstock.node.schemas.checker import SchemaChecker, SchemaCheckerProcess
+from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.keepalive import ChannelOptions
-from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
+from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Writer
-from penstock.storage.durations import Durations, SlowCommits
+from penstock.storage.durations import DurationHistogram, SlowCommitStats
 
 FATAL_EXIT_CODE = 70
 Result = TypeVar("Result")
 
 
-class WriterLike(Protocol):
+class StoreWriterInterface(Protocol):
     """What a node needs from its writer."""
 
-    commits: Durations
+    commits: DurationHistogram
     """How long commits take. Only metrics need it."""
     slow_s: float
     """From this duration on a commit is slow."""
 
-    def slow_commits(self) -> SlowCommits:
+    def slow_commits(self) -> SlowCommitStats:
         """Return what tells a slow disk."""
         ...
 
@@ -59,7 +59,7 @@ class WriterLike(Protocol):
         ...
 
 
-class Platform:
+class HostPlatform:
     """The real machine."""
 
     def __init__(self) -> None:
@@ -86,9 +86,9 @@ class Platform:
         store = Store.open(config.store_dir, store_options(config), node_id=config.node_id)
         return store, Committer(store)
 
-    def clean_mark(self, config: NodeConfig, durability: str, start_ids: tuple[bytes, ...]) -> CleanMark:
+    def clean_mark(self, config: NodeConfig, durability: str, start_ids: tuple[bytes, ...]) -> CleanShutdownFile:
         """Return the mark that tells whether the previous starts ended with a clean stop."""
-        return CleanMark(config.data_dir, durability, start_ids)
+        return CleanShutdownFile(config.data_dir, durability, start_ids)
 
     def writer(
         self,
@@ -96,7 +96,7 @@ class Platform:
         on_commit: Callable[[Sequence[Outcome]], None],
         on_fatal: Callable[[BaseException], None],
         sync_interval_ms: int,
-    ) -> WriterLike:
+    ) -> StoreWriterInterface:
         """Return a writer that calls back on the running event loop. It is not started yet."""
         loop = asyncio.get_running_loop()
         return Writer(
@@ -106,17 +106,17 @@ class Platform:
             sync_interval_ms,
         )
 
-    def compaction_planner(self, config: NodeConfig) -> Planner:
+    def compaction_planner(self, config: NodeConfig) -> CompactionPlanner:
         """Return who plans compactions. The caller closes it."""
         return CompactionProcess(config.store_dir)
 
-    def schema_checker(self) -> Checker:
+    def schema_checker(self) -> SchemaChecker:
         """Return who reads the schemas of clients. The caller closes it."""
-        return CheckerProcess()
+        return SchemaCheckerProcess()
 
     # ---- consensus
 
-    def consensus(self, config: RaftConfig, machine: StateMachine) -> RaftNode:
+    def consensus(self, config: RaftConfig, machine: ReplicatedStateMachine) -> RaftNode:
         """Return this node's member of the Raft cluster. It is not started yet."""
         return RaftNode(config, machine)
 

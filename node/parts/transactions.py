@@ -10,30 +10,41 @@ from dataclasses import dataclass
 import grpc
 
 from penstock.internal.v1 import transactions_pb2, transactions_pb2_grpc
-from penstock.node.cluster.producer_ids import ProducerIds
-from penstock.node.coordinators.group.local_coordinators import LocalCoordinators as GroupCoordinators
-from penstock.node.coordinators.internal_log.leaderships import LocalReplicas
-from penstock.node.coordinators.internal_log.local_coordinators import Host
-from penstock.node.coordinators.transaction.dependencies import TransactionDependencies
-from penstock.node.coordinators.transaction.local_coordinators import TransactionCoordinators
-from penstock.node.coordinators.transaction.owners import NOBODY, ProducerOwners
-from penstock.node.coordinators.transaction.peer_calls import PeerCalls
-from penstock.node.coordinators.transaction.peer_service import PeerService
-from penstock.node.coordinators.transaction.registrar import PeerRegistrar
-from penstock.node.coordinators.transaction.wire import End, Question
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Present, Standing, Transaction
-from penstock.node.services.coordinator_calls import CoordinatorCalls
-from penstock.node.services.locate import Locator
-from penstock.node.services.transaction_health import stuck_transactions
-from penstock.node.services.transaction_list import TransactionList
-from penstock.node.services.transaction_service import TransactionService
+from penstock.node.cluster.producer_ids import ProducerIdManager
+from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
+from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, LocalReplicaLookup
+from penstock.node.coordinators.transaction.coordinator import TransactionCoordinatorDependencies
+from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
+from penstock.node.coordinators.transaction.owners import NOBODY, ProducerIdOwnerCache
+from penstock.node.coordinators.transaction.peer_exchange import (
+    TransactionMarkerRequest,
+    TransactionPeerClient,
+    TransactionPeerService,
+    TransactionRequestRouter,
+    TransactionStatusQuery,
+)
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.transaction_ports import (
+    CurrentTransaction,
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrationStatus,
+)
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.coordination.router import CoordinatorRequestRouter
+from penstock.node.services.coordination.transaction_service import (
+    TransactionLister,
+    TransactionService,
+    stuck_transactions,
+)
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.calls import answer_of
+from penstock.protocol.count_limits import Count
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER, TRANSACTIONS_TOPIC
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2
 from penstock.v1.transaction_service_pb2_grpc import TransactionServiceStub
 
@@ -44,23 +55,23 @@ OWNER_TIMEOUT_S = 1.0
 ChannelTo = Callable[[int], Awaitable[grpc.aio.Channel | None]]
 
 
-class MetadataNodes:
-    """Finds coordinators and participants in the metadata: `registrar.Nodes`."""
+class MetadataTransactionNodeLookup:
+    """The TransactionNodeLookup of a real node: finds coordinators and participants in the metadata."""
 
-    def __init__(self, node_id: int, view: View) -> None:
+    def __init__(self, node_id: int, view: MetadataCache) -> None:
         self.node_id = node_id
         self._view = view
 
-    def coordinating(self, transaction: Transaction) -> int:
-        """See Nodes."""
+    def coordinating(self, transaction: TransactionKey) -> int:
+        """See TransactionNodeLookup."""
         image = self._view.image
         topic = image.topics.get(image.topic_ids.get(TRANSACTIONS_TOPIC, b""))
         return NO_LEADER if topic is None else topic.partitions[transaction.producer_id % len(topic.partitions)].leader
 
     def leading(self, participant: Participant) -> int:
-        """See Nodes."""
+        """See TransactionNodeLookup."""
         image = self._view.image
-        if isinstance(participant, GroupParticipant):
+        if isinstance(participant, TransactionGroupParticipant):
             info = image.offsets_partition(participant.group_id)
             return NO_LEADER if info is None else info.leader
         topic = image.topics.get(participant.topic_id)
@@ -70,48 +81,50 @@ class MetadataNodes:
 
 
 @dataclass(frozen=True, slots=True)
-class TransactionsDependencies:
+class TransactionSubsystemDependencies:
     """What transactions need from their node."""
 
-    replicas: LocalReplicas
-    locator: Locator
-    groups: GroupCoordinators
+    replicas: LocalReplicaLookup
+    locator: PartitionLocator
+    groups: LocalGroupCoordinators
     create_topic: Callable[[str, float], Awaitable[None]]
     """Creates an internal topic. Returns once this node knows it."""
-    producer_ids: ProducerIds
-    wall: WallClock
+    producer_ids: ProducerIdManager
+    wall: RetentionClock
 
 
-class Transactions:
-    """The broker passes metadata, sessions and time to `coordinators`. `channel_to` opens a node's peer listener.
+class TransactionSubsystem:
+    """The transaction coordinators, participants and services of one node, connected.
+
+    The broker passes metadata, sessions and time to `coordinators`. `channel_to` opens a node's peer listener.
 
     Partitions and groups need the `registrar` before they exist; `connect` follows when they do.
     """
 
-    coordinators: TransactionCoordinators
-    _parts: TransactionsDependencies
+    coordinators: LocalTransactionCoordinators
+    _parts: TransactionSubsystemDependencies
 
-    def __init__(self, config: NodeConfig, view: View, channel_to: ChannelTo) -> None:
+    def __init__(self, config: NodeConfig, view: MetadataCache, channel_to: ChannelTo) -> None:
         self._config = config
         self._view = view
         self._channel_to = channel_to
-        nodes = MetadataNodes(config.node_id, view)
-        self.registrar = PeerRegistrar(nodes, PeerCalls(channel_to), self._ask, self._end)
-        self._peers = PeerService(self._ask, self._end, self._find_here, self._owner_here)
+        nodes = MetadataTransactionNodeLookup(config.node_id, view)
+        self.registrar = TransactionRequestRouter(nodes, TransactionPeerClient(channel_to), self._ask, self._end)
+        self._peers = TransactionPeerService(self._ask, self._end, self._find_here, self._owner_here)
         self._nodes = nodes
-        self.owners = ProducerOwners(self._owner)
+        self.owners = ProducerIdOwnerCache(self._owner)
 
-    def connect(self, parts: TransactionsDependencies) -> None:
+    def connect(self, parts: TransactionSubsystemDependencies) -> None:
         """Create what needs the rest of the node."""
         self._parts = parts
-        host = Host(
+        host = CoordinatorHostNode(
             self._config.node_id,
             lambda: self._view.image,
             parts.replicas,
             parts.locator.check_serving,
             parts.create_topic,
         )
-        dependencies = TransactionDependencies(
+        dependencies = TransactionCoordinatorDependencies(
             self._config.node_id,
             lambda: self._view.image,
             self.registrar.send_end,
@@ -119,27 +132,34 @@ class Transactions:
             parts.wall,
             self._config.limits.transactional_id_expiry_ms,
             await_metadata=lambda version: self._view.wait_for(version, VIEW_WAIT_S),
+            max_timeout_ms=self._config.limits.transaction_max_timeout_ms,
+            most_ids=self._config.limits.transactional_ids,
+            keep_ms=self._config.limits.transactional_id_keep_ms,
         )
-        self.coordinators = TransactionCoordinators(host, dependencies)
+        self.coordinators = LocalTransactionCoordinators(host, dependencies)
 
     def add_services(self, clients: grpc.aio.Server, peers: grpc.aio.Server) -> None:
         """Add the public service to the client listener, and the calls of other nodes to the peer listener."""
         for server, channel_to in ((clients, self._channel_to), (peers, None)):
-            calls = CoordinatorCalls(
+            calls = CoordinatorRequestRouter(
                 self.coordinators, lambda request: request.transactional_id, TransactionServiceStub, channel_to
             )
             service = TransactionService(calls, self._list(channel_to))
             server.add_generic_rpc_handlers((service.handler(),))
         transactions_pb2_grpc.add_TransactionPeerServiceServicer_to_server(self._peers, peers)
 
-    def _list(self, channel_to: ChannelTo | None) -> TransactionList:
-        return TransactionList(self._config.node_id, self.coordinators, channel_to)
+    def _list(self, channel_to: ChannelTo | None) -> TransactionLister:
+        return TransactionLister(self._config.node_id, self.coordinators, channel_to)
+
+    def counts(self) -> list[Count]:
+        """Return how many ids each coordinator of this node has."""
+        return [count for coordinator in self.coordinators.all() for count in coordinator.counts()]
 
     async def problems(self) -> list[cluster_service_pb2.HealthProblem]:
         """Return the partitions and groups that hold up transactions, anywhere in the cluster."""
         return await stuck_transactions(self._list(self._channel_to))
 
-    async def find_present(self, transactional_id: str, kept: Transaction) -> Present:
+    async def find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
         """Return the present transaction of a producer that keeps its epoch, from the coordinator.
 
         Raises the errors of TransactionCoordinator.present, and LEADER_NOT_AVAILABLE.
@@ -157,13 +177,13 @@ class Transactions:
         request.producer_id, request.producer_epoch = kept
         stub = transactions_pb2_grpc.TransactionPeerServiceStub(channel)
         found = await answer_of(stub.FindTransaction(request, timeout=FIND_TIMEOUT_S))
-        return Present(Transaction(found.producer_id, found.producer_epoch), found.committed_since)
+        return CurrentTransaction(TransactionKey(found.producer_id, found.producer_epoch), found.committed_since)
 
     async def _owner(self, producer_id: int) -> str:
         """Return the transactional id that has a producer id, from the coordinator. Raises LEADER_NOT_AVAILABLE."""
         if TRANSACTIONS_TOPIC not in self._view.image.topic_ids:
             return NOBODY
-        node_id = self._nodes.coordinating(Transaction(producer_id, 0))
+        node_id = self._nodes.coordinating(TransactionKey(producer_id, 0))
         if node_id == self._config.node_id:
             return self._owner_here(producer_id)
         channel = None if node_id == NO_LEADER else await self._channel_to(node_id)
@@ -191,21 +211,21 @@ class Transactions:
 
     # ---- on this node
 
-    async def _find_here(self, transactional_id: str, kept: Transaction) -> Present:
+    async def _find_here(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
         return await self.coordinators.find(transactional_id).find_present(transactional_id, kept)
 
     def _owner_here(self, producer_id: int) -> str:
-        return self.coordinators.of_transaction(Transaction(producer_id, 0)).owner(producer_id) or NOBODY
+        return self.coordinators.of_transaction(TransactionKey(producer_id, 0)).owner(producer_id) or NOBODY
 
-    async def _ask(self, question: Question) -> Standing:
+    async def _ask(self, question: TransactionStatusQuery) -> TransactionRegistrationStatus:
         """Ask the coordinator, which is on this node."""
         transaction, participant, abort_cause = question
         return await self.coordinators.of_transaction(transaction).ask(transaction, participant, abort_cause)
 
-    async def _end(self, end: End) -> bool:
+    async def _end(self, end: TransactionMarkerRequest) -> bool:
         """End a transaction in a partition or group of this node. Return when it shows the end."""
         transaction, participant, committed = end
-        if isinstance(participant, GroupParticipant):
+        if isinstance(participant, TransactionGroupParticipant):
             await self._parts.groups.end_transaction(participant.group_id, transaction, committed=committed)
             return True
         ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()

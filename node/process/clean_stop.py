@@ -5,16 +5,17 @@ removes. A node that starts without the mark may have lost appends, and therefor
 """
 
 import logging
-import os
 from pathlib import Path
 
-_log = logging.getLogger(__name__)
+from penstock import _system
+
+_log = logging.getLogger("penstock.node.process.clean_stop")
 
 MARK = "clean-stop"
 
 
-class CleanMark:
-    """The mark is read at start, and written by a clean stop after the writer has written and synced everything."""
+class CleanShutdownFile:
+    """The mark of a clean stop. It is read at start, and written after the writer has synced everything."""
 
     def __init__(self, data_dir: Path, durability: str, start_ids: tuple[bytes, ...]) -> None:
         self._path = data_dir / MARK
@@ -42,7 +43,7 @@ class CleanMark:
             with self._path.open("w") as file:
                 file.write(start_id.hex())
                 file.flush()
-                os.fsync(file.fileno())
+                _system.sync_file(file.fileno())
         except OSError as error:  # for example a full disk; the next start is then treated as following an unclean stop
             _log.warning(
                 "cannot write %s, so the next start counts as following an unclean stop: %s", self._path, error

@@ -1,7 +1,14 @@
 """The node's clocks. Cores never read them; shells pass in `now_ms`."""
 
 import asyncio
+import contextlib
 import time
+from collections.abc import Callable, Iterator
+
+Correction = Callable[[int, int], int]
+"""Returns the wall time from the machine's wall time and the monotonic time."""
+_corrections: dict[asyncio.AbstractEventLoop | None, Correction] = {}
+"""By the loop of a node: a simulation has many in one process."""
 
 
 def monotonic_ms() -> int:
@@ -9,9 +16,29 @@ def monotonic_ms() -> int:
     return time.monotonic_ns() // 1_000_000
 
 
-def wall_ms() -> int:
-    """Return milliseconds since the Unix epoch. For record timestamps only."""
+def machine_ms() -> int:
+    """Return milliseconds since the Unix epoch, by this machine's clock. For comparing that clock with others."""
     return time.time_ns() // 1_000_000
+
+
+def wall_ms() -> int:
+    """Return milliseconds since the Unix epoch, for times that are stored or shown (rule 30).
+
+    On a node's loop this is the cluster's time while the machine's clock is behind it.
+    """
+    correction = _corrections.get(asyncio._get_running_loop())  # noqa: SLF001  public, and None in other threads
+    return machine_ms() if correction is None else correction(machine_ms(), monotonic_ms())
+
+
+@contextlib.contextmanager
+def corrected_by(correction: Correction) -> Iterator[None]:
+    """Correct `wall_ms` on the running loop."""
+    loop = asyncio.get_running_loop()
+    _corrections[loop] = correction
+    try:
+        yield
+    finally:
+        _corrections.pop(loop, None)
 
 
 def busy_ms() -> int:
@@ -24,7 +51,7 @@ def loop_s() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def occasion(event: asyncio.Event, timeout_s: float | None) -> None:
+async def wait_with_timeout(event: asyncio.Event, timeout_s: float | None) -> None:
     """Wait for an event, and set it when the time is over. For loops that clear the event and then check everything.
 
     No other task may wait for the same event: the event stays set until this loop clears it. This costs less than a

@@ -6,7 +6,7 @@ Loop thread only.
 from collections import Counter, deque
 from time import perf_counter
 
-from penstock.storage.durations import Durations
+from penstock.storage.durations import DurationHistogram
 
 MAX_TOPICS = 1_000
 """Topics that are counted by name. The traffic of all others is counted together, as OTHER_TOPICS."""
@@ -20,7 +20,7 @@ GRPC, KAFKA = "grpc", "kafka"
 """Protocols."""
 
 
-class Traffic:
+class TopicTrafficCounters:
     """What clients and coordinators appended to a topic's partitions on this node, and what readers got from them."""
 
     __slots__ = ("received_batches", "received_bytes", "received_records", "sent_bytes", "sent_records")
@@ -30,12 +30,12 @@ class Traffic:
         self.sent_records = self.sent_bytes = 0
 
 
-class ReplicationWait:
-    """Measures how long batches of one partition wait for the in-sync replicas, one batch at a time."""
+class ReplicationWaitTimer:
+    """A timer of how long batches of one partition wait for the in-sync replicas, one batch at a time."""
 
     __slots__ = ("_durations", "_end", "_since_s")
 
-    def __init__(self, durations: Durations) -> None:
+    def __init__(self, durations: DurationHistogram) -> None:
         self._durations = durations
         self._end = 0
         self._since_s = 0.0  # 0: nothing is being measured
@@ -55,15 +55,15 @@ class ReplicationWait:
         self._since_s = 0.0
 
 
-class Counters:
+class NodeCounters:
     """All counters of a node, since it started."""
 
     def __init__(self) -> None:
-        self.topics: dict[str, Traffic] = {}
+        self.topics: dict[str, TopicTrafficCounters] = {}
         """By name."""
-        self.acknowledging = Durations()
+        self.acknowledging = DurationHistogram()
         """From the arrival of a batch to its acknowledgement."""
-        self.replicating = Durations()
+        self.replicating = DurationHistogram()
         """From the moment in which a batch is durable on its leader until it is on all in-sync replicas."""
         self.requests: Counter[tuple[str, str]] = Counter()
         """By protocol and call."""
@@ -76,11 +76,11 @@ class Counters:
         self.faults: dict[tuple[str, int], deque[int]] = {}
         """When these coordinators failed, by topic and partition, in ms of the monotonic clock."""
 
-    def topic(self, name: str) -> Traffic:
+    def topic(self, name: str) -> TopicTrafficCounters:
         """Return the counters of a topic, which its partitions share."""
         if name not in self.topics and len(self.topics) >= MAX_TOPICS:
             name = OTHER_TOPICS
-        return self.topics.setdefault(name, Traffic())
+        return self.topics.setdefault(name, TopicTrafficCounters())
 
     def note_fault(self, topic: str, partition: int, now_ms: int) -> None:
         """Count a coordinator that failed."""

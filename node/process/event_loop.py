@@ -23,8 +23,8 @@ MOST_BYTES = 4_096
 _Arguments = TypeVarTuple("_Arguments")
 
 
-class NodeLoop(uvloop.Loop):
-    """See the module."""
+class NodeEventLoop(uvloop.Loop):
+    """An event loop that drains gRPC's wake-up socket, and closes a pipe only once."""
 
     def add_reader(self, fd: Any, callback: Callable[[*_Arguments], Any], *args: *_Arguments) -> None:
         """Watch a file descriptor. What gRPC registers is read as described above."""
@@ -35,14 +35,14 @@ class NodeLoop(uvloop.Loop):
 
     async def connect_read_pipe(self, protocol_factory: Any, pipe: Any) -> Any:
         """Take over a pipe to read from. Its file object is closed at once."""
-        return await super().connect_read_pipe(protocol_factory, _Descriptor(pipe))
+        return await super().connect_read_pipe(protocol_factory, _PipeDescriptor(pipe))
 
     async def connect_write_pipe(self, protocol_factory: Any, pipe: Any) -> Any:
         """Take over a pipe to write to. Its file object is closed at once."""
-        return await super().connect_write_pipe(protocol_factory, _Descriptor(pipe))
+        return await super().connect_write_pipe(protocol_factory, _PipeDescriptor(pipe))
 
 
-class _Descriptor:
+class _PipeDescriptor:
     """A descriptor that only libuv closes."""
 
     def __init__(self, pipe: IO[bytes]) -> None:

@@ -1,12 +1,87 @@
 """Writes the process's log to standard error, one line for each event: time, level, node, logger, message."""
 
+import asyncio
 import json
 import logging
 import sys
+import threading
 import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
 
-from penstock.node.process.log_folding import Folding
 from penstock.protocol.printable import without_controls
+
+# ---- repeated warnings
+#
+# Keeps one cause from filling the log with a warning for each partition.
+#
+# A full disk fails the same write in a thousand partitions. The first warning is written at once. Those of the same
+# kind in the next seconds are counted, and then one line says how many there were.
+
+FOLD_S = 5.0
+ABOUT_A_PARTITION = ("partition %s", "reading partition %s")
+"""How the templates of such warnings begin."""
+
+Later = Callable[[float, Callable[[], None]], None]
+"""Calls a function after so many seconds."""
+
+
+def _in_a_thread(seconds: float, call: Callable[[], None]) -> None:
+    timer = threading.Timer(seconds, call)
+    timer.daemon = True
+    timer.start()
+
+
+@dataclass(slots=True)
+class _SuppressedWarnings:
+    """The warnings of one kind that were counted instead of written."""
+
+    count: int = 0
+    partitions: set[str] = field(default_factory=set)
+    last: str = ""
+
+
+class RepeatedWarningFilter(logging.Filter):
+    """A handler's filter that folds repeated warnings into one line. Any thread may log."""
+
+    def __init__(self, later: Later = _in_a_thread) -> None:
+        super().__init__()
+        self._later = later
+        self._lock = threading.Lock()
+        self._left_out: dict[tuple[str, str], _SuppressedWarnings] = {}
+        """By logger and template, for the kinds that were written lately."""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Return whether the record is written."""
+        template, args = str(record.msg), record.args
+        if record.levelno != logging.WARNING or not template.startswith(ABOUT_A_PARTITION):
+            return True
+        kind = record.name, template
+        with self._lock:
+            left_out = self._left_out.get(kind)
+            if left_out is not None and isinstance(args, tuple) and args:
+                left_out.count += 1
+                left_out.partitions.add(str(args[0]))
+                left_out.last = record.getMessage()
+                return False
+            self._left_out[kind] = _SuppressedWarnings()
+        self._later(FOLD_S, partial(self._sum_up, kind))
+        return True
+
+    def _sum_up(self, kind: tuple[str, str]) -> None:
+        with self._lock:
+            left_out = self._left_out.pop(kind, _SuppressedWarnings())
+        log = logging.getLogger(kind[0])
+        if left_out.count == 1:
+            log.warning("%s", left_out.last)
+        elif left_out.count:
+            partitions = len(left_out.partitions)
+            about = f"{partitions} partition{'s' * (partitions != 1)}"
+            log.warning("%d more warnings of one kind, about %s; the last: %s", left_out.count, about, left_out.last)
+
+
+# ---- formats
 
 _TIME = "%Y-%m-%dT%H:%M:%S"
 
@@ -15,8 +90,8 @@ def _time(record: logging.LogRecord) -> str:
     return f"{time.strftime(_TIME, time.gmtime(record.created))}.{int(record.msecs):03d}Z"
 
 
-class _Logfmt(logging.Formatter):
-    """Tracebacks follow in lines of their own."""
+class _LogfmtFormatter(logging.Formatter):
+    """The formatter of logfmt. Tracebacks follow in lines of their own."""
 
     def __init__(self, node_id: int) -> None:
         super().__init__(
@@ -35,8 +110,8 @@ class _Logfmt(logging.Formatter):
         return without_controls(super().format(record))
 
 
-class _Json(logging.Formatter):
-    """An object in each line, with the traceback, if there is one, as `exception`."""
+class _JsonLogFormatter(logging.Formatter):
+    """The formatter of JSON: an object in each line, with the traceback, if there is one, as `exception`."""
 
     def __init__(self, node_id: int) -> None:
         super().__init__()
@@ -58,6 +133,32 @@ class _Json(logging.Formatter):
 def configure_logging(level: str, node_id: int, log_format: str = "logfmt") -> None:
     """Send all logging of the process to standard error at `level`. `log_format`: see config.LOG_FORMATS."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_Json(node_id) if log_format == "json" else _Logfmt(node_id))
-    handler.addFilter(Folding())
+    handler.setFormatter(_JsonLogFormatter(node_id) if log_format == "json" else _LogfmtFormatter(node_id))
+    handler.addFilter(RepeatedWarningFilter())
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
+
+
+# ---- messages about clients
+
+SILENT_S = 1.0
+
+
+class RateLimitedLogger:
+    """A log of messages about clients, at most one a second: a client that is refused comes again at once.
+
+    Loop thread only.
+    """
+
+    def __init__(self, log: logging.Logger) -> None:
+        self._log = log
+        self._silent_until_s = 0.0
+        self._unsaid = 0
+
+    def say(self, text: str) -> None:
+        """Log what is wrong with a client, or only count it."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s < self._silent_until_s:
+            self._unsaid += 1
+            return
+        self._log.warning("%s%s", text, f"; {self._unsaid} more such messages were left out" if self._unsaid else "")
+        self._silent_until_s, self._unsaid = now_s + SILENT_S, 0

@@ -1,29 +1,31 @@
-"""The resources that this process uses: processor time, memory, uptime (two system calls), and its store."""
+"""The resources that this process uses: processor time, memory, uptime (two system calls), store and connections."""
 
+import asyncio
 import errno
 import os
 import resource
-import sys
+from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Self
 
+from penstock import _system
+from penstock._system import established_by_port
 from penstock.node.process.clock import monotonic_ms
-from penstock.storage.room import RoomState
+from penstock.storage.disk_space import DiskSpaceState
 from penstock.v1 import common_pb2
 
 STORE_STATES = {
-    RoomState.OK: common_pb2.STORE_STATE_OK,
-    RoomState.NEARLY_FULL: common_pb2.STORE_STATE_NEARLY_FULL,
-    RoomState.FULL: common_pb2.STORE_STATE_FULL,
+    DiskSpaceState.OK: common_pb2.STORE_STATE_OK,
+    DiskSpaceState.NEARLY_FULL: common_pb2.STORE_STATE_NEARLY_FULL,
+    DiskSpaceState.FULL: common_pb2.STORE_STATE_FULL,
 }
-_STATM = Path("/proc/self/statm")
 _BEGAN_MS = monotonic_ms()
 """When this module was loaded, shortly after the process started."""
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
+class ProcessUsage:
     """The process's usage at one moment."""
 
     cpu_time_ms: int
@@ -37,7 +39,7 @@ class Usage:
         """Measure it."""
         used = resource.getrusage(resource.RUSAGE_SELF)
         cpu_time_ms = round((used.ru_utime + used.ru_stime) * 1000)
-        return cls(cpu_time_ms, _resident_bytes(used.ru_maxrss), monotonic_ms() - _BEGAN_MS)
+        return cls(cpu_time_ms, _system.resident_bytes(), monotonic_ms() - _BEGAN_MS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +67,27 @@ def open_files() -> tuple[int, int]:
         return limit if error.errno == errno.EMFILE else 0, limit
 
 
-def _resident_bytes(most: int) -> int:
-    try:
-        pages = int(_STATM.read_text().split()[1])
-    except OSError:  # not Linux
-        return most if sys.platform == "darwin" else most * 1024
-    return pages * os.sysconf("SC_PAGESIZE")
+# ---- connections
+#
+# Counts the open TCP connections of a port, as the kernel lists them. gRPC does not tell how many it has.
+
+
+class PortConnectionCounter:
+    """The connections of one port, for the event loop. They are counted only while `may_be_many` says so."""
+
+    def __init__(self, port: int, may_be_many: Callable[[], bool]) -> None:
+        self._port = port
+        self._may_be_many = may_be_many
+        self._counting: asyncio.Future[Counter[int] | None] | None = None
+        self._count: int | None = None
+
+    def last_count(self) -> int | None:
+        """Return what was counted last, or None, and begin to count again."""
+        if self._counting is not None and self._counting.done():
+            found = None if self._counting.exception() else self._counting.result()  # there may be no file to spare
+            self._count, self._counting = self._count if found is None else found[self._port], None
+        if not self._may_be_many():
+            self._count = None
+        elif self._counting is None:
+            self._counting = asyncio.get_running_loop().run_in_executor(None, established_by_port)
+        return self._count

@@ -15,7 +15,7 @@ from penstock.node.schemas.checker_process import LENGTH, MEMORY_BYTES, TASK_CPU
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.schemas.checker")
 
 COMMAND = ("-P", "-m", "penstock.node.schemas.checker_process")
 """Run by this Python."""
@@ -27,8 +27,8 @@ IDLE_S = 300.0
 MAX_ANSWER_BYTES = 64 * 1024 * 1024
 
 
-class Checker(Protocol):
-    """Who reads schemas."""
+class SchemaChecker(Protocol):
+    """A service that parses and compares schemas."""
 
     async def run(self, task: pb.SchemaTask) -> pb.SchemaAnswer:
         """Answer a task. Raises PenstockError."""
@@ -39,7 +39,7 @@ class Checker(Protocol):
         ...
 
 
-class _Connection:
+class _CheckerSubprocess:
     """A running process and its pipes."""
 
     def __init__(self, process: "subprocess.Popen[bytes]") -> None:
@@ -68,11 +68,11 @@ class _Connection:
         await asyncio.to_thread(self.process.wait)
 
 
-class CheckerProcess:
-    """A `Checker` with a process of its own."""
+class SchemaCheckerProcess:
+    """A `SchemaChecker` with a process of its own."""
 
     def __init__(self) -> None:
-        self._connection: _Connection | None = None
+        self._connection: _CheckerSubprocess | None = None
         self._turn = asyncio.Lock()
         self._running: set[asyncio.Task[pb.SchemaAnswer]] = set()
         self._idle: asyncio.TimerHandle | None = None
@@ -111,13 +111,13 @@ class CheckerProcess:
             finally:
                 self._idle = asyncio.get_running_loop().call_later(IDLE_S, self._on_idle)
 
-    async def _connected(self) -> _Connection:
+    async def _connected(self) -> _CheckerSubprocess:
         if self._connection is None or self._connection.process.poll() is not None:
             await self._end()
             # For why the subprocess module and not asyncio's, see partitions.cleanup.compaction_process.
             command = [sys.executable, *COMMAND]
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: ASYNC220, S603  ours
-            connection = _Connection(process)
+            connection = _CheckerSubprocess(process)
             await connection.open()
             self._connection = connection
         return self._connection

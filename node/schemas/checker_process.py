@@ -6,7 +6,6 @@ ends, and the node starts another one.
 """
 
 import contextlib
-import ctypes
 import os
 import resource
 import signal
@@ -15,20 +14,20 @@ import sys
 import traceback
 from typing import BinaryIO
 
+from penstock import _system
 from penstock.internal.v1 import schemas_pb2 as pb
-from penstock.node.schemas.checking import Checker
+from penstock.node.schemas.checking import SchemaCheckWorker
 
 LENGTH = struct.Struct(">I")
 TASK_CPU_S = 10.0
 """Processor time of a task. Large schemas take less than a second."""
 MEMORY_BYTES = 768 * 1024 * 1024
 NICENESS = 5
-_PR_SET_PDEATHSIG = 1
 
 
 def main(source: BinaryIO, target: BinaryIO) -> None:
     """Answer tasks until the input ends."""
-    checker = Checker()
+    checker = SchemaCheckWorker()
     while len(head := source.read(LENGTH.size)) == LENGTH.size:
         task = pb.SchemaTask.FromString(source.read(LENGTH.unpack(head)[0]))
         signal.setitimer(signal.ITIMER_PROF, TASK_CPU_S)  # SIGPROF ends the process, whatever it is doing
@@ -44,9 +43,8 @@ def main(source: BinaryIO, target: BinaryIO) -> None:
 
 
 def _limit() -> None:
-    """End this process with its parent, where the system supports it (Linux), and limit what it uses."""
-    with contextlib.suppress(OSError, AttributeError):
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    """End this process with its parent, and limit what it uses."""
+    _system.end_with_parent()
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
     with contextlib.suppress(OSError, ValueError):

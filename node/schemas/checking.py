@@ -3,17 +3,36 @@
 Parsed schemas are kept for the next task, because a registration asks first what a schema is, and then what it breaks.
 """
 
+import struct
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from hashlib import sha256
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.internal.v1 import schemas_pb2 as pb
-from penstock.node.schemas.fingerprint import fingerprint
-from penstock.node.schemas.format import Format, InvalidSchemaError, ParsedSchema, Problem, Reference
+from penstock.node.schemas.format import (
+    CompatibilityProblem,
+    ParsedSchema,
+    ReferencedSchema,
+    SchemaFormat,
+    SchemaParseError,
+)
 from penstock.node.schemas.formats import NAMES, format_of
 from penstock.protocol.compression import compress, decompress
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
+
+_LENGTH = struct.Struct(">I")
+
+
+def fingerprint(schema_type: int, text: str, references: Iterable[metadata.StoredReference]) -> bytes:
+    """Return the SHA-256 of type, text and references. Stored data depends on it, so this must never change."""
+    digest = sha256(bytes([schema_type]))
+    for part in (text, *(part for ref in references for part in (ref.name, ref.subject, str(ref.version)))):
+        data = part.encode()
+        digest.update(_LENGTH.pack(len(data)) + data)
+    return digest.digest()
+
 
 KEPT_CHARACTERS = 2 * 1024 * 1024
 """In the texts of all parsed schemas that are kept."""
@@ -23,17 +42,17 @@ MAX_MESSAGE = 2_000
 """Characters. A message can contain parts of a schema."""
 
 
-class Checker:
-    """Answers tasks. Never raises because of a schema."""
+class SchemaCheckWorker:
+    """The worker that answers tasks. Never raises because of a schema."""
 
     def __init__(self) -> None:
-        self._parsed: OrderedDict[tuple[int, str, tuple[Reference, ...]], ParsedSchema] = OrderedDict()
+        self._parsed: OrderedDict[tuple[int, str, tuple[ReferencedSchema, ...]], ParsedSchema] = OrderedDict()
 
     def answer(self, task: pb.SchemaTask) -> pb.SchemaAnswer:
         """Answer one task."""
         try:
             return self._answer(task)
-        except InvalidSchemaError as error:
+        except SchemaParseError as error:
             return pb.SchemaAnswer(invalid=(str(error) or "the schema is not valid")[:MAX_MESSAGE])
         except RecursionError:
             return pb.SchemaAnswer(invalid="the schema is nested too deeply")
@@ -54,7 +73,7 @@ class Checker:
         return answer
 
     def _compare(
-        self, format_: Format, parsed: ParsedSchema, place: int, task: pb.SchemaTask
+        self, format_: SchemaFormat, parsed: ParsedSchema, place: int, task: pb.SchemaTask
     ) -> Iterator[pb.SchemaProblem]:
         comparison = task.comparisons[place]
         if comparison.type != task.type:
@@ -64,7 +83,7 @@ class Checker:
         try:
             text = _text(task.texts[comparison.schema_id])
             other = self._parse(task.type, text, _references(comparison.used, task.texts))
-        except InvalidSchemaError as error:
+        except SchemaParseError as error:
             text = f"the version cannot be read: {error}"
             yield pb.SchemaProblem(comparison=place, rule="unreadable_version", message=text[:MAX_MESSAGE])
             return
@@ -73,7 +92,7 @@ class Checker:
             for problem in format_.problems(reader, writer)[:MAX_PROBLEMS] if wanted else ():
                 yield _problem(place, problem, forward=forward)
 
-    def _parse(self, schema_type: int, text: str, references: Sequence[Reference]) -> ParsedSchema:
+    def _parse(self, schema_type: int, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:
         key = (schema_type, text, tuple(references))
         parsed = self._parsed.pop(key, None) or format_of(schema_type).parse(text, references)
         self._parsed[key] = parsed
@@ -93,7 +112,7 @@ def _stored(task: pb.SchemaTask, parsed: ParsedSchema) -> metadata.StoredSchema:
     text = parsed.normalized if task.normalize else parsed.text
     data = text.encode()
     if len(data) > MAX_SCHEMA_BYTES:
-        raise InvalidSchemaError(f"the schema has {len(data)} bytes, {MAX_SCHEMA_BYTES} are allowed")
+        raise SchemaParseError(f"the schema has {len(data)} bytes, {MAX_SCHEMA_BYTES} are allowed")
     return metadata.StoredSchema(
         type=task.type,
         fingerprint=fingerprint(task.type, text, task.references),
@@ -104,15 +123,15 @@ def _stored(task: pb.SchemaTask, parsed: ParsedSchema) -> metadata.StoredSchema:
     )
 
 
-def _references(used: Iterable[pb.UsedSchema], texts: Mapping[int, pb.CompressedText]) -> list[Reference]:
-    return [Reference(one.name, _text(texts[one.schema_id])) for one in used]
+def _references(used: Iterable[pb.UsedSchema], texts: Mapping[int, pb.CompressedText]) -> list[ReferencedSchema]:
+    return [ReferencedSchema(one.name, _text(texts[one.schema_id])) for one in used]
 
 
 def _text(stored: pb.CompressedText) -> str:
     return decompress(stored.text, COMPRESSION_ZSTD, stored.text_bytes).decode()
 
 
-def _problem(place: int, problem: Problem, *, forward: bool) -> pb.SchemaProblem:
+def _problem(place: int, problem: CompatibilityProblem, *, forward: bool) -> pb.SchemaProblem:
     return pb.SchemaProblem(
         comparison=place,
         forward=forward,
@@ -122,5 +141,5 @@ def _problem(place: int, problem: Problem, *, forward: bool) -> pb.SchemaProblem
     )
 
 
-def _characters(key: tuple[int, str, tuple[Reference, ...]]) -> int:
+def _characters(key: tuple[int, str, tuple[ReferencedSchema, ...]]) -> int:
     return len(key[1]) + sum(len(reference.text) for reference in key[2])

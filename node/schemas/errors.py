@@ -9,7 +9,7 @@ MAX_MESSAGE_BYTES = 1_500
 """A message can contain parts of a schema, and gRPC sends it in headers, which are limited to 8 KiB."""
 
 
-class Refusal(Enum):
+class RegistryErrorKind(Enum):
     """Why the registry refuses."""
 
     UNKNOWN_SUBJECT = "unknown subject"
@@ -30,28 +30,28 @@ class Refusal(Enum):
 
 
 _REASONS = {
-    Refusal.UNKNOWN_SUBJECT: Reason.UNKNOWN_SUBJECT,
-    Refusal.UNKNOWN_VERSION: Reason.UNKNOWN_SCHEMA,
-    Refusal.UNKNOWN_SCHEMA: Reason.UNKNOWN_SCHEMA,
-    Refusal.SUBJECT_DELETED: Reason.UNKNOWN_SUBJECT,
-    Refusal.SUBJECT_NOT_DELETED: Reason.SCHEMA_IN_USE,
-    Refusal.VERSION_DELETED: Reason.UNKNOWN_SCHEMA,
-    Refusal.VERSION_NOT_DELETED: Reason.SCHEMA_IN_USE,
-    Refusal.INCOMPATIBLE: Reason.INCOMPATIBLE_SCHEMA,
-    Refusal.INVALID_SCHEMA: Reason.INVALID_SCHEMA,
-    Refusal.TOO_LARGE: Reason.INVALID_SCHEMA,
-    Refusal.INVALID_SUBJECT: Reason.INVALID_ARGUMENT,
-    Refusal.READ_ONLY: Reason.SCHEMAS_READ_ONLY,
-    Refusal.IN_USE: Reason.SCHEMA_IN_USE,
-    Refusal.ID_TAKEN: Reason.INVALID_ARGUMENT,
-    Refusal.FULL: Reason.SCHEMA_LIMIT,
+    RegistryErrorKind.UNKNOWN_SUBJECT: Reason.UNKNOWN_SUBJECT,
+    RegistryErrorKind.UNKNOWN_VERSION: Reason.UNKNOWN_SCHEMA,
+    RegistryErrorKind.UNKNOWN_SCHEMA: Reason.UNKNOWN_SCHEMA,
+    RegistryErrorKind.SUBJECT_DELETED: Reason.UNKNOWN_SUBJECT,
+    RegistryErrorKind.SUBJECT_NOT_DELETED: Reason.SCHEMA_IN_USE,
+    RegistryErrorKind.VERSION_DELETED: Reason.UNKNOWN_SCHEMA,
+    RegistryErrorKind.VERSION_NOT_DELETED: Reason.SCHEMA_IN_USE,
+    RegistryErrorKind.INCOMPATIBLE: Reason.INCOMPATIBLE_SCHEMA,
+    RegistryErrorKind.INVALID_SCHEMA: Reason.INVALID_SCHEMA,
+    RegistryErrorKind.TOO_LARGE: Reason.INVALID_SCHEMA,
+    RegistryErrorKind.INVALID_SUBJECT: Reason.INVALID_ARGUMENT,
+    RegistryErrorKind.READ_ONLY: Reason.SCHEMAS_READ_ONLY,
+    RegistryErrorKind.IN_USE: Reason.SCHEMA_IN_USE,
+    RegistryErrorKind.ID_TAKEN: Reason.INVALID_ARGUMENT,
+    RegistryErrorKind.FULL: Reason.SCHEMA_LIMIT,
 }
 
 
-class SchemaError(PenstockError):
+class SchemaRegistryError(PenstockError):
     """The registry refuses a request."""
 
-    def __init__(self, refusal: Refusal, message: str) -> None:
+    def __init__(self, refusal: RegistryErrorKind, message: str) -> None:
         if len(message.encode()) > MAX_MESSAGE_BYTES:
             message = message.encode()[:MAX_MESSAGE_BYTES].decode(errors="ignore") + " …"
         super().__init__(_REASONS[refusal], message)

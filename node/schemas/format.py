@@ -1,6 +1,6 @@
 """What the registry asks of a schema format. Pure.
 
-Each format (Avro, JSON Schema, Protobuf) is a package beside this module that offers a `Format`.
+Each format (Avro, JSON Schema, Protobuf) is a package beside this module that offers a `SchemaFormat`.
 """
 
 from collections.abc import Sequence
@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Protocol
 
 
-class InvalidSchemaError(ValueError):
+class SchemaParseError(ValueError):
     """The text is no schema of its format, or above a limit. The message names the place and the rule."""
 
 
 @dataclass(frozen=True, slots=True)
-class Reference:
+class ReferencedSchema:
     """Another schema that a schema uses, by the name that it has there."""
 
     name: str
@@ -21,7 +21,7 @@ class Reference:
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class CompatibilityProblem:
     """Why a reader's schema cannot read what was written with a writer's schema."""
 
     path: str
@@ -47,14 +47,14 @@ class ParsedSchema:
     Registries have old schemas that were not checked as new ones are, and records that were written with them."""
 
 
-class Format(Protocol):
+class SchemaFormat(Protocol):
     """A schema format."""
 
-    def parse(self, text: str, references: Sequence[Reference]) -> ParsedSchema:
-        """Parse a schema. Raises InvalidSchemaError if it cannot be read.
+    def parse(self, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:
+        """Parse a schema. Raises SchemaParseError if it cannot be read.
 
         `references` has what the schema uses, directly or not: what another one uses stands before it.
         """
 
-    def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[Problem]:
+    def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[CompatibilityProblem]:
         """Return why data of the writer's schema cannot be read with the reader's. Empty: it can."""

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from math import isfinite
 
-from penstock.node.schemas.format import InvalidSchemaError
+from penstock.node.schemas.format import SchemaParseError
 
 MAX_SCHEMA_BYTES = 1024 * 1024
 """Of a schema with everything that it refers to."""
@@ -20,24 +20,24 @@ _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[\[{]|[\]}]', re.DOTALL)
 
 
 def check_size(texts: Iterable[str]) -> None:
-    """Raise InvalidSchemaError if the texts together are too long, or no Unicode."""
+    """Raise SchemaParseError if the texts together are too long, or no Unicode."""
     try:
         size = sum(len(text.encode()) for text in texts)
     except UnicodeEncodeError as error:
-        raise InvalidSchemaError(f"The schema has half of a surrogate pair at character {error.start}") from None
+        raise SchemaParseError(f"The schema has half of a surrogate pair at character {error.start}") from None
     if size > MAX_SCHEMA_BYTES:
-        raise InvalidSchemaError(
+        raise SchemaParseError(
             f"The schema has {size} bytes together with what it refers to; the limit is {MAX_SCHEMA_BYTES}"
         )
 
 
 def read_json(text: str) -> object:
-    """Return the value of a JSON text. Raises InvalidSchemaError."""
+    """Return the value of a JSON text. Raises SchemaParseError."""
     _check_nesting(text)
     try:
         value = json.loads(text, parse_constant=_no_constant, parse_float=_finite)
     except ValueError as error:
-        raise InvalidSchemaError(f"The schema is not valid JSON: {error}") from None
+        raise SchemaParseError(f"The schema is not valid JSON: {error}") from None
     if "\\u" in text:
         check_size([write_json(value)])  # an escape may hide half of a surrogate pair
     return value
@@ -55,7 +55,7 @@ def _check_nesting(text: str) -> None:
         if first in "[{":
             nesting += 1
             if nesting > MAX_NESTING:
-                raise InvalidSchemaError(
+                raise SchemaParseError(
                     f"The schema is nested more than {MAX_NESTING} levels deep at character {token.start()}"
                 )
         elif first in "]}":

@@ -15,14 +15,13 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import controller_pb2, schemas_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.levels import check_level
-from penstock.node.schemas.checker import Checker
-from penstock.node.schemas.errors import Refusal, SchemaError
-from penstock.node.schemas.fingerprint import fingerprint
+from penstock.node.schemas.checker import SchemaChecker
+from penstock.node.schemas.checking import fingerprint
+from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.registry import (
     LATEST,
-    Comparison,
-    Draft,
+    CompatibilityTarget,
+    SubmittedSchema,
     check_subject,
     check_writable,
     comparisons,
@@ -35,11 +34,11 @@ from penstock.node.schemas.registry import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.raft.core import MAX_COMMAND_BYTES
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
-from penstock.raft.metadata.command import SCHEMA_LEVEL
-from penstock.raft.metadata.schema_image import SchemaInfo, SchemaRegistry, SubjectVersion
-from penstock.raft.metadata.view import View
+from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata.command import SCHEMA_LEVEL, check_level
+from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectVersionInfo
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import schema_service_pb2 as v1
 
 ATTEMPTS = 20
@@ -48,18 +47,23 @@ BARRIER_S = 5.0
 MAX_NAMED_PROBLEMS = 5
 """In the message of a refusal."""
 
-_MISSING = {Refusal.UNKNOWN_SUBJECT, Refusal.UNKNOWN_VERSION, Refusal.UNKNOWN_SCHEMA, Refusal.INVALID_SCHEMA}
+_MISSING = {
+    RegistryErrorKind.UNKNOWN_SUBJECT,
+    RegistryErrorKind.UNKNOWN_VERSION,
+    RegistryErrorKind.UNKNOWN_SCHEMA,
+    RegistryErrorKind.INVALID_SCHEMA,
+}
 _REFUSALS = {
-    metadata.REFUSAL_LIMIT: Refusal.FULL,
-    metadata.REFUSAL_SCHEMA_IN_USE: Refusal.IN_USE,
-    metadata.REFUSAL_INVALID: Refusal.ID_TAKEN,
-    metadata.REFUSAL_MALFORMED: Refusal.INVALID_SCHEMA,
+    metadata.REFUSAL_LIMIT: RegistryErrorKind.FULL,
+    metadata.REFUSAL_SCHEMA_IN_USE: RegistryErrorKind.IN_USE,
+    metadata.REFUSAL_INVALID: RegistryErrorKind.ID_TAKEN,
+    metadata.REFUSAL_MALFORMED: RegistryErrorKind.INVALID_SCHEMA,
 }
 
 Answer = TypeVar("Answer")
 
 
-class ChangesSchemas(Protocol):
+class SchemaControllerClient(Protocol):
     """What is needed of a ControllerClient."""
 
     async def alter_schemas(
@@ -69,15 +73,15 @@ class ChangesSchemas(Protocol):
         ...
 
 
-class Found(NamedTuple):
+class VersionedSchema(NamedTuple):
     """A version of a subject, and its schema."""
 
-    version: SubjectVersion
+    version: SubjectVersionInfo
     schema: SchemaInfo
 
 
-class Incompatibility(NamedTuple):
-    """What a version forbids."""
+class VersionIncompatibility(NamedTuple):
+    """A reason why a new schema is not compatible with an existing version."""
 
     version: int
     forward: bool
@@ -91,11 +95,11 @@ class Incompatibility(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Registration:
+class SchemaRegistration:
     """A request to add a version."""
 
     subject: str
-    draft: Draft
+    draft: SubmittedSchema
     normalize: bool = False
     schema_id: int = 0
     """Of an import. 0: the next one."""
@@ -103,27 +107,30 @@ class Registration:
     """Of an import. 0: the next one."""
 
 
-class IncompatibleError(SchemaError):
+class IncompatibleVersionError(SchemaRegistryError):
     """The schema may not become the next version."""
 
-    def __init__(self, subject: str, level: int, problems: Sequence[Incompatibility]) -> None:
+    def __init__(self, subject: str, level: int, problems: Sequence[VersionIncompatibility]) -> None:
         name = v1.Compatibility.Name(level).removeprefix("COMPATIBILITY_")  # type: ignore[arg-type]  # one of them
         lines = [str(problem) for problem in problems[:MAX_NAMED_PROBLEMS]]
         more = len(problems) - len(lines)
         text = f"the schema is not {name} compatible with subject {subject!r}: " + "; ".join(lines)
-        super().__init__(Refusal.INCOMPATIBLE, text + (f"; and {more} more" if more > 0 else ""))
+        super().__init__(RegistryErrorKind.INCOMPATIBLE, text + (f"; and {more} more" if more > 0 else ""))
         self.problems = tuple(problems)
 
 
-class Registrar:
-    """`is_current`: whether this node has been admitted since its start. `barrier`: RaftNode.barrier."""
+class SchemaRegistrar:
+    """The schema registry as both APIs use it.
+
+    `is_current`: whether this node has been admitted since its start. `barrier`: RaftNode.barrier.
+    """
 
     def __init__(
         self,
-        view: View,
+        view: MetadataCache,
         is_current: Callable[[], bool],
-        controller: ChangesSchemas,
-        checker: Checker,
+        controller: SchemaControllerClient,
+        checker: SchemaChecker,
         barrier: Callable[[float], Awaitable[int]],
     ) -> None:
         self._view = view
@@ -137,17 +144,17 @@ class Registrar:
     # ---- reads
 
     @property
-    def registry(self) -> SchemaRegistry:
+    def registry(self) -> SchemaRegistryImage:
         """The registry as this node knows it. Raises NOT_SERVING."""
         if not self._is_current():
             raise PenstockError(Reason.NOT_SERVING, "this node is starting, and its metadata may be outdated")
         return self._view.image.schemas
 
-    async def read(self, answer: Callable[[SchemaRegistry], Answer]) -> Answer:
+    async def read(self, answer: Callable[[SchemaRegistryImage], Answer]) -> Answer:
         """Return an answer from the metadata. What is missing is looked for again after everything was applied."""
         try:
             return answer(self.registry)
-        except SchemaError as error:
+        except SchemaRegistryError as error:
             if error.refusal not in _MISSING:
                 raise
         await self._catch_up()
@@ -169,7 +176,7 @@ class Registrar:
             text = f"this node cannot tell whether its metadata is complete: {error}"
             raise PenstockError(Reason.METADATA_BEHIND, text) from error
 
-    async def find(self, asked: Registration, *, include_deleted: bool = False) -> Found | None:
+    async def find(self, asked: SchemaRegistration, *, include_deleted: bool = False) -> VersionedSchema | None:
         """Return the version of the subject that has the schema. Raises INVALID_SCHEMA."""
         references = await self.read(lambda registry: resolve(registry, asked.draft))
         registry = self.registry
@@ -181,12 +188,12 @@ class Registrar:
 
     @staticmethod
     def _identical(
-        registry: SchemaRegistry,
-        asked: Registration,
+        registry: SchemaRegistryImage,
+        asked: SchemaRegistration,
         references: Sequence[metadata.StoredReference],
         *,
         include_deleted: bool,
-    ) -> Found | None:
+    ) -> VersionedSchema | None:
         """Find the text as it is, without parsing it: a registered schema is valid."""
         _check_size(asked.draft)
         wanted = fingerprint(asked.draft.type, asked.draft.text, references)
@@ -199,18 +206,20 @@ class Registrar:
         if answer.failure:
             raise PenstockError(Reason.INTERNAL, answer.failure)
         if answer.invalid:
-            raise SchemaError(Refusal.INVALID_SCHEMA, answer.invalid)
+            raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, answer.invalid)
         return answer
 
     async def serialized(self, schema: SchemaInfo) -> str:
         """Return a Protobuf schema as a FileDescriptorProto in base64, others as their text."""
         if schema.type != v1.SCHEMA_TYPE_PROTOBUF:
             return schema.text
-        task = task_for(self.registry, Draft(schema.type, schema.text), schema.stored.references)
+        task = task_for(self.registry, SubmittedSchema(schema.type, schema.text), schema.stored.references)
         task.serialize = True
         return (await self._run(task)).serialized
 
-    async def check(self, asked: Registration, only: int | None = None) -> tuple[list[Incompatibility], int]:
+    async def check(
+        self, asked: SchemaRegistration, only: int | None = None
+    ) -> tuple[list[VersionIncompatibility], int]:
         """Return what keeps a schema from being registered, and the level that says so. Raises INVALID_SCHEMA.
 
         `only`: compare with this version alone, which must exist. LATEST: with the latest one, if there is one.
@@ -220,8 +229,8 @@ class Registrar:
         level = compatibility_of(self.registry, asked.subject)
         try:
             others = await self.read(lambda registry: comparisons(registry, asked.subject, level, only))
-        except SchemaError as error:
-            if only != LATEST or error.refusal is not Refusal.UNKNOWN_SUBJECT:
+        except SchemaRegistryError as error:
+            if only != LATEST or error.refusal is not RegistryErrorKind.UNKNOWN_SUBJECT:
                 raise
             others = []
         answer = await self._run(task_for(self.registry, asked.draft, references, others), asked.normalize)
@@ -230,21 +239,21 @@ class Registrar:
 
     # ---- changes
 
-    async def register(self, asked: Registration, timeout_s: float) -> Found:
-        """Add a version to a subject, unless the subject has the schema. It may be repeated. Raises SchemaError."""
+    async def register(self, asked: SchemaRegistration, timeout_s: float) -> VersionedSchema:
+        """Add a version to a subject, unless it has the schema. It may be repeated. Raises SchemaRegistryError."""
         check_subject(asked.subject)
         for _ in range(ATTEMPTS):
             found = await self._propose(asked, timeout_s)
             if found is not None and asked.schema_id not in {0, found.version.schema_id}:
                 text = f"subject {asked.subject!r} has the schema with id {found.version.schema_id}"
-                raise SchemaError(Refusal.ID_TAKEN, text)
+                raise SchemaRegistryError(RegistryErrorKind.ID_TAKEN, text)
             if found is not None:
                 return found
         raise PenstockError(
             Reason.OVERLOADED, f"subject {asked.subject!r} changed {ATTEMPTS} times meanwhile; try again"
         )
 
-    async def _propose(self, asked: Registration, timeout_s: float) -> Found | None:
+    async def _propose(self, asked: SchemaRegistration, timeout_s: float) -> VersionedSchema | None:
         """Check the schema and submit it. None: the subject has changed meanwhile."""
         references = await self.read(lambda registry: resolve(registry, asked.draft))
         registry = self.registry
@@ -268,23 +277,25 @@ class Registrar:
             version=asked.version,
         )
         if command.ByteSize() > MAX_COMMAND_BYTES - 1024:
-            raise SchemaError(Refusal.TOO_LARGE, "the schema is too large, even when it is compressed")
+            raise SchemaRegistryError(
+                RegistryErrorKind.TOO_LARGE, "the schema is too large, even when it is compressed"
+            )
         result = await self._alter(controller_pb2.AlterSchemasRequest(register=command), timeout_s)
         if result is None:
             return None
         schema = self.registry.schemas.get(result.schema_id)
-        version = SubjectVersion(result.schema_version, result.schema_id)
-        return Found(version, schema) if schema is not None else None
+        version = SubjectVersionInfo(result.schema_version, result.schema_id)
+        return VersionedSchema(version, schema) if schema is not None else None
 
     async def _check_allowed(
-        self, registry: SchemaRegistry, asked: Registration, references: Sequence[metadata.StoredReference]
+        self, registry: SchemaRegistryImage, asked: SchemaRegistration, references: Sequence[metadata.StoredReference]
     ) -> None:
         """Check mode and compatibility. An import copies what another registry has checked."""
         check_writable(registry, asked.subject)
         is_import = mode_of(registry, asked.subject) == metadata.SCHEMA_MODE_IMPORT
         if is_import != bool(asked.schema_id):
             text = "an id can be chosen in mode IMPORT, and must be chosen there"
-            raise SchemaError(Refusal.READ_ONLY, f"subject {asked.subject!r}: {text}")
+            raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, f"subject {asked.subject!r}: {text}")
         level = compatibility_of(registry, asked.subject)
         others = comparisons(registry, asked.subject, level)
         if is_import or not others:
@@ -292,12 +303,12 @@ class Registrar:
         answer = await self._run(task_for(registry, asked.draft, references, others), asked.normalize)
         problems = _incompatibilities(answer, others)
         if problems:
-            raise IncompatibleError(asked.subject, level, problems)
+            raise IncompatibleVersionError(asked.subject, level, problems)
 
     async def delete(
-        self, subject: str, versions: Sequence[SubjectVersion], timeout_s: float, *, permanent: bool = False
+        self, subject: str, versions: Sequence[SubjectVersionInfo], timeout_s: float, *, permanent: bool = False
     ) -> None:
-        """Delete versions, or delete them for good. Raises SchemaError."""
+        """Delete versions, or delete them for good. Raises SchemaRegistryError."""
         check_writable(self.registry, subject)
         command = metadata.DeleteSchemas(
             subject=subject,
@@ -308,7 +319,7 @@ class Registrar:
         await self._alter(controller_pb2.AlterSchemasRequest(delete=command), timeout_s)
 
     async def configure(self, command: metadata.ConfigureSchemas, timeout_s: float) -> None:
-        """Set compatibility or mode of a subject, or of the registry. Raises SchemaError."""
+        """Set compatibility or mode of a subject, or of the registry. Raises SchemaRegistryError."""
         if command.subject:
             check_subject(command.subject)
         await self._alter(controller_pb2.AlterSchemasRequest(configure=command), timeout_s)
@@ -329,37 +340,45 @@ class Registrar:
         refusal = _REFUSALS.get(result.refusal)
         if refusal is None:
             raise PenstockError(Reason.INTERNAL, result.detail)
-        raise SchemaError(refusal, result.detail)
+        raise SchemaRegistryError(refusal, result.detail)
 
 
-def _check_size(draft: Draft) -> None:
+def _check_size(draft: SubmittedSchema) -> None:
     size = len(draft.text.encode())
     if size > MAX_SCHEMA_BYTES:
-        raise SchemaError(Refusal.TOO_LARGE, f"the schema has {size} bytes, {MAX_SCHEMA_BYTES} are allowed")
+        raise SchemaRegistryError(
+            RegistryErrorKind.TOO_LARGE, f"the schema has {size} bytes, {MAX_SCHEMA_BYTES} are allowed"
+        )
     if not draft.text.strip():
-        raise SchemaError(Refusal.INVALID_SCHEMA, "the schema is empty")
+        raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, "the schema is empty")
 
 
 def _check_flaw(answer: schemas_pb2.SchemaAnswer) -> None:
     """Refuse what only an import may bring: another registry has it, and perhaps records with its id."""
     if answer.flaw:
-        raise SchemaError(Refusal.INVALID_SCHEMA, answer.flaw)
+        raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, answer.flaw)
 
 
 def _same(
-    registry: SchemaRegistry, asked: Registration, stored: metadata.StoredSchema, *, include_deleted: bool = False
-) -> Found | None:
+    registry: SchemaRegistryImage,
+    asked: SchemaRegistration,
+    stored: metadata.StoredSchema,
+    *,
+    include_deleted: bool = False,
+) -> VersionedSchema | None:
     """Return the version that has the schema. If it was to be normalized, it may be written differently there."""
 
     def same(schema: SchemaInfo) -> bool:
         return schema.fingerprint == stored.fingerprint or (asked.normalize and schema.normalized == stored.normalized)
 
     version = find_version(registry, asked.subject, same, include_deleted=include_deleted)
-    return Found(version, registry.schemas[version.schema_id]) if version is not None else None
+    return VersionedSchema(version, registry.schemas[version.schema_id]) if version is not None else None
 
 
-def _incompatibilities(answer: schemas_pb2.SchemaAnswer, others: Sequence[Comparison]) -> list[Incompatibility]:
+def _incompatibilities(
+    answer: schemas_pb2.SchemaAnswer, others: Sequence[CompatibilityTarget]
+) -> list[VersionIncompatibility]:
     return [
-        Incompatibility(others[p.comparison].version.version, p.forward, p.path, p.rule, p.message)
+        VersionIncompatibility(others[p.comparison].version.version, p.forward, p.path, p.rule, p.message)
         for p in answer.problems
     ]

@@ -5,9 +5,9 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.internal.v1 import schemas_pb2 as pb
-from penstock.node.schemas.errors import Refusal, SchemaError
+from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.protocol.limits import MAX_SCHEMA_REFERENCES, MAX_SUBJECT_NAME
-from penstock.raft.metadata.schema_image import SchemaInfo, SchemaRegistry, SubjectInfo, SubjectVersion
+from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectInfo, SubjectVersionInfo
 from penstock.v1 import schema_service_pb2 as v1
 
 _BACKWARD = {
@@ -33,7 +33,7 @@ LATEST = 0
 """As a version: the highest one."""
 
 
-class ReferenceText(NamedTuple):
+class UnresolvedSchemaReference(NamedTuple):
     """A reference as a client writes it."""
 
     name: str
@@ -41,71 +41,73 @@ class ReferenceText(NamedTuple):
     version: int
 
 
-class Draft(NamedTuple):
+class SubmittedSchema(NamedTuple):
     """A schema as a client sends it."""
 
     type: int
     text: str
-    references: tuple[ReferenceText, ...] = ()
+    references: tuple[UnresolvedSchemaReference, ...] = ()
 
 
 def check_subject(subject: str) -> None:
     """Refuse a name that no subject can have. A name is any text, as in Confluent's registry without its contexts."""
     if not 0 < len(subject) <= MAX_SUBJECT_NAME or not subject.isprintable():
         text = f"a subject must have 1 to {MAX_SUBJECT_NAME} printable characters"
-        raise SchemaError(Refusal.INVALID_SUBJECT, text)
+        raise SchemaRegistryError(RegistryErrorKind.INVALID_SUBJECT, text)
     if subject.startswith(":."):
-        raise SchemaError(Refusal.INVALID_SUBJECT, f"subject {subject!r} names a context, which this registry lacks")
+        raise SchemaRegistryError(
+            RegistryErrorKind.INVALID_SUBJECT, f"subject {subject!r} names a context, which this registry lacks"
+        )
 
 
 # ---- rules
 
 
-def compatibility_of(registry: SchemaRegistry, subject: str) -> int:
+def compatibility_of(registry: SchemaRegistryImage, subject: str) -> int:
     """Return the level that applies to a subject."""
     known = registry.subjects.get(subject)
     own = known.compatibility if known is not None else 0
     return own or registry.compatibility or v1.COMPATIBILITY_BACKWARD
 
 
-def mode_of(registry: SchemaRegistry, subject: str) -> int:
+def mode_of(registry: SchemaRegistryImage, subject: str) -> int:
     """Return the mode that applies to a subject."""
     known = registry.subjects.get(subject)
     return (known.mode if known is not None else 0) or registry.mode or metadata.SCHEMA_MODE_READ_WRITE
 
 
-def check_writable(registry: SchemaRegistry, subject: str) -> None:
+def check_writable(registry: SchemaRegistryImage, subject: str) -> None:
     """Refuse changes of a subject that is read-only."""
     if mode_of(registry, subject) == metadata.SCHEMA_MODE_READ_ONLY:
-        raise SchemaError(Refusal.READ_ONLY, f"subject {subject!r} is read-only")
+        raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, f"subject {subject!r} is read-only")
 
 
 # ---- finding
 
 
-def subject_of(registry: SchemaRegistry, name: str, *, include_deleted: bool = False) -> SubjectInfo:
+def subject_of(registry: SchemaRegistryImage, name: str, *, include_deleted: bool = False) -> SubjectInfo:
     """Return a subject that has a version."""
     subject = registry.subjects.get(name)
     if subject is None or not (subject.versions if include_deleted else subject.live):
-        raise SchemaError(Refusal.UNKNOWN_SUBJECT, f"subject {name!r} does not exist")
+        raise SchemaRegistryError(RegistryErrorKind.UNKNOWN_SUBJECT, f"subject {name!r} does not exist")
     return subject
 
 
 def version_of(
-    registry: SchemaRegistry, name: str, number: int = LATEST, *, include_deleted: bool = False
-) -> SubjectVersion:
+    registry: SchemaRegistryImage, name: str, number: int = LATEST, *, include_deleted: bool = False
+) -> SubjectVersionInfo:
     """Return a version of a subject."""
     subject = subject_of(registry, name, include_deleted=include_deleted)
     versions = subject.versions if include_deleted else subject.live
     found = versions[-1] if number == LATEST else subject.version(number)
     if found not in versions:
-        raise SchemaError(Refusal.UNKNOWN_VERSION, f"subject {name!r} has no version {number}")
+        raise SchemaRegistryError(RegistryErrorKind.UNKNOWN_VERSION, f"subject {name!r} has no version {number}")
     return found
 
 
 def find_version(
-    registry: SchemaRegistry, subject: str, same: Callable[[SchemaInfo], bool], *, include_deleted: bool = False
-) -> SubjectVersion | None:
+    registry: SchemaRegistryImage, subject: str, same: Callable[[SchemaInfo], bool], *, include_deleted: bool = False
+) -> SubjectVersionInfo | None:
     """Return the latest version whose schema is the same, one that is not deleted before others."""
     known = registry.subjects.get(subject)
     versions = known.versions if known is not None else ()
@@ -116,52 +118,56 @@ def find_version(
     return None
 
 
-def schema_of(registry: SchemaRegistry, schema_id: int) -> SchemaInfo:
+def schema_of(registry: SchemaRegistryImage, schema_id: int) -> SchemaInfo:
     """Return a schema by id."""
     schema = registry.schemas.get(schema_id)
     if schema is None:
-        raise SchemaError(Refusal.UNKNOWN_SCHEMA, f"no schema has id {schema_id}")
+        raise SchemaRegistryError(RegistryErrorKind.UNKNOWN_SCHEMA, f"no schema has id {schema_id}")
     return schema
 
 
 def to_delete(
-    registry: SchemaRegistry, name: str, number: int | None, *, permanent: bool
-) -> tuple[SubjectVersion, ...]:
+    registry: SchemaRegistryImage, name: str, number: int | None, *, permanent: bool
+) -> tuple[SubjectVersionInfo, ...]:
     """Return the versions that a deletion means. `number` None: all of the subject."""
     subject = subject_of(registry, name, include_deleted=True)
     if number is None:
         if permanent and subject.live:
-            raise SchemaError(Refusal.SUBJECT_NOT_DELETED, f"subject {name!r} must be deleted first, then for good")
+            raise SchemaRegistryError(
+                RegistryErrorKind.SUBJECT_NOT_DELETED, f"subject {name!r} must be deleted first, then for good"
+            )
         if not permanent and not subject.live:
-            raise SchemaError(Refusal.SUBJECT_DELETED, f"subject {name!r} is deleted already")
+            raise SchemaRegistryError(RegistryErrorKind.SUBJECT_DELETED, f"subject {name!r} is deleted already")
         return subject.versions if permanent else subject.live
     version = version_of(registry, name, number, include_deleted=permanent or number != LATEST)
     if permanent and not version.deleted:
         text = f"version {version.version} of subject {name!r} must be deleted first, then for good"
-        raise SchemaError(Refusal.VERSION_NOT_DELETED, text)
+        raise SchemaRegistryError(RegistryErrorKind.VERSION_NOT_DELETED, text)
     if not permanent and version.deleted:
         text = f"version {version.version} of subject {name!r} is deleted already"
-        raise SchemaError(Refusal.VERSION_DELETED, text)
+        raise SchemaRegistryError(RegistryErrorKind.VERSION_DELETED, text)
     return (version,)
 
 
 # ---- references
 
 
-def resolve(registry: SchemaRegistry, draft: Draft) -> list[metadata.StoredReference]:
+def resolve(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[metadata.StoredReference]:
     """Return the references with the ids that they mean now. Deleted versions may be referred to."""
     if len(draft.references) > MAX_SCHEMA_REFERENCES:
         text = f"the schema has {len(draft.references)} references, {MAX_SCHEMA_REFERENCES} are allowed"
-        raise SchemaError(Refusal.INVALID_SCHEMA, text)
+        raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, text)
     resolved = []
     for name, subject, number in draft.references:
         try:
             version = version_of(registry, subject, number, include_deleted=number != LATEST)
-        except SchemaError as error:
+        except SchemaRegistryError as error:
             text = f"the schema refers to {name!r}, but {error.message}"
-            raise SchemaError(Refusal.INVALID_SCHEMA, text) from error
+            raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, text) from error
         if registry.schemas[version.schema_id].type != draft.type:
-            raise SchemaError(Refusal.INVALID_SCHEMA, f"the schema refers to {name!r}, which has another schema type")
+            raise SchemaRegistryError(
+                RegistryErrorKind.INVALID_SCHEMA, f"the schema refers to {name!r}, which has another schema type"
+            )
         found = metadata.StoredReference(
             name=name, subject=subject, version=version.version, schema_id=version.schema_id
         )
@@ -169,7 +175,7 @@ def resolve(registry: SchemaRegistry, draft: Draft) -> list[metadata.StoredRefer
     return resolved
 
 
-def used_schemas(registry: SchemaRegistry, references: Sequence[tuple[str, int]]) -> list[pb.UsedSchema]:
+def used_schemas(registry: SchemaRegistryImage, references: Sequence[tuple[str, int]]) -> list[pb.UsedSchema]:
     """Return what these references (name and schema id) use, directly or not. What another one uses stands before it.
 
     A name means one schema. References lead to schemas that existed before, so they cannot lead in a circle; a schema
@@ -185,12 +191,14 @@ def used_schemas(registry: SchemaRegistry, references: Sequence[tuple[str, int]]
             continue
         if name in names:
             if names[name] != schema_id:
-                raise SchemaError(Refusal.INVALID_SCHEMA, f"the references use two different schemas as {name!r}")
+                raise SchemaRegistryError(
+                    RegistryErrorKind.INVALID_SCHEMA, f"the references use two different schemas as {name!r}"
+                )
             continue
         names[name] = schema_id
         if len(names) > MAX_SCHEMA_REFERENCES:
             text = f"the schema uses more than {MAX_SCHEMA_REFERENCES} others"
-            raise SchemaError(Refusal.INVALID_SCHEMA, text)
+            raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, text)
         steps.append((name, schema_id, True))
         steps += [(ref.name, ref.schema_id, False) for ref in reversed(registry.schemas[schema_id].references)]
     return ordered
@@ -199,15 +207,17 @@ def used_schemas(registry: SchemaRegistry, references: Sequence[tuple[str, int]]
 # ---- tasks for the process that reads schemas
 
 
-class Comparison(NamedTuple):
+class CompatibilityTarget(NamedTuple):
     """A version that a schema is compared with."""
 
-    version: SubjectVersion
+    version: SubjectVersionInfo
     backward: bool
     forward: bool
 
 
-def comparisons(registry: SchemaRegistry, subject: str, level: int, only: int | None = None) -> list[Comparison]:
+def comparisons(
+    registry: SchemaRegistryImage, subject: str, level: int, only: int | None = None
+) -> list[CompatibilityTarget]:
     """Return the versions that a new one must be compatible with at this level, the latest first. `only`: this one."""
     known = registry.subjects.get(subject)
     live = known.live if known is not None else ()
@@ -216,14 +226,14 @@ def comparisons(registry: SchemaRegistry, subject: str, level: int, only: int | 
     elif level not in _TRANSITIVE:
         live = live[-1:]
     backward, forward = level in _BACKWARD, level in _FORWARD
-    return [Comparison(version, backward, forward) for version in reversed(live) if backward or forward]
+    return [CompatibilityTarget(version, backward, forward) for version in reversed(live) if backward or forward]
 
 
 def task_for(
-    registry: SchemaRegistry,
-    draft: Draft,
+    registry: SchemaRegistryImage,
+    draft: SubmittedSchema,
     references: Sequence[metadata.StoredReference],
-    others: Sequence[Comparison] = (),
+    others: Sequence[CompatibilityTarget] = (),
 ) -> pb.SchemaTask:
     """Return the task of parsing a schema and comparing it with versions of its type."""
     task = pb.SchemaTask(
@@ -239,7 +249,7 @@ def task_for(
         compared += 1 + len(used)
         if compared > MAX_COMPARED:
             text = f"the schema must be compared with more than {MAX_COMPARED} schemas, those included that others use"
-            raise SchemaError(Refusal.FULL, text)
+            raise SchemaRegistryError(RegistryErrorKind.FULL, text)
         task.comparisons.add(
             schema_id=schema.schema_id, type=schema.type, used=used, backward=backward, forward=forward
         )

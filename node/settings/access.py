@@ -1,24 +1,79 @@
 """The settings of access control in a node's configuration. Pure."""
 
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, get_args
 
-from penstock.node.settings.certificate_names import RuleError, names_by
+import re2
+
+# ---- names from certificates
+#
+# Makes a user's name from the subject of its certificate, by rules as in Kafka's ssl.principal.mapping.rules.
+#
+# A rule is `DEFAULT`, or `RULE:pattern/replacement/` with an optional `L` or `U` at its end for small or capital
+# letters. The first rule whose pattern fits the whole subject decides; `$1` is its first group. Patterns are those of
+# RE2.
+
+_RULE = re.compile(r"RULE:((?:[^/\\]|\\.)*)/((?:[^/\\]|\\.)*)/([LU]?)", re.DOTALL)
+_GROUP = re.compile(r"\$(\d)")
+_ONLY_A_COMMON_NAME = re.compile(r"CN=([^,+=\\\"]+)")
+
+
+class PrincipalMappingError(ValueError):
+    """A rule cannot be read. The message says why."""
+
+
+def default_name(subject: str) -> str:
+    """Return the whole subject, or the common name if there is nothing else."""
+    alone = _ONLY_A_COMMON_NAME.fullmatch(subject)
+    return alone[1] if alone else subject
+
+
+def names_by(rules: Sequence[str]) -> Callable[[str], str | None]:
+    """Return a function from subjects to names. It returns None if no rule fits. Raises PrincipalMappingError."""
+    steps = [_step(rule.strip()) for rule in rules or ("DEFAULT",)]
+
+    def name_of(subject: str) -> str | None:
+        return next((name for step in steps if (name := step(subject))), None)
+
+    return name_of
+
+
+def _step(rule: str) -> Callable[[str], str | None]:
+    if rule == "DEFAULT":
+        return default_name
+    parts = _RULE.fullmatch(rule)
+    if parts is None:
+        raise PrincipalMappingError(
+            f"{rule!r} is neither DEFAULT nor RULE:pattern/replacement/ with an optional L or U"
+        )
+    options = re2.Options()
+    options.log_errors = False
+    try:
+        pattern = re2.compile(parts[1], options)
+    except re2.error:
+        raise PrincipalMappingError(f"{rule!r}: the pattern is not a valid RE2 expression") from None
+    replacement = parts[2]
+    if any(int(group) > pattern.groups for group in _GROUP.findall(replacement)):
+        raise PrincipalMappingError(f"{rule!r} uses a group that its pattern does not have")
+
+    def step(subject: str) -> str | None:
+        found = pattern.fullmatch(subject)
+        if found is None:
+            return None
+        name = _GROUP.sub(lambda group: found.group(int(group[1])) or "", replacement)
+        return {"L": name.lower(), "U": name.upper()}.get(parts[3], name)
+
+    return step
+
+
+# ---- the settings
 
 Mode = Literal["off", "report", "on"]
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER")
-KEYS: Mapping[str, type] = {
-    "access_control": str,
-    "administrators": list,
-    "certificate_names": list,
-    "audit_log": str,
-    "sasl_mechanisms": list,
-    "jwt": dict,
-}
-"""In the section `security`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +86,10 @@ class WebTokenSettings:
     audience: str
     user_claim: str = "sub"
     """The claim with the user's name."""
+    audience_claim: str = "aud"
+    """The claim that must be or contain `audience`."""
+    user_prefix: str = ""
+    """Stands before the names of these users, so that they are none of the cluster's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +126,7 @@ def read_settings(
     rules = tuple(table.get("certificate_names", ()))
     try:
         names_by(rules)
-    except RuleError as error:
+    except PrincipalMappingError as error:
         raise problem("security.certificate_names", str(error)) from error
     mechanisms = tuple(table.get("sasl_mechanisms", MECHANISMS))
     for name in mechanisms:
@@ -85,12 +144,13 @@ def read_settings(
 
 def _web_tokens(table: Mapping[str, Any], problem: Callable[[str, str], Exception], folder: Path) -> WebTokenSettings:
     required = ("keys", "issuer", "audience")
+    known = (*required, "user_claim", "audience_claim", "user_prefix")
     for key, value in table.items():
-        if key not in {*required, "user_claim"}:
-            raise problem(f"security.jwt.{key}", f"no such setting; known here: {', '.join((*required, 'user_claim'))}")
+        if key not in known:
+            raise problem(f"security.jwt.{key}", f"no such setting; known here: {', '.join(known)}")
         if not isinstance(value, str) or not value:
             raise problem(f"security.jwt.{key}", f"must be a string that is not empty, not {value!r}")
     for key in required:
         if key not in table:
             raise problem(f"security.jwt.{key}", "is required and missing")
-    return WebTokenSettings(folder / table["keys"], table["issuer"], table["audience"], table.get("user_claim", "sub"))
+    return WebTokenSettings(**{**table, "keys": folder / table["keys"]})

@@ -5,17 +5,23 @@ error names the closest known key. The reference for users is docs/operations/co
 """
 
 import difflib
-import ipaddress
-import tomllib
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from penstock.node.settings.access import KEYS as ACCESS_KEYS
 from penstock.node.settings.access import AccessSettings, read_settings
-from penstock.node.settings.tls import ClientTls, PeerTls, client_tls, peer_tls
-from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
+from penstock.node.settings.keys import kinds
+from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings, client_tls, peer_tls
+from penstock.protocol.address import Address
+from penstock.protocol.limits import (
+    MAX_PARTITIONS_PER_TOPIC,
+    MAX_TRANSACTION_TIMEOUT_MS,
+    MAX_TRANSACTIONAL_IDS,
+    TRANSACTION_TIMEOUT_CEILING_MS,
+)
+from penstock.protocol.text_files import FileError, read_toml
 
 JOURNAL_BYTES = (1024 * 1024, 64 * 1024 * 1024)
 """Range of store_journal_bytes. A start reads the whole journal."""
@@ -25,107 +31,108 @@ class ConfigError(Exception):
     """The file cannot be used. The message names the file, the key and the problem."""
 
 
-@dataclass(frozen=True, slots=True)
-class Endpoint:
-    """A host and a port."""
-
-    host: str
-    port: int
-
-    @classmethod
-    def parse(cls, text: str) -> "Endpoint":
-        """Parse `host:port`. An IPv6 host is written in brackets. Raises ValueError."""
-        host, separator, port = text.rpartition(":")
-        if not separator or not host:
-            raise ValueError(f"{text!r} is not host:port")
-        if host.startswith("[") != host.endswith("]") or (":" in host and not host.startswith("[")):
-            raise ValueError(f"{text!r} is not host:port; write an IPv6 host in brackets, like [::1]:9092")
-        if not port.isdecimal() or not 0 < int(port) < 65536:
-            raise ValueError(f"the port of {text!r} is not between 1 and 65535")
-        return cls(host.strip("[]"), int(port))
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-    @property
-    def is_loopback(self) -> bool:
-        """Whether the address can be reached from this machine only."""
-        if self.host == "localhost":
-            return True
-        try:
-            return ipaddress.ip_address(self.host).is_loopback
-        except ValueError:
-            return False
+Endpoint = Address
+"""An address in the settings."""
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
-    """Limits and times, which can be set in the table [limits]. Times in ms, sizes in bytes."""
+class NodeLimits:
+    """Limits and times, which can be set in the table [limits]. Times in ms, sizes in bytes.
+
+    The fields' docstrings are the manual's texts: Markdown, with links from the root of the repository.
+    """
 
     heartbeat_interval_ms: int = 300
+    """Time between two heartbeats from a node to the controller."""
     session_timeout_ms: int = 3_000
-    """A node that is silent for this long is fenced, and stops serving by itself."""
+    """A node that is silent for this long is fenced, and stops serving by itself; at least 3 heartbeats."""
     election_timeout_min_ms: int = 1_000
+    """Shortest silence of the controller before a voter starts an election; above 150. A controller whose process ends
+    is replaced at once."""
     election_timeout_max_ms: int = 2_000
-    """For silence alone, as of a machine without power. A controller whose connections close is replaced at once."""
+    """Longest silence of the controller before a voter starts an election."""
     preferred_leader_delay_ms: int = 10_000
-    """How long a preferred replica must be in sync before it gets the leadership back."""
+    """How long a preferred replica must be in sync before it becomes the leader again."""
     replica_lag_max_ms: int = 3_000
-    """A follower that does not reach the log end for this long leaves the ISR (rule 29)."""
+    """A follower that has not reached the end of the log within this time is removed from the in-sync replicas (rule
+    29)."""
     produce_timeout_max_ms: int = 30_000
-    """Longest wait for in-sync replicas. After it, a write is answered with OUTCOME_UNKNOWN."""
+    """Longest wait for the in-sync replicas before a write is answered with `OUTCOME_UNKNOWN`."""
     produce_stream_bytes: int = 32 * 1024 * 1024
-    """Unanswered batches of one Produce stream. Above this size, the node stops reading from the stream."""
+    """Unanswered batches of one Produce stream; above this, the node stops reading from the stream."""
     produce_node_bytes: int = 64 * 1024 * 1024
-    """Unanswered records of all clients. Above this size, the node reads no more of them."""
+    """Unanswered records of all clients; above this, the node stops reading from them. As much again may wait of
+    Kafka's clients, and of what other nodes pass on for `Publish`. Large requests [wait
+    earlier](docs/performance.md#overload). At least what the disks write in a second."""
     consume_response_bytes: int = 1024 * 1024
+    """Size of a response if the client does not specify it."""
     replication_credit_bytes: int = 8 * 1024 * 1024
+    """Most bytes in flight from a leader to a follower."""
     tail_cache_bytes: int = 64 * 1024 * 1024
+    """Memory for the latest batches."""
     copy_bytes_per_second: int = 32 * 1024 * 1024
-    """How fast a node sends old records to nodes that a reassignment adds to partitions. 0: no limit."""
+    """How fast a node sends old records to nodes that [get a partition](docs/operations/moving-partitions.md); 0: no
+    limit."""
     producer_expiry_ms: int = 86_400_000
-    """An idle producer, or a request_id of Publish, is remembered for at least this long."""
+    """How long at least an idle producer, or a `request_id` of `Publish`, is remembered."""
     fsync_interval_ms: int = 100
-    """Longest time between two fsyncs, at durability interval."""
+    """Durability `interval`: longest time between two fsyncs."""
     store_bytes: int = 0
-    """Appends are refused above this size. 0: the space on the file system, less a reserve."""
+    """Appends are refused above this size; 0: the size of the file system minus a reserve."""
     store_reserve_bytes: int = 256 * 1024 * 1024
-    """Space that is left free on the file system. At most an eighth of it."""
+    """Space left free on the file system; at most an eighth of it."""
     store_ballast_bytes: int = 64 * 1024 * 1024
-    """Space allocated in advance, so that deleting works on a full disk. At most an eighth of the file system, or of
-    store_bytes. The ballast for the journal's batches comes on top."""
+    """Space allocated in advance, so that deleting works on a full disk; at most an eighth of the file system or of
+    `store_bytes`. The [ballast](docs/operations/disks.md#full-disks) also has room for the journal's batches."""
     store_watermark_percent: int = 85
-    """The store counts as nearly full when it uses this share of its capacity."""
+    """From this share of its capacity a store counts as nearly full; 11 to 94."""
     store_map_bytes: int = 0
-    """A further limit like store_bytes. 0: none. No address space is reserved for it."""
+    """A further limit like `store_bytes`; 0: none. It reserves no address space, and you can remove it from your
+    files."""
     compaction_interval_ms: int = 15_000
-    """Time between two checks which logs need compaction."""
+    """How often a node checks which logs need compaction."""
     compaction_key_bytes: int = 160 * 1024 * 1024
-    """Memory for the keys of a compaction. A log with more keys is compacted in several parts."""
+    """Memory for the keys of a compaction; a node runs one at a time. A key of any length takes 30 bytes. A log with
+    more keys is compacted in several passes."""
     internal_compaction_bytes: int = 1024 * 1024
-    """The log of an internal topic is not compacted while it has fewer dirty bytes than this."""
+    """The log of an internal topic is not compacted while fewer bytes are uncompacted."""
     offsets_topic_partitions: int = 16
-    """Number of partitions with which __offsets is created. It does not change afterwards."""
+    """Partitions of the internal topic `__offsets`. The controller's value counts when the topic is created, with the
+    first consumer group. The number never changes later."""
     offsets_retention_ms: int = 604_800_000
-    """Offsets of a group without members are kept for at least this long."""
+    """How long at least the offsets of a consumer group without members are kept (7 days)."""
     transactions_topic_partitions: int = 16
-    """Number of partitions with which __transactions is created. It does not change afterwards."""
+    """Partitions of the internal topic `__transactions`. The controller's value counts when the topic is created, with
+    the first transactional producer. The number never changes later."""
     transactional_id_expiry_ms: int = 604_800_000
-    """A transactional id that is not used is remembered for at least this long."""
+    """How long a transactional id that is not used is remembered (7 days), unless it must [make
+    room](docs/operations/limits.md#transactional-ids)."""
     group_session_timeout_min_ms: int = 1_000
+    """Shortest session timeout that a group member may request."""
     group_session_timeout_max_ms: int = 1_800_000
-    """Longest session_timeout that a group member may ask for."""
+    """Longest session timeout that a group member may request."""
     slow_commit_ms: int = 250
-    """Commits of the store from this duration on count for the warning DISK_SLOW."""
+    """Commits from this duration on count for the [warning](docs/operations/monitoring.md#problems) `DISK_SLOW`."""
     slow_loop_ms: int = 100
-    """A node that mostly does its work this late has the warning BROKER_OVERLOADED."""
+    """A node that mostly does its work this late has the warning `BROKER_OVERLOADED`."""
     shutdown_grace_ms: int = 5_000
+    """How long a stopping node waits for its leaderships to move to other nodes."""
     kafka_connections: int = 4_000
-    """Connections of Kafka's clients. Further ones are closed at once."""
+    """Connections of Kafka's clients; further ones are closed at once."""
     subscribers: int = 100
-    """Streams of Subscribe. Further ones are refused."""
+    """Streams of [`Subscribe`](docs/protocol/consuming.md#subscribe); further ones are refused."""
     store_journal_bytes: int = JOURNAL_BYTES[1]
-    """Size to which the store's journal grows. At most a sixteenth of the file system, or of store_bytes."""
+    """Size to which the store's journal grows, from 1048576 to this default; at most a sixteenth of the file system or
+    of `store_bytes`. A smaller one needs less disk and memory, but more checkpoints. A journal that is larger already
+    stays so."""
+    transactional_ids: int = MAX_TRANSACTIONAL_IDS
+    """Most transactional ids in the cluster; each partition of `__transactions` takes an equal share."""
+    transactional_id_keep_ms: int = 14_400_000
+    """An id that was used within this time (4 hours) is not forgotten to make room."""
+    transaction_max_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
+    """Longest timeout that a transactional producer may ask for (15 minutes); Kafka's `transaction.max.timeout.ms`. At
+    most 2147483647. Set it alike on all nodes. Readers of committed records wait this long for a producer that has
+    died."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +152,7 @@ class NodeConfig:
     durability: str = "commit"
     log_level: str = "info"
     log_format: str = "logfmt"
-    limits: Limits = Limits()
+    limits: NodeLimits = NodeLimits()
     kafka_listen: Endpoint | None = None
     """Where Kafka's clients connect. gRPC connections are passed on to `client_listen`. None: nowhere."""
     kafka_advertise: Endpoint | None = None
@@ -160,10 +167,12 @@ class NodeConfig:
     console_advertise: Endpoint | None = None
     """Where browsers find it, if a proxy stands before it."""
     access: AccessSettings = field(default_factory=AccessSettings)
-    tls: ClientTls | None = None
+    tls: ClientTlsSettings | None = None
     """TLS of all listeners for clients. None: they have none."""
-    peer_tls: PeerTls | None = None
+    peer_tls: PeerTlsSettings | None = None
     """TLS between nodes. None: they use none."""
+    machine: str = ""
+    """Empty: the node counts as a machine of its own."""
 
     @property
     def store_dir(self) -> Path:
@@ -178,28 +187,14 @@ class NodeConfig:
 
 SHORTEST_ELECTION_TIMEOUT_MS = 150
 """Three heartbeats of consensus."""
+_MACHINE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,254}")
 DURABILITIES = ("commit", "interval", "os")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("logfmt", "json")
-_TOP = {
-    "node_id": int,
-    "data_dir": str,
-    "rack": str,
-    "durability": str,
-    "log_level": str,
-    "log_format": str,
-    "listen": dict,
-    "advertise": dict,
-    "voters": dict,
-    "peer_override": dict,
-    "limits": dict,
-    "kafka": dict,
-    "security": dict,
-}
 
 
-class _Reader:
-    """Reads one file. Every error names the file and the key."""
+class _ConfigFileReader:
+    """The reader of one file. Every error names the file and the key."""
 
     def __init__(self, path: Path, table: dict[str, Any]) -> None:
         self.path = path
@@ -234,9 +229,9 @@ class _Reader:
         except ValueError as error:
             raise self.problem(key, str(error)) from error
 
-    def listeners(self, section: str, *names: str) -> dict[str, Endpoint]:
+    def listeners(self, section: str) -> dict[str, Endpoint]:
         table = self.table.get(section, {})
-        self.known(table, dict.fromkeys(names, str), f"{section}.")
+        self.known(table, kinds(section), f"{section}.")
         return {name: self.endpoint(f"{section}.{name}", text) for name, text in table.items()}
 
     def by_node(self, section: str) -> dict[int, Endpoint]:
@@ -249,13 +244,13 @@ class _Reader:
             result[int(key)] = self.endpoint(f"{section}.{key}", text)
         return result
 
-    def limits(self) -> Limits:
+    def limits(self) -> NodeLimits:
         table = self.table.get("limits", {})
-        self.known(table, {f.name: int for f in fields(Limits)}, "limits.")
+        self.known(table, {f.name: int for f in fields(NodeLimits)}, "limits.")
         for key, value in table.items():
             if value < 0 or (value == 0 and key not in {"store_bytes", "store_map_bytes", "copy_bytes_per_second"}):
                 raise self.problem(f"limits.{key}", f"must be above 0, not {value}")
-        limits = Limits(**table)
+        limits = NodeLimits(**table)
         if limits.election_timeout_max_ms <= limits.election_timeout_min_ms:
             raise self.problem("limits.election_timeout_max_ms", "must be above election_timeout_min_ms")
         if limits.election_timeout_min_ms <= SHORTEST_ELECTION_TIMEOUT_MS:
@@ -268,10 +263,12 @@ class _Reader:
                 raise self.problem(f"limits.{key}", f"must be at most {MAX_PARTITIONS_PER_TOPIC}")
         if limits.group_session_timeout_max_ms < limits.group_session_timeout_min_ms:
             raise self.problem("limits.group_session_timeout_max_ms", "must not be below group_session_timeout_min_ms")
+        if limits.transaction_max_timeout_ms > TRANSACTION_TIMEOUT_CEILING_MS:
+            raise self.problem("limits.transaction_max_timeout_ms", f"must be at most {TRANSACTION_TIMEOUT_CEILING_MS}")
         self.check_store_limits(limits)
         return limits
 
-    def check_store_limits(self, limits: Limits) -> None:
+    def check_store_limits(self, limits: NodeLimits) -> None:
         if not 10 < limits.store_watermark_percent < 95:
             raise self.problem("limits.store_watermark_percent", "must be above 10 and below 95")
         if not JOURNAL_BYTES[0] <= limits.store_journal_bytes <= JOURNAL_BYTES[1]:
@@ -284,27 +281,34 @@ def _words(kind: type) -> str:
 
 def load(path: Path) -> NodeConfig:
     """Read and check a configuration file. Raises ConfigError."""
+    return from_table(path, read_table(path))
+
+
+def read_table(path: Path) -> dict[str, Any]:
+    """Read a configuration file without checking its settings. Raises ConfigError."""
     try:
-        table = tomllib.loads(path.read_text())
-    except OSError as error:
-        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{path}: is not valid TOML: {error}") from error
-    reader = _Reader(path, table)
-    reader.known(table, _TOP)
+        return read_toml(path)
+    except FileError as error:
+        raise ConfigError(f"{path}: {error.problem}") from error
+
+
+def from_table(path: Path, table: dict[str, Any]) -> NodeConfig:
+    """Check the settings of the file at `path`. Raises ConfigError."""
+    reader = _ConfigFileReader(path, table)
+    reader.known(table, kinds() | {"limits": dict})
     config = _build(reader)
     _check(reader, config)
     return config
 
 
-def _build(reader: _Reader) -> NodeConfig:
-    listen = reader.listeners("listen", "client", "peer", "kafka", "schemas", "metrics", "console")
+def _build(reader: _ConfigFileReader) -> NodeConfig:
+    listen = reader.listeners("listen")
     for name in ("client", "peer"):
         if name not in listen:
             raise reader.problem(f"listen.{name}", "is required and missing")
-    advertise = listen | reader.listeners("advertise", "client", "peer", "kafka", "console")
+    advertise = listen | reader.listeners("advertise")
     kafka = reader.table.get("kafka", {})
-    reader.known(kafka, {"auto_create_topics": bool}, "kafka.")
+    reader.known(kafka, kinds("kafka"), "kafka.")
     if "kafka" in advertise and "kafka" not in listen:
         raise reader.problem("advertise.kafka", "has no effect without listen.kafka")
     if "console" in advertise and "console" not in listen:
@@ -320,6 +324,7 @@ def _build(reader: _Reader) -> NodeConfig:
         voters=reader.by_node("voters"),
         peer_override=reader.by_node("peer_override"),
         rack=str(reader.table.get("rack", "")),
+        machine=reader.table.get("machine", ""),
         durability=reader.choice("durability", DURABILITIES),
         log_level=str(reader.table.get("log_level", "info")),
         log_format=reader.choice("log_format", LOG_FORMATS),
@@ -337,15 +342,18 @@ def _build(reader: _Reader) -> NodeConfig:
     )
 
 
-def _security(reader: _Reader) -> dict[str, Any]:
+def _security(reader: _ConfigFileReader) -> dict[str, Any]:
     security: dict[str, Any] = reader.table.get("security", {})
-    reader.known(security, {"allow_insecure_listen": bool, "tls": dict, "peer_tls": dict, **ACCESS_KEYS}, "security.")
+    reader.known(security, kinds("security"), "security.")
     return security
 
 
-def _check(reader: _Reader, config: NodeConfig) -> None:
+def _check(reader: _ConfigFileReader, config: NodeConfig) -> None:
     if config.node_id < 1:
         raise reader.problem("node_id", f"must be 1 or more, not {config.node_id}")
+    if config.machine and not _MACHINE_NAME.fullmatch(config.machine):
+        text = "must be like a host name: up to 255 letters, digits and . _ : -, with a letter or digit first"
+        raise reader.problem("machine", f"{text}, not {config.machine!r}")
     if config.log_level not in LOG_LEVELS:
         raise reader.problem("log_level", f"is {config.log_level!r}, not one of {', '.join(LOG_LEVELS)}")
     if len(config.voters) not in {1, 3, 5}:
@@ -353,7 +361,7 @@ def _check(reader: _Reader, config: NodeConfig) -> None:
     _check_addresses(reader, config)
 
 
-def _check_addresses(reader: _Reader, config: NodeConfig) -> None:
+def _check_addresses(reader: _ConfigFileReader, config: NodeConfig) -> None:
     if config.client_listen == config.peer_listen:
         raise reader.problem("listen.peer", "is the same address as listen.client")
     if config.kafka_listen in {config.client_listen, config.peer_listen}:
@@ -370,11 +378,11 @@ def _check_addresses(reader: _Reader, config: NodeConfig) -> None:
         _check_encrypted(reader, config)
     advertised = {"client": config.client_advertise, "peer": config.peer_advertise, "kafka": config.kafka_advertise}
     for section, endpoint in advertised.items():
-        if endpoint is not None and endpoint.host in {"0.0.0.0", "::"}:  # noqa: S104  refused, not bound
+        if endpoint is not None and endpoint.is_wildcard:
             raise reader.problem(f"advertise.{section}", f"{endpoint} is not an address that others can connect to")
 
 
-def _check_encrypted(reader: _Reader, config: NodeConfig) -> None:
+def _check_encrypted(reader: _ConfigFileReader, config: NodeConfig) -> None:
     """Refuse listeners that other machines can reach without TLS."""
     clients, peers = config.tls, config.peer_tls
     are_clients_safe = clients is not None and not clients.plaintext

@@ -14,7 +14,7 @@ MODES = ("required", "used", "accepted")
 
 
 @dataclass(frozen=True, slots=True)
-class ClientTls:
+class ClientTlsSettings:
     """TLS of the listeners for clients."""
 
     certificate: Path
@@ -29,7 +29,7 @@ class ClientTls:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerTls:
+class PeerTlsSettings:
     """TLS between nodes."""
 
     certificate: Path
@@ -48,8 +48,8 @@ class PeerTls:
         return self.mode != "required"
 
 
-class Reader(Protocol):
-    """Who reads the configuration file, and knows how its errors read."""
+class ConfigReader(Protocol):
+    """The reader of the configuration file, which words its errors."""
 
     path: Path
 
@@ -60,7 +60,7 @@ class Reader(Protocol):
         """Refuse unknown keys and values of other types."""
 
 
-def client_tls(reader: Reader, security: Mapping[str, Any]) -> ClientTls | None:
+def client_tls(reader: ConfigReader, security: Mapping[str, Any]) -> ClientTlsSettings | None:
     """Return what the table [security.tls] says. None: there is none."""
     if "tls" not in security:
         return None
@@ -71,7 +71,7 @@ def client_tls(reader: Reader, security: Mapping[str, Any]) -> ClientTls | None:
     _check_choice(reader, prefix + "client_certificates", showing, SHOWING)
     if showing is not None and "client_ca" not in table:
         raise reader.problem(prefix + "client_certificates", "has no effect without client_ca")
-    return ClientTls(
+    return ClientTlsSettings(
         certificate=_file(reader, table, prefix, "certificate"),
         key=_file(reader, table, prefix, "key"),
         client_ca=_file(reader, table, prefix, "client_ca") if "client_ca" in table else None,
@@ -80,7 +80,7 @@ def client_tls(reader: Reader, security: Mapping[str, Any]) -> ClientTls | None:
     )
 
 
-def peer_tls(reader: Reader, security: Mapping[str, Any]) -> PeerTls | None:
+def peer_tls(reader: ConfigReader, security: Mapping[str, Any]) -> PeerTlsSettings | None:
     """Return what the table [security.peer_tls] says. None: there is none."""
     if "peer_tls" not in security:
         return None
@@ -90,7 +90,7 @@ def peer_tls(reader: Reader, security: Mapping[str, Any]) -> PeerTls | None:
     names = table.get("names", [])
     if "names" in table and (not names or not all(isinstance(name, str) and name for name in names)):
         raise reader.problem(prefix + "names", f"must be a list of names, not {names!r}")
-    return PeerTls(
+    return PeerTlsSettings(
         certificate=_file(reader, table, prefix, "certificate"),
         key=_file(reader, table, prefix, "key"),
         ca=_file(reader, table, prefix, "ca"),
@@ -99,12 +99,12 @@ def peer_tls(reader: Reader, security: Mapping[str, Any]) -> PeerTls | None:
     )
 
 
-def _file(reader: Reader, table: Mapping[str, Any], prefix: str, key: str) -> Path:
+def _file(reader: ConfigReader, table: Mapping[str, Any], prefix: str, key: str) -> Path:
     if not table.get(key):
         raise reader.problem(prefix + key, "is required and missing")
     return (reader.path.parent / str(table[key])).absolute()
 
 
-def _check_choice(reader: Reader, key: str, value: str | None, choices: tuple[str, ...]) -> None:
+def _check_choice(reader: ConfigReader, key: str, value: str | None, choices: tuple[str, ...]) -> None:
     if value is not None and value not in choices:
         raise reader.problem(key, f"is {value!r}, not one of {', '.join(choices)}")

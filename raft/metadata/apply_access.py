@@ -1,22 +1,33 @@
-"""Applies changes of users and ACLs. Pure.
+"""Applies the changes of an AlterAccess call: users, ACLs and quotas. Pure.
 
-A command says what is there afterwards, so it may be repeated. It is applied completely or not at all.
+A command says what is there afterwards, so it may be repeated. It is applied completely or not at all. Whoever submits
+quotas knows their names; here any name will do, so that a later version can have more of them.
 """
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME, MAX_USER_ROLES, MAX_USER_TOKENS, MAX_USERS
-from penstock.raft.metadata.access_image import AccessTable, UserInfo
-from penstock.raft.metadata.access_records import acl_of, scram_of, token_of
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.refused import Refused, malformed, stale
+from penstock.protocol.count_limits import CountLimit
+from penstock.protocol.limits import (
+    MAX_ACLS,
+    MAX_QUOTA_KEYS,
+    MAX_QUOTAS,
+    MAX_USER_NAME,
+    MAX_USER_ROLES,
+    MAX_USER_TOKENS,
+    MAX_USERS,
+)
+from penstock.raft.metadata.access import AccessControlImage, UserInfo, acl_of, scram_of, token_of
+from penstock.raft.metadata.command import malformed, over_limit, stale
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.quotas import Limits, QuotaEntity, entity_of
 
 _HASH_BYTES = 32
 
 
-def alter_users(draft: Draft, command: pb.AlterUsers, index: int) -> pb.MetadataResult:
+def alter_users(draft: MetadataImageBuilder, command: pb.AlterUsers, index: int) -> pb.MetadataResult:
     """Create, change and delete users."""
     del index
     table = draft.access
@@ -31,9 +42,9 @@ def alter_users(draft: Draft, command: pb.AlterUsers, index: int) -> pb.Metadata
         else:
             users[change.name] = _changed(users.get(change.name) or UserInfo(change.name), change)
     if len(users) > max(MAX_USERS, len(table.users)):
-        raise Refused(pb.REFUSAL_LIMIT, f"the cluster would have {len(users)} users, the limit is {MAX_USERS}")
+        raise over_limit(CountLimit.USERS, f"the cluster would have {len(users)} users, the limit is {MAX_USERS}")
     if users != table.users:
-        draft.access = AccessTable(users, table.acls, _token_users(users))
+        draft.access = AccessControlImage(users, table.acls, _token_users(users))
     return pb.MetadataResult()
 
 
@@ -45,8 +56,8 @@ def _changed(user: UserInfo, change: pb.UserChange) -> UserInfo:
     tokens = {token_id: token for token_id, token in user.tokens.items() if token_id not in change.removed_tokens}
     tokens |= {record.token_id: token_of(record) for record in change.put_tokens}
     if len(tokens) > max(MAX_USER_TOKENS, len(user.tokens)):
-        text = f"user {user.name!r} would have {len(tokens)} tokens, the limit is {MAX_USER_TOKENS}: revoke some"
-        raise Refused(pb.REFUSAL_LIMIT, text)
+        text = f"user {user.name!r} would have {len(tokens)} tokens, the limit is {MAX_USER_TOKENS}"
+        raise over_limit(CountLimit.USER_TOKENS, text)
     return replace(
         user,
         administrator=change.administrator if change.HasField("administrator") else user.administrator,
@@ -66,7 +77,7 @@ def _token_users(users: dict[str, UserInfo]) -> dict[str, str]:
     return {token_id: user.name for user in users.values() for token_id in user.tokens}
 
 
-def alter_acls(draft: Draft, command: pb.AlterAcls, index: int) -> pb.MetadataResult:
+def alter_acls(draft: MetadataImageBuilder, command: pb.AlterAcls, index: int) -> pb.MetadataResult:
     """Add ACLs and remove others."""
     del index
     added = [acl_of(record) for record in command.add]
@@ -76,7 +87,42 @@ def alter_acls(draft: Draft, command: pb.AlterAcls, index: int) -> pb.MetadataRe
     table = draft.access
     acls = table.acls.difference(acl_of(record) for record in command.remove).union(added)
     if len(acls) > max(MAX_ACLS, len(table.acls)):
-        raise Refused(pb.REFUSAL_LIMIT, f"the cluster would have {len(acls)} ACLs, the limit is {MAX_ACLS}")
+        raise over_limit(CountLimit.ACLS, f"the cluster would have {len(acls)} ACLs, the limit is {MAX_ACLS}")
     if acls != table.acls:
         draft.access = replace(table, acls=acls)
     return pb.MetadataResult()
+
+
+def alter_quotas(draft: MetadataImageBuilder, command: pb.AlterQuotas, index: int) -> pb.MetadataResult:
+    """Set and remove limits."""
+    del index
+    quotas = dict(draft.quotas)
+    for change in command.changes:
+        entity = entity_of(change.entity)
+        limits = _changed_quotas(quotas.get(entity, {}), change)
+        _check_quota_change(entity, limits)
+        if limits:
+            quotas[entity] = limits
+        else:
+            quotas.pop(entity, None)
+    if len(quotas) > max(MAX_QUOTAS, len(draft.quotas)):
+        text = f"{len(quotas)} users, clients and addresses would have limits, at most {MAX_QUOTAS} can"
+        raise over_limit(CountLimit.QUOTAS, text)
+    if quotas != draft.quotas:
+        draft.quotas = quotas
+    return pb.MetadataResult()
+
+
+def _changed_quotas(limits: Limits, change: pb.QuotaChange) -> Limits:
+    kept = {key: value for key, value in limits.items() if key not in change.removed}
+    return kept | {one.key: one.value for one in change.put}
+
+
+def _check_quota_change(entity: QuotaEntity, limits: Limits) -> None:
+    names = [name for name in entity if name is not None]
+    if not names or max(map(len, names)) > MAX_USER_NAME:
+        raise malformed(f"limits are for a user, a client or an address, with at most {MAX_USER_NAME} characters")
+    if len(limits) > MAX_QUOTA_KEYS or any(not 0 < len(key) <= MAX_USER_NAME for key in limits):
+        raise malformed(f"there are at most {MAX_QUOTA_KEYS} limits with names")
+    if not all(math.isfinite(value) and value > 0 for value in limits.values()):
+        raise malformed("a limit must be a number above 0")

@@ -2,16 +2,22 @@
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft import cluster_uuid
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL, UnknownCommandError
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.refused import Refused, malformed, stale
+from penstock.raft.metadata.command import (
+    SUPPORTED_LEVEL,
+    UUID_LEVEL,
+    CommandRefused,
+    UnknownCommandError,
+    malformed,
+    stale,
+)
+from penstock.raft.metadata.draft import MetadataImageBuilder
 
 MAX_PRODUCER_ID = 2**62
 MAX_BLOCK = 1_000_000
 MAX_CLUSTER_ID = 255
 
 
-def genesis(draft: Draft, command: pb.Genesis, index: int) -> pb.MetadataResult:
+def genesis(draft: MetadataImageBuilder, command: pb.Genesis, index: int) -> pb.MetadataResult:
     """Create the cluster. Possible only once."""
     del index
     if draft.feature_level > 0:
@@ -26,7 +32,7 @@ def genesis(draft: Draft, command: pb.Genesis, index: int) -> pb.MetadataResult:
     return pb.MetadataResult()
 
 
-def identify_cluster(draft: Draft, command: pb.IdentifyCluster, index: int) -> pb.MetadataResult:
+def identify_cluster(draft: MetadataImageBuilder, command: pb.IdentifyCluster, index: int) -> pb.MetadataResult:
     """Give a UUID to a cluster that was founded without one. Possible only once."""
     del index
     if draft.cluster_uuid:
@@ -43,7 +49,7 @@ def _checked(uuid: str) -> str:
     return uuid
 
 
-def raise_feature_level(draft: Draft, command: pb.RaiseFeatureLevel, index: int) -> pb.MetadataResult:
+def raise_feature_level(draft: MetadataImageBuilder, command: pb.RaiseFeatureLevel, index: int) -> pb.MetadataResult:
     """Enable new features, once every registered node supports them."""
     del index
     if command.feature_level <= draft.feature_level:
@@ -51,7 +57,7 @@ def raise_feature_level(draft: Draft, command: pb.RaiseFeatureLevel, index: int)
     behind = [node.node_id for node in draft.nodes.values() if node.supported_level < command.feature_level]
     if behind:
         text = f"nodes {sorted(behind)} do not support feature level {command.feature_level}"
-        raise Refused(pb.REFUSAL_UNSUPPORTED, text)
+        raise CommandRefused(pb.REFUSAL_UNSUPPORTED, text)
     _stop_above(command.feature_level)
     draft.feature_level = command.feature_level
     return pb.MetadataResult()
@@ -65,7 +71,9 @@ def _stop_above(level: int) -> None:
         raise UnknownCommandError(text)
 
 
-def allocate_producer_ids(draft: Draft, command: pb.AllocateProducerIds, index: int) -> pb.MetadataResult:
+def allocate_producer_ids(
+    draft: MetadataImageBuilder, command: pb.AllocateProducerIds, index: int
+) -> pb.MetadataResult:
     """Allocate a block of producer ids. A repeated command allocates another one."""
     del index
     first = draft.next_producer_id

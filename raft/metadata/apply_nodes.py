@@ -1,14 +1,13 @@
-"""Applies commands about nodes: registration (rules 9, 26, 27), fencing, draining, leaving. Pure."""
+"""Applies commands about nodes: registration (rules 9, 26, 27), fencing, draining, leaving, voting. Pure."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.command import ACCESS_LEVEL, KAFKA_LEVEL
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.image import Address, NodeInfo, PartitionInfo, TopicInfo
+from penstock.raft.metadata.command import ACCESS_LEVEL, KAFKA_LEVEL, MACHINE_LEVEL, CommandRefused, malformed, stale
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.image import Address, NodeInfo, PartitionInfo, PendingVoterChange, TopicInfo
 from penstock.raft.metadata.isr import is_full, led_by, with_isr
-from penstock.raft.metadata.refused import Refused, malformed, stale
 from penstock.v1 import common_pb2 as common
 
 ID_BYTES = 16
@@ -17,19 +16,23 @@ MAX_START_IDS = 4096
 MAX_TEXT = 1024
 
 
-def register_node(draft: Draft, command: pb.RegisterNode, index: int) -> pb.MetadataResult:
+def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: int) -> pb.MetadataResult:
     """Give the node a new node_epoch.
 
     It either keeps all its places in ISRs and ELRs, or loses them without entering an ELR.
     """
     registration = command.registration
-    _check(draft, registration)
+    _check_registration(draft, registration)
     known = draft.nodes.get(registration.node_id)
     if command.previous_node_epoch != (known.node_epoch if known is not None else 0):
         raise stale(f"node {registration.node_id} has registered again since")
     node = replace(_node_of(command, index), kafka_address=_kafka_address(draft, registration))
     if draft.feature_level >= ACCESS_LEVEL:  # as for that address
         node = replace(node, open_listeners=tuple(registration.open_listeners))
+    if draft.feature_level >= MACHINE_LEVEL:
+        if len(registration.machine) > MAX_TEXT:
+            raise malformed(f"the machine has more than {MAX_TEXT} characters")
+        node = replace(node, machine=registration.machine)  # any: a refused node would keep its data and its vote
     if known is not None:
         # A voter remains one while it is removed and added again. If the journal is not the last known one, it counts
         # as new, even if it is an older one that was put back: the votes and entries of the last one are missing in it
@@ -82,17 +85,17 @@ def _node_of(command: pb.RegisterNode, index: int) -> NodeInfo:
     )
 
 
-def _kafka_address(draft: Draft, registration: pb.Registration) -> Address | None:
+def _kafka_address(draft: MetadataImageBuilder, registration: pb.Registration) -> Address | None:
     """Return the address only at a level at which every node keeps it: snapshots must not depend on who writes them."""
     if draft.feature_level < KAFKA_LEVEL or not registration.HasField("kafka_address"):
         return None
     return Address(registration.kafka_address.host, registration.kafka_address.port)
 
 
-def _check(draft: Draft, registration: pb.Registration) -> None:
+def _check_registration(draft: MetadataImageBuilder, registration: pb.Registration) -> None:
     if registration.cluster_id != draft.cluster_id:
         text = f"the node belongs to cluster {registration.cluster_id!r}, but this is {draft.cluster_id!r}"
-        raise Refused(pb.REFUSAL_FOREIGN_CLUSTER, text)
+        raise CommandRefused(pb.REFUSAL_FOREIGN_CLUSTER, text)
     if not 1 <= registration.node_id <= MAX_NODE_ID:
         raise malformed(f"node id {registration.node_id} is not in 1..{MAX_NODE_ID}")
     if len(registration.store_id) != ID_BYTES or not _are_ids(registration.start_ids):
@@ -111,23 +114,29 @@ def _check(draft: Draft, registration: pb.Registration) -> None:
         text = (
             f"the cluster has feature level {draft.feature_level}, but the node supports {registration.supported_level}"
         )
-        raise Refused(pb.REFUSAL_UNSUPPORTED, text)
+        raise CommandRefused(pb.REFUSAL_UNSUPPORTED, text)
+
+
+def _voter_beside(draft: MetadataImageBuilder, node: NodeInfo) -> int | None:
+    """Return a voter on the machine of a node that the metadata does not have as one."""
+    found = [other.node_id for other in draft.nodes.values() if other.voter and other.machine == node.machine]
+    return min(found) if found and node.machine else None
 
 
 def _are_ids(ids: Sequence[bytes]) -> bool:
     return 0 < len(ids) <= MAX_START_IDS and all(len(start_id) == ID_BYTES for start_id in ids)
 
 
-def _present(draft: Draft, node_id: int, node_epoch: int) -> NodeInfo:
+def _present(draft: MetadataImageBuilder, node_id: int, node_epoch: int) -> NodeInfo:
     node = draft.nodes.get(node_id)
     if node is None:
-        raise Refused(pb.REFUSAL_UNKNOWN_NODE, f"node {node_id} has not registered")
+        raise CommandRefused(pb.REFUSAL_UNKNOWN_NODE, f"node {node_id} has not registered")
     if node.node_epoch != node_epoch:
         raise stale(f"node {node_id} has registered again since")
     return node
 
 
-def fence_node(draft: Draft, command: pb.FenceNode, index: int) -> pb.MetadataResult:
+def fence_node(draft: MetadataImageBuilder, command: pb.FenceNode, index: int) -> pb.MetadataResult:
     """Remove the node from every ISR (into the ELR where that applies). Partitions that it led have no leader.
 
     Has no effect if the node is already fenced.
@@ -144,7 +153,7 @@ def fence_node(draft: Draft, command: pb.FenceNode, index: int) -> pb.MetadataRe
     return pb.MetadataResult()
 
 
-def drain_node(draft: Draft, command: pb.DrainNode, index: int) -> pb.MetadataResult:
+def drain_node(draft: MetadataImageBuilder, command: pb.DrainNode, index: int) -> pb.MetadataResult:
     """Record that the node is about to stop."""
     del index
     node = _present(draft, command.node_id, command.node_epoch)
@@ -152,7 +161,7 @@ def drain_node(draft: Draft, command: pb.DrainNode, index: int) -> pb.MetadataRe
     return pb.MetadataResult()
 
 
-def remove_node(draft: Draft, command: pb.RemoveNode, index: int) -> pb.MetadataResult:
+def remove_node(draft: MetadataImageBuilder, command: pb.RemoveNode, index: int) -> pb.MetadataResult:
     """Forget a node that has left for good.
 
     If it registers again, it gets a new node_epoch, and its logs are strays (rules 7, 28). A voter must stay known: its
@@ -161,22 +170,22 @@ def remove_node(draft: Draft, command: pb.RemoveNode, index: int) -> pb.Metadata
     del index
     node = _present(draft, command.node_id, command.node_epoch)
     if not node.fenced:
-        raise Refused(pb.REFUSAL_INVALID, f"node {node.node_id} is running: stop it first")
+        raise CommandRefused(pb.REFUSAL_INVALID, f"node {node.node_id} is running: stop it first")
     if node.voter:
         text = f"node {node.node_id} is a voter: remove it from the voters first"
-        raise Refused(pb.REFUSAL_INVALID, text)
+        raise CommandRefused(pb.REFUSAL_INVALID, text)
     if draft.voter_change is not None and draft.voter_change.node_id == node.node_id:
-        raise Refused(
+        raise CommandRefused(
             pb.REFUSAL_INVALID, f"node {node.node_id} is about to become a voter: remove it from the voters first"
         )
     placed = sum(node.node_id in info.replicas for _, info in draft.each_partition())
     if placed:
-        raise Refused(pb.REFUSAL_INVALID, f"node {node.node_id} still has {placed} partitions: move them first")
+        raise CommandRefused(pb.REFUSAL_INVALID, f"node {node.node_id} still has {placed} partitions: move them first")
     draft.drop_node(node.node_id)
     return pb.MetadataResult()
 
 
-def note_store_state(draft: Draft, command: pb.NoteStoreState, index: int) -> pb.MetadataResult:
+def note_store_state(draft: MetadataImageBuilder, command: pb.NoteStoreState, index: int) -> pb.MetadataResult:
     """Record how full the node's store is.
 
     When it becomes FULL, the node leaves each ISR in which another member has space, as a fenced node does. Partitions
@@ -198,4 +207,65 @@ def note_store_state(draft: Draft, command: pb.NoteStoreState, index: int) -> pb
                 draft.put_partition(topic.topic_id, with_isr(info, isr, topic.config.min_insync_replicas))
         elif was_full and not now_full and node.node_id in info.replicas and node.node_id not in info.isr:
             draft.put_partition(topic.topic_id, replace(info, partition_epoch=info.partition_epoch + 1))
+    return pb.MetadataResult()
+
+
+# ---- Applies commands about voters: what operators want, and what the Raft configuration says.
+#
+# The controller changes the Raft configuration in between (`voter_changes.py`). Invariants: one change is in progress
+# at a time. A node counts as removed only when the Raft configuration without it is committed.
+
+MAX_VOTERS = 5
+"""More make each change of the metadata slower, and hardly ever help."""
+
+
+def change_voters(draft: MetadataImageBuilder, command: pb.ChangeVoters, index: int) -> pb.MetadataResult:
+    """Begin to make a node a voter, or an observer. The opposite change of the same node turns back."""
+    del index
+    node = draft.nodes.get(command.node_id)
+    if node is None:
+        text = f"no node {command.node_id} is registered, only {sorted(draft.nodes)}"
+        raise CommandRefused(pb.REFUSAL_INVALID, text)
+    present = draft.voter_change
+    if present is not None and present.node_id != node.node_id:
+        text = f"the cluster still {'adds' if present.voter else 'removes'} voter {present.node_id}: wait, or turn back"
+        raise CommandRefused(pb.REFUSAL_INVALID, text)
+    if present is None and node.voter == command.voter:
+        return pb.MetadataResult()
+    _check_voter_count(draft, command)
+    if command.voter and node.fenced:
+        raise CommandRefused(pb.REFUSAL_INVALID, f"node {node.node_id} is down: start it first")
+    if command.voter and not node.voter and (other := _voter_beside(draft, node)) is not None:
+        text = f"machine {node.machine!r} has voter {other} already"
+        raise CommandRefused(
+            pb.REFUSAL_INVALID, f"{text}: choose a node of another machine, or remove that voter first"
+        )
+    draft.voter_change = PendingVoterChange(node.node_id, command.voter)
+    return pb.MetadataResult()
+
+
+def _check_voter_count(draft: MetadataImageBuilder, command: pb.ChangeVoters) -> None:
+    others = [node for node in draft.nodes.values() if node.voter and node.node_id != command.node_id]
+    if command.voter and len(others) >= MAX_VOTERS:
+        raise CommandRefused(
+            pb.REFUSAL_INVALID, f"there are {len(others)} voters, which is the limit: remove one first"
+        )
+    if command.voter:
+        return
+    down = sorted(node.node_id for node in others if node.fenced or not node.may_vote)
+    if 2 * (len(others) - len(down)) <= len(others):
+        text = f"without voter {command.node_id}, {len(others)} would be left, and {down} are down: no majority"
+        raise CommandRefused(pb.REFUSAL_INVALID, text if others else f"node {command.node_id} is the only voter")
+
+
+def admit_voter(draft: MetadataImageBuilder, command: pb.AdmitVoter, index: int) -> pb.MetadataResult:
+    """Record what the Raft configuration says about a node. This completes a change that wanted it."""
+    del index
+    node = draft.nodes.get(command.node_id)
+    if node is None:
+        raise CommandRefused(pb.REFUSAL_UNKNOWN_NODE, f"node {command.node_id} has not registered")
+    admitted = command.voter and command.journal_id == node.journal_id
+    draft.put_node(replace(node, voter=command.voter, may_vote=node.may_vote or admitted))
+    if draft.voter_change == PendingVoterChange(command.node_id, command.voter):
+        draft.voter_change = None
     return pb.MetadataResult()

@@ -10,6 +10,7 @@ deleted.
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.count_limits import CountLimit
 from penstock.protocol.limits import (
     MAX_SCHEMA_BYTES,
     MAX_SCHEMA_REFERENCES,
@@ -19,23 +20,23 @@ from penstock.protocol.limits import (
     MAX_SUBJECT_NAME,
     MAX_SUBJECT_VERSIONS,
 )
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.refused import Refused, malformed, stale
-from penstock.raft.metadata.schema_image import (
+from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.schemas import (
     SchemaInfo,
-    SchemaPlace,
-    SchemaRegistry,
+    SchemaRegistryImage,
+    SubjectAndVersion,
     SubjectInfo,
-    SubjectVersion,
+    SubjectVersionInfo,
+    schema_of,
 )
-from penstock.raft.metadata.schema_records import schema_of
 
 MAX_SCHEMA_ID = 2**31 - 1
 """Clients write it as a signed number of 4 bytes."""
 _FINGERPRINT_BYTES = 32
 
 
-def register_schema(draft: Draft, command: pb.RegisterSchema, index: int) -> pb.MetadataResult:
+def register_schema(draft: MetadataImageBuilder, command: pb.RegisterSchema, index: int) -> pb.MetadataResult:
     """Add a version to a subject, unless the subject has the schema already."""
     _check_form(command)
     registry = draft.schemas
@@ -49,7 +50,7 @@ def register_schema(draft: Draft, command: pb.RegisterSchema, index: int) -> pb.
     schema_id = _id_for(registry, command, known_id)
     version = command.version or subject.last_version + 1
     if subject.version(version) is not None:
-        raise Refused(pb.REFUSAL_INVALID, f"subject {subject.name!r} has another schema as version {version}")
+        raise CommandRefused(pb.REFUSAL_INVALID, f"subject {subject.name!r} has another schema as version {version}")
     command.schema.schema_id = schema_id
     schema = registry.schemas.get(schema_id) or schema_of(command.schema)
     _check_limits(registry, subject, schema)
@@ -71,7 +72,7 @@ def _check_form(command: pb.RegisterSchema) -> None:
         raise malformed(f"an id or a version is above {MAX_SCHEMA_ID}")
 
 
-def _check_current(registry: SchemaRegistry, subject: SubjectInfo, command: pb.RegisterSchema) -> None:
+def _check_current(registry: SchemaRegistryImage, subject: SubjectInfo, command: pb.RegisterSchema) -> None:
     """Check that the schema was compared with what is there now, and by the rules of now."""
     if command.subject_epoch != subject.subject_epoch:
         raise stale(f"subject {subject.name!r} has subject_epoch {subject.subject_epoch}, not {command.subject_epoch}")
@@ -84,46 +85,49 @@ def _check_current(registry: SchemaRegistry, subject: SubjectInfo, command: pb.R
             raise stale(f"version {ref.version} of subject {ref.subject!r} does not have schema {ref.schema_id}")
 
 
-def _id_for(registry: SchemaRegistry, command: pb.RegisterSchema, known_id: int) -> int:
+def _id_for(registry: SchemaRegistryImage, command: pb.RegisterSchema, known_id: int) -> int:
     wanted = command.schema_id
     if known_id or not wanted:
         if wanted not in {0, known_id}:
-            raise Refused(pb.REFUSAL_INVALID, f"the schema has id {known_id} already, so it cannot get id {wanted}")
+            raise CommandRefused(
+                pb.REFUSAL_INVALID, f"the schema has id {known_id} already, so it cannot get id {wanted}"
+            )
         if not known_id and registry.last_schema_id >= MAX_SCHEMA_ID:
-            raise Refused(pb.REFUSAL_LIMIT, "there are no ids left")
+            raise CommandRefused(pb.REFUSAL_LIMIT, "there are no ids left")
         return known_id or registry.last_schema_id + 1
     if wanted in registry.schemas:
-        raise Refused(pb.REFUSAL_INVALID, f"another schema has id {wanted}")
+        raise CommandRefused(pb.REFUSAL_INVALID, f"another schema has id {wanted}")
     return wanted
 
 
-def _check_limits(registry: SchemaRegistry, subject: SubjectInfo, schema: SchemaInfo) -> None:
+def _check_limits(registry: SchemaRegistryImage, subject: SubjectInfo, schema: SchemaInfo) -> None:
     if len(subject.versions) >= MAX_SUBJECT_VERSIONS:
         text = f"subject {subject.name!r} has {MAX_SUBJECT_VERSIONS} versions, the most that are allowed"
-        raise Refused(pb.REFUSAL_LIMIT, text)
+        raise over_limit(CountLimit.SUBJECT_VERSIONS, text)
     if registry.versions >= MAX_SCHEMA_VERSIONS:
-        raise Refused(pb.REFUSAL_LIMIT, f"the subjects have {MAX_SCHEMA_VERSIONS} versions, the most that are allowed")
+        text = f"the subjects have {MAX_SCHEMA_VERSIONS} versions, the most that are allowed"
+        raise over_limit(CountLimit.SCHEMA_VERSIONS, text)
     if subject.name not in registry.subjects:
         _check_subjects(registry)
     if not schema.places and registry.stored_bytes + len(schema.record) > MAX_SCHEMAS_BYTES:
         text = f"the schemas would have more than {MAX_SCHEMAS_BYTES} bytes after compression"
-        raise Refused(pb.REFUSAL_LIMIT, text)
+        raise over_limit(CountLimit.SCHEMA_BYTES, text)
 
 
-def _check_subjects(registry: SchemaRegistry) -> None:
+def _check_subjects(registry: SchemaRegistryImage) -> None:
     if len(registry.subjects) >= MAX_SCHEMA_SUBJECTS:
-        raise Refused(pb.REFUSAL_LIMIT, f"there are already {MAX_SCHEMA_SUBJECTS} subjects")
+        raise over_limit(CountLimit.SUBJECTS, f"there are already {MAX_SCHEMA_SUBJECTS} subjects")
 
 
 def _with_version(
-    registry: SchemaRegistry, subject: SubjectInfo, schema: SchemaInfo, version: int, index: int
-) -> SchemaRegistry:
-    versions = sorted((*subject.versions, SubjectVersion(version, schema.schema_id)))
+    registry: SchemaRegistryImage, subject: SubjectInfo, schema: SchemaInfo, version: int, index: int
+) -> SchemaRegistryImage:
+    versions = sorted((*subject.versions, SubjectVersionInfo(version, schema.schema_id)))
     subject = replace(
         subject, subject_epoch=index, versions=tuple(versions), last_version=max(version, subject.last_version)
     )
     is_new = not schema.places
-    schema = replace(schema, places=tuple(sorted((*schema.places, SchemaPlace(subject.name, version)))))
+    schema = replace(schema, places=tuple(sorted((*schema.places, SubjectAndVersion(subject.name, version)))))
     return replace(
         registry,
         last_schema_id=max(schema.schema_id, registry.last_schema_id),
@@ -135,7 +139,7 @@ def _with_version(
     )
 
 
-def delete_schemas(draft: Draft, command: pb.DeleteSchemas, index: int) -> pb.MetadataResult:
+def delete_schemas(draft: MetadataImageBuilder, command: pb.DeleteSchemas, index: int) -> pb.MetadataResult:
     """Delete versions, or delete them for good. Those that others refer to stay."""
     if len(command.schema_ids) != len(command.versions):
         raise malformed(f"there are {len(command.versions)} versions and {len(command.schema_ids)} ids")
@@ -147,7 +151,7 @@ def delete_schemas(draft: Draft, command: pb.DeleteSchemas, index: int) -> pb.Me
     if subject is None or not affected:
         return pb.MetadataResult()
     if command.permanent and any(not version.deleted for version in present):
-        raise Refused(pb.REFUSAL_INVALID, f"a version of subject {subject.name!r} is not deleted yet")
+        raise CommandRefused(pb.REFUSAL_INVALID, f"a version of subject {subject.name!r} is not deleted yet")
     _check_unused(registry, subject.name, affected, permanent=command.permanent)
     if command.permanent:
         draft.schemas = _without(registry, subject, affected, index)
@@ -158,7 +162,7 @@ def delete_schemas(draft: Draft, command: pb.DeleteSchemas, index: int) -> pb.Me
     return pb.MetadataResult()
 
 
-def _check_unused(registry: SchemaRegistry, subject: str, versions: set[int], *, permanent: bool) -> None:
+def _check_unused(registry: SchemaRegistryImage, subject: str, versions: set[int], *, permanent: bool) -> None:
     """Check that no other version refers to these. Deleted ones count if the deletion is for good."""
     for schema in registry.referring(subject, versions):
         for place in schema.places:
@@ -166,10 +170,12 @@ def _check_unused(registry: SchemaRegistry, subject: str, versions: set[int], *,
             leaves = place.subject == subject and place.version in versions
             if user is not None and not leaves and (permanent or not user.deleted):
                 text = f"version {place.version} of subject {place.subject!r} refers to subject {subject!r}"
-                raise Refused(pb.REFUSAL_SCHEMA_IN_USE, text)
+                raise CommandRefused(pb.REFUSAL_SCHEMA_IN_USE, text)
 
 
-def _without(registry: SchemaRegistry, subject: SubjectInfo, versions: set[int], index: int) -> SchemaRegistry:
+def _without(
+    registry: SchemaRegistryImage, subject: SubjectInfo, versions: set[int], index: int
+) -> SchemaRegistryImage:
     """Remove versions, schemas that no version has any more, and a subject that has none left."""
     schemas, schema_ids, subjects = dict(registry.schemas), dict(registry.schema_ids), dict(registry.subjects)
     stored_bytes = registry.stored_bytes
@@ -177,7 +183,7 @@ def _without(registry: SchemaRegistry, subject: SubjectInfo, versions: set[int],
         if version.version not in versions:
             continue
         schema = schemas[version.schema_id]
-        gone = SchemaPlace(subject.name, version.version)
+        gone = SubjectAndVersion(subject.name, version.version)
         schemas[schema.schema_id] = replace(schema, places=tuple(place for place in schema.places if place != gone))
         if len(schema.places) == 1:
             del schemas[schema.schema_id], schema_ids[schema.fingerprint]
@@ -197,7 +203,7 @@ def _without(registry: SchemaRegistry, subject: SubjectInfo, versions: set[int],
     )
 
 
-def configure_schemas(draft: Draft, command: pb.ConfigureSchemas, index: int) -> pb.MetadataResult:
+def configure_schemas(draft: MetadataImageBuilder, command: pb.ConfigureSchemas, index: int) -> pb.MetadataResult:
     """Set the rules of a subject, or of the registry. Without an effect, nothing changes."""
     if len(command.subject) > MAX_SUBJECT_NAME:
         raise malformed(f"a subject must have at most {MAX_SUBJECT_NAME} characters, not {len(command.subject)}")

@@ -8,19 +8,20 @@ from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
+from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.apply_nodes import ID_BYTES
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.image import PartitionInfo, RememberedRequest, TopicConfig, TopicInfo
+from penstock.raft.metadata.command import CommandRefused, malformed, stale
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.image import CompletedTopicCreation, PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.isr import is_live, with_isr
 from penstock.raft.metadata.records import config_of
-from penstock.raft.metadata.refused import Refused, malformed, stale
 
 MAX_NAME = 255
 MAX_REQUEST_ID = 255
 MAX_REPLICAS = 1000
 
 
-def create_topic(draft: Draft, command: pb.CreateTopic, index: int) -> pb.MetadataResult:
+def create_topic(draft: MetadataImageBuilder, command: pb.CreateTopic, index: int) -> pb.MetadataResult:
     """Create a topic, or return the one that the same request has created before."""
     earlier = draft.requests.get(command.request_id) if command.request_id else None
     if earlier is not None:
@@ -30,7 +31,7 @@ def create_topic(draft: Draft, command: pb.CreateTopic, index: int) -> pb.Metada
     if not 0 < len(command.name) <= MAX_NAME or len(command.request_id) > MAX_REQUEST_ID:
         raise malformed("the name is empty, or name or request_id is too long")
     if command.name in draft.topic_ids:
-        raise Refused(pb.REFUSAL_TOPIC_EXISTS, f"a topic named {command.name!r} already exists")
+        raise CommandRefused(pb.REFUSAL_TOPIC_EXISTS, f"a topic named {command.name!r} already exists")
     topic = TopicInfo(
         topic_id=command.topic_id,
         name=command.name,
@@ -41,17 +42,19 @@ def create_topic(draft: Draft, command: pb.CreateTopic, index: int) -> pb.Metada
     )
     draft.put_topic(topic)
     if command.request_id:
-        draft.remember(command.request_id, RememberedRequest(topic.topic_id, topic.name))
+        draft.remember(command.request_id, CompletedTopicCreation(topic.topic_id, topic.name))
     return pb.MetadataResult(topic_id=topic.topic_id)
 
 
-def _earlier_topic(draft: Draft, command: pb.CreateTopic, earlier: RememberedRequest) -> pb.MetadataResult:
+def _earlier_topic(
+    draft: MetadataImageBuilder, command: pb.CreateTopic, earlier: CompletedTopicCreation
+) -> pb.MetadataResult:
     if earlier.name != command.name:
         text = f"request_id {command.request_id!r} was already used to create topic {earlier.name!r}"
-        raise Refused(pb.REFUSAL_REQUEST_REUSED, text)
+        raise CommandRefused(pb.REFUSAL_REQUEST_REUSED, text)
     if earlier.topic_id not in draft.topics:
         text = f"topic {earlier.name!r} was created by request_id {command.request_id!r}, but deleted since"
-        raise Refused(pb.REFUSAL_UNKNOWN_TOPIC, text)
+        raise CommandRefused(pb.REFUSAL_UNKNOWN_TOPIC, text)
     return pb.MetadataResult(topic_id=earlier.topic_id, repeated_request=True)
 
 
@@ -63,14 +66,20 @@ def _config(record: pb.StoredTopicConfig) -> TopicConfig:
     return config_of(record)
 
 
-def _placed(draft: Draft, placements: Iterable[pb.PartitionPlacement], first: int) -> tuple[PartitionInfo, ...]:
+def _placed(
+    draft: MetadataImageBuilder, placements: Iterable[pb.PartitionPlacement], first: int
+) -> tuple[PartitionInfo, ...]:
     partitions = tuple(_partition(draft, placement, first + i) for i, placement in enumerate(placements))
     if not partitions or first + len(partitions) > MAX_PARTITIONS_PER_TOPIC:
         raise malformed(f"no partitions, or more than {MAX_PARTITIONS_PER_TOPIC}")
+    topology = ClusterTopology.of(draft.nodes.values())
+    for info in partitions:
+        if shared := topology.shared_machines_text(info.replicas):
+            raise stale(f"{shared} by now")
     return partitions
 
 
-def _partition(draft: Draft, placement: pb.PartitionPlacement, index: int) -> PartitionInfo:
+def _partition(draft: MetadataImageBuilder, placement: pb.PartitionPlacement, index: int) -> PartitionInfo:
     replicas, isr = tuple(placement.replicas), tuple(sorted(placement.isr))
     check_replicas(draft, replicas)
     if len(set(isr)) != len(isr) or not set(isr) <= set(replicas) or placement.leader not in isr:
@@ -90,23 +99,23 @@ def _partition(draft: Draft, placement: pb.PartitionPlacement, index: int) -> Pa
     )
 
 
-def check_replicas(draft: Draft, replicas: tuple[int, ...]) -> None:
+def check_replicas(draft: MetadataImageBuilder, replicas: tuple[int, ...]) -> None:
     """Refuse a list of replicas that is empty or too long, repeats a node, or names one that never registered."""
     if not 0 < len(replicas) <= MAX_REPLICAS or len(set(replicas)) != len(replicas):
         raise malformed(f"replicas {replicas[:MAX_REPLICAS]} are empty, too many, or repeat a node")
     unknown = [node_id for node_id in replicas if node_id not in draft.nodes]
     if unknown:
-        raise Refused(pb.REFUSAL_UNKNOWN_NODE, f"nodes {unknown} have not registered")
+        raise CommandRefused(pb.REFUSAL_UNKNOWN_NODE, f"nodes {unknown} have not registered")
 
 
-def _known(draft: Draft, topic_id: bytes) -> TopicInfo:
+def _known(draft: MetadataImageBuilder, topic_id: bytes) -> TopicInfo:
     topic = draft.topics.get(topic_id)
     if topic is None:
-        raise Refused(pb.REFUSAL_UNKNOWN_TOPIC, f"no topic has the id {topic_id.hex()}")
+        raise CommandRefused(pb.REFUSAL_UNKNOWN_TOPIC, f"no topic has the id {topic_id.hex()}")
     return topic
 
 
-def alter_topic_config(draft: Draft, command: pb.AlterTopicConfig, index: int) -> pb.MetadataResult:
+def alter_topic_config(draft: MetadataImageBuilder, command: pb.AlterTopicConfig, index: int) -> pb.MetadataResult:
     """Replace the settings.
 
     If a lower min_insync_replicas makes an ISR sufficient, the same command empties the partition's ELR, because the
@@ -118,12 +127,12 @@ def alter_topic_config(draft: Draft, command: pb.AlterTopicConfig, index: int) -
     config = _config(command.config)
     draft.put_topic(replace(topic, config=config, config_epoch=index))
     for info in topic.partitions:
-        if info.elr and len(info.isr) >= config.min_insync_replicas:
+        if info.elr and info.copies(info.isr) >= config.min_insync_replicas:
             draft.put_partition(topic.topic_id, with_isr(info, info.isr, config.min_insync_replicas))
     return pb.MetadataResult(topic_id=topic.topic_id)
 
 
-def add_partitions(draft: Draft, command: pb.AddPartitions, index: int) -> pb.MetadataResult:
+def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index: int) -> pb.MetadataResult:
     """Add partitions after the existing ones."""
     del index
     topic = _known(draft, command.topic_id)
@@ -135,7 +144,7 @@ def add_partitions(draft: Draft, command: pb.AddPartitions, index: int) -> pb.Me
     return pb.MetadataResult(topic_id=topic.topic_id)
 
 
-def delete_topic(draft: Draft, command: pb.DeleteTopic, index: int) -> pb.MetadataResult:
+def delete_topic(draft: MetadataImageBuilder, command: pb.DeleteTopic, index: int) -> pb.MetadataResult:
     """Remove the topic with this id. A topic that is created later with the same name has another id (rule 24)."""
     del index
     topic = _known(draft, command.topic_id)

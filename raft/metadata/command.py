@@ -1,14 +1,21 @@
 """Encodes and decodes the commands of the metadata state machine, which are the entries of the Raft log.
 
-Owns the kinds of commands, and the feature level that each needs. `raft.metadata.state` applies them.
+Owns the kinds of commands, the feature level that each needs, and their refusals. `raft.metadata.state` applies them.
 """
+
+from collections.abc import Iterable, Iterator
 
 from google.protobuf.message import DecodeError, Message
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.count_limits import CountLimit
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 11
+SUPPORTED_LEVEL = 12
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -48,6 +55,15 @@ EXPLICIT_LEVEL = 10
 UUID_LEVEL = 11
 """First feature level at which a cluster has a UUID. The controller raises the level to it as soon as it can."""
 
+NO_CLEANUP_LEVEL = 12
+"""First feature level with the cleanup policy NONE."""
+
+ASSIGNMENT_LEVEL = 12
+"""First feature level at which every controller follows the assignments of added partitions. It has no command."""
+
+MACHINE_LEVEL = 12
+"""First feature level at which a cluster keeps the machines of its nodes. A node that names one has it raised."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -67,10 +83,7 @@ _LEVELS = {
 """The feature level that a kind of command needs, if it is not 1."""
 
 _WITH_CONFIG = frozenset({"create_topic", "alter_topic_config"})
-_FIRST_SETTING_OF_COMPACTION = pb.StoredTopicConfig.DELETE_RETENTION_MS_FIELD_NUMBER
-_FIRST_SETTING_OF_SCHEMAS = pb.StoredTopicConfig.KEY_SCHEMA_VALIDATION_FIELD_NUMBER
-_FIRST_SETTING_OF_RESTORES = pb.StoredTopicConfig.RESTORING_FIELD_NUMBER
-_EXPLICIT_SETTINGS = pb.StoredTopicConfig.EXPLICIT_FIELD_NUMBER
+_SETTING_LEVELS = {one.attribute: one.feature_level for one in TOPIC_SETTINGS} | {"explicit": EXPLICIT_LEVEL}
 
 Refusal = pb.Refusal
 Result = pb.MetadataResult
@@ -113,15 +126,10 @@ def level_of(command: pb.MetadataCommand) -> int:
 
 def _level_of_config(config: pb.StoredTopicConfig) -> int:
     """Return a higher one if there are settings that versions of a lower level would drop or ignore."""
-    newest = max((field.number for field, _ in config.ListFields()), default=0)
-    if newest >= _EXPLICIT_SETTINGS:
-        return EXPLICIT_LEVEL
-    if newest >= _FIRST_SETTING_OF_RESTORES:
-        return RESTORE_LEVEL
-    if newest >= _FIRST_SETTING_OF_SCHEMAS:
-        return SCHEMA_LEVEL
-    newer = newest >= _FIRST_SETTING_OF_COMPACTION
-    return COMPACTION_LEVEL if newer or config.cleanup_policy > common.CLEANUP_POLICY_DELETE else 1
+    level = max((_SETTING_LEVELS[field.name] for field, _ in config.ListFields()), default=1)
+    if config.cleanup_policy == common.CLEANUP_POLICY_NONE:
+        return max(level, NO_CLEANUP_LEVEL)
+    return max(level, COMPACTION_LEVEL) if config.cleanup_policy > common.CLEANUP_POLICY_DELETE else level
 
 
 def body(command: pb.MetadataCommand) -> tuple[str, Message]:
@@ -137,3 +145,71 @@ def body(command: pb.MetadataCommand) -> tuple[str, Message]:
 def decode_result(data: bytes) -> pb.MetadataResult:
     """Decode the result of `apply`."""
     return pb.MetadataResult.FromString(data)
+
+
+class CommandRefused(Exception):  # noqa: N818  an outcome, not a fault
+    """The refusal of a command, or of one change in it. It has a reason and no effect, and never leaves `state`."""
+
+    def __init__(self, refusal: "pb.Refusal.ValueType", detail: str) -> None:
+        super().__init__(detail)
+        self.refusal = refusal
+        self.detail = detail
+
+
+def malformed(detail: str) -> CommandRefused:
+    """Refuse a command that no controller should send."""
+    return CommandRefused(pb.REFUSAL_MALFORMED, detail)
+
+
+def stale(detail: str) -> CommandRefused:
+    """Refuse a command that was decided on metadata which has changed since."""
+    return CommandRefused(pb.REFUSAL_STALE, detail)
+
+
+def over_limit(limit: CountLimit, detail: str) -> CommandRefused:
+    """Return the refusal of a command that would exceed a limit. It says what helps."""
+    return CommandRefused(pb.REFUSAL_LIMIT, f"{detail}: {limit.remedy}")
+
+
+def all_support(image: MetadataImage, level: int) -> bool:
+    """Return whether every registered node supports the feature level."""
+    return all(node.supported_level >= level for node in image.nodes.values())
+
+
+def check_level(image: MetadataImage, level: int) -> None:
+    """Raise UNSUPPORTED if the cluster's feature level is too low and cannot be raised, as the controller does it."""
+    behind = [node.node_id for node in image.nodes.values() if node.supported_level < level]
+    if image.feature_level < level and behind:
+        raise PenstockError(
+            Reason.UNSUPPORTED,
+            f"this needs feature level {level}, which nodes {sorted(behind)} do not support: upgrade them first",
+        )
+
+
+# ---- Packs changes of groups into commands, as many into each as its size allows.
+
+FRAME_BYTES = 1024
+"""Upper limit for what consensus adds around a change in its log."""
+
+
+def oversize_refusal(change: pb.GroupChange, command_bytes: int) -> pb.ChangeResult | None:
+    """Return the refusal of a change that does not fit into a command of `command_bytes`, or None."""
+    size, most = change.ByteSize(), command_bytes - FRAME_BYTES
+    if size <= most:
+        return None
+    detail = f"a change of group {change.group_id[:100]!r} has {size} bytes, the limit is {most}"
+    return pb.ChangeResult(refusal=pb.REFUSAL_LIMIT, detail=detail)
+
+
+def group_commands(changes: Iterable[pb.GroupChange], command_bytes: int) -> Iterator[pb.AlterGroups]:
+    """Yield the commands, in order. All changes must fit. Commands are filled up to half of `command_bytes`."""
+    command, gathered = pb.AlterGroups(), 0
+    for change in changes:
+        size = change.ByteSize()
+        if command.changes and gathered + size > command_bytes // 2:
+            yield command
+            command, gathered = pb.AlterGroups(), 0
+        command.changes.append(change)
+        gathered += size
+    if command.changes:
+        yield command

@@ -6,14 +6,21 @@ Invariant: the original image never changes. A draft that is not built has no ef
 from collections.abc import Iterator
 from dataclasses import replace
 
-from penstock.raft.metadata.image import GroupInfo, MetadataImage, NodeInfo, PartitionInfo, RememberedRequest, TopicInfo
+from penstock.raft.metadata.image import (
+    CompletedTopicCreation,
+    ConsumerGroupMetadata,
+    MetadataImage,
+    NodeInfo,
+    PartitionInfo,
+    TopicInfo,
+)
 
 REMEMBERED_REQUESTS = 4096
 """Number of request_ids of creating calls that are remembered. The oldest is forgotten first."""
 
 
-class Draft:
-    """Reads see earlier changes, except `each_partition`. `build` returns the new image."""
+class MetadataImageBuilder:
+    """The draft of the next image, which `build` returns. Reads see earlier changes, except `each_partition`."""
 
     def __init__(self, image: MetadataImage) -> None:
         self._image = image
@@ -31,7 +38,7 @@ class Draft:
         self.quotas = image.quotas
         self.voter_change = image.voter_change
         self._partitions: dict[bytes, dict[int, PartitionInfo]] = {}
-        self._groups: dict[str, GroupInfo] | None = None
+        self._groups: dict[str, ConsumerGroupMetadata] | None = None
 
     def partition(self, topic_id: bytes, index: int) -> PartitionInfo | None:
         """Return the partition with the changes of this draft."""
@@ -67,14 +74,14 @@ class Draft:
         self.topics = {topic_id: other for topic_id, other in self.topics.items() if topic_id != topic.topic_id}
         self.topic_ids = {name: topic_id for name, topic_id in self.topic_ids.items() if name != topic.name}
 
-    def remember(self, request_id: str, request: RememberedRequest) -> None:
+    def remember(self, request_id: str, request: CompletedTopicCreation) -> None:
         """Remember what a request has created. Above the limit, forget the oldest request."""
         requests = {**self.requests, request_id: request}
         while len(requests) > REMEMBERED_REQUESTS:
             del requests[next(iter(requests))]
         self.requests = requests
 
-    def put_group(self, group: GroupInfo) -> None:
+    def put_group(self, group: ConsumerGroupMetadata) -> None:
         """Add or replace a group."""
         self._own_groups()[group.group_id] = group
 
@@ -82,7 +89,7 @@ class Draft:
         """Remove a group."""
         del self._own_groups()[group_id]
 
-    def _own_groups(self) -> dict[str, GroupInfo]:
+    def _own_groups(self) -> dict[str, ConsumerGroupMetadata]:
         """Return a copy of the groups that may be changed.
 
         It is made once for each command, because there may be many.

@@ -6,16 +6,17 @@ if nothing is being reassigned. The partition_epoch rises with every change of a
 every change of its leadership. An image never changes; `raft.metadata.draft` builds the next one.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
+from penstock.protocol.address import Address as Address
 from penstock.protocol.keys import partition_of
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
-from penstock.raft.metadata.access_image import NO_ACCESS_TABLE, AccessTable
-from penstock.raft.metadata.quota_image import QuotaTable
-from penstock.raft.metadata.schema_image import EMPTY_REGISTRY, SchemaRegistry
+from penstock.raft.metadata.access import NO_ACCESS_TABLE, AccessControlImage
+from penstock.raft.metadata.quotas import QuotaTable
+from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
 from penstock.raft.metadata.topic_config import TopicConfig
 
 __all__ = [
@@ -24,16 +25,16 @@ __all__ = [
     "OFFSETS_TOPIC",
     "TRANSACTIONS_TOPIC",
     "Address",
-    "GroupInfo",
+    "ConsumerGroupMetadata",
     "GroupPartition",
-    "MemberInfo",
+    "GroupMemberInfo",
     "MetadataImage",
     "NodeInfo",
     "PartitionInfo",
-    "RememberedRequest",
+    "CompletedTopicCreation",
     "TopicConfig",
     "TopicInfo",
-    "VoterChange",
+    "PendingVoterChange",
     "offsets_index",
     "transactions_index",
 ]
@@ -48,16 +49,6 @@ TRANSACTIONS_TOPIC = "__transactions"
 """Internal topic for the state of transactions. A transactional id's coordinator leads its partition in this topic."""
 GROUPS_PLACED = 65_536
 """Number of groups whose partition of __offsets is cached, because nodes look it up often."""
-
-
-class Address(NamedTuple):
-    """The address of a listener."""
-
-    host: str
-    port: int
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +87,8 @@ class NodeInfo:
     """The listener for Kafka's own clients."""
     open_listeners: tuple[str, ...] = ()
     """What other machines can reach without TLS or without access control, in words."""
+    machine: str = ""
+    """Nodes of one machine fail together. Empty: it names none, and counts as a machine of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +111,16 @@ class PartitionInfo:
     """The replicas that were added by the reassignment. They are the last ones in `replicas`."""
     target: tuple[int, ...] = ()
     """The replicas after the reassignment. Empty: nothing is being reassigned."""
+    colocated: tuple[tuple[int, int], ...] = ()
+    """Each of `adding` that is on the machine of another replica, with the node that it counts as (rule 8). An entry
+    never changes while its node is in the ISR or ELR, so that leader and metadata count alike."""
+
+    def copies(self, members: Collection[int]) -> int:
+        """Return what replicas count towards min_insync_replicas: both ends of a move within a machine are one."""
+        if not self.colocated:
+            return len(members)
+        counts_as = dict(self.colocated)
+        return len({counts_as.get(member, member) for member in members})
 
     @property
     def original(self) -> tuple[int, ...]:
@@ -156,7 +159,7 @@ class GroupPartition(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class MemberInfo:
+class GroupMemberInfo:
     """A member of a consumer group. Times in ms."""
 
     member_id: str
@@ -181,7 +184,7 @@ class MemberInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class GroupInfo:
+class ConsumerGroupMetadata:
     """A consumer group. A partition never has two owners (rule 21)."""
 
     group_id: str
@@ -191,7 +194,7 @@ class GroupInfo:
     """Number of the current target. Rises with each rebalance."""
     assignor: int = 0
     """The v1.Assignor that calculated the target. 0: there is no target yet."""
-    members: Mapping[str, MemberInfo] = field(default_factory=dict)
+    members: Mapping[str, GroupMemberInfo] = field(default_factory=dict)
     """By member_id."""
     cause: str = ""
     """Why the current generation began."""
@@ -201,15 +204,15 @@ class GroupInfo:
     """Since when the group has no members, by its coordinator's clock. 0: it has members."""
 
 
-class VoterChange(NamedTuple):
-    """What an operator wants of a node, and the Raft configuration does not say yet."""
+class PendingVoterChange(NamedTuple):
+    """An operator's request to add or remove a voter, which the Raft configuration does not show yet."""
 
     node_id: int
     voter: bool
 
 
-class RememberedRequest(NamedTuple):
-    """What a creating call with a request_id has created."""
+class CompletedTopicCreation(NamedTuple):
+    """The topic that a call with a request_id has created, kept so that a retry gets the same answer."""
 
     topic_id: bytes
     name: str
@@ -227,15 +230,15 @@ class MetadataImage:
     topic_ids: Mapping[str, bytes] = field(default_factory=dict)
     """By name."""
     next_producer_id: int = 0
-    requests: Mapping[str, RememberedRequest] = field(default_factory=dict)
+    requests: Mapping[str, CompletedTopicCreation] = field(default_factory=dict)
     """By request_id, the oldest first. Their number is limited."""
-    groups: Mapping[str, GroupInfo] = field(default_factory=dict)
+    groups: Mapping[str, ConsumerGroupMetadata] = field(default_factory=dict)
     """By group_id."""
-    schemas: SchemaRegistry = EMPTY_REGISTRY
-    access: AccessTable = NO_ACCESS_TABLE
+    schemas: SchemaRegistryImage = EMPTY_REGISTRY
+    access: AccessControlImage = NO_ACCESS_TABLE
     quotas: QuotaTable = field(default_factory=dict)
     """Limits of users, clients and addresses."""
-    voter_change: VoterChange | None = None
+    voter_change: PendingVoterChange | None = None
     """In progress. There is one at a time."""
     cluster_uuid: str = ""
     """Empty: the cluster has none yet."""
@@ -262,15 +265,15 @@ class MetadataImage:
         topic = self.topics.get(self.topic_ids.get(OFFSETS_TOPIC, b""))
         return topic.partitions[offsets_index(group_id, len(topic.partitions))] if topic is not None else None
 
-    def groups_of(self, index: int) -> list[GroupInfo]:
+    def groups_of(self, index: int) -> list[ConsumerGroupMetadata]:
         """Return the groups that the leader of a partition of __offsets coordinates."""
         return self._groups_in(lambda info: info.partition == index)
 
-    def groups_led_by(self, node_id: int) -> list[GroupInfo]:
+    def groups_led_by(self, node_id: int) -> list[ConsumerGroupMetadata]:
         """Return the groups that a node coordinates."""
         return self._groups_in(lambda info: info.leader == node_id)
 
-    def _groups_in(self, is_wanted: Callable[[PartitionInfo], bool]) -> list[GroupInfo]:
+    def _groups_in(self, is_wanted: Callable[[PartitionInfo], bool]) -> list[ConsumerGroupMetadata]:
         topic = self.topics.get(self.topic_ids.get(OFFSETS_TOPIC, b""))
         if topic is None:
             return []

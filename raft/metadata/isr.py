@@ -3,6 +3,8 @@
 the change leaves the ISR  removed members           lost members (wiped)    former members of the ELR
 below min_insync_replicas  enter the ELR             do not enter the ELR    stay, unless lost or in the new ISR
 at or above it             do not enter the ELR      do not enter the ELR    leave it: the ELR is emptied
+
+The size of an ISR is `PartitionInfo.copies`.
 """
 
 from collections.abc import Collection, Mapping
@@ -33,7 +35,7 @@ def with_isr(
 def _elr_after(
     info: PartitionInfo, isr: Collection[int], min_insync_replicas: int, lost: Collection[int]
 ) -> tuple[int, ...]:
-    if len(isr) >= min_insync_replicas:
+    if info.copies(isr) >= min_insync_replicas:
         return ()
     kept = set(info.elr) | set(info.isr)
     return tuple(sorted(kept.difference(isr, lost)))

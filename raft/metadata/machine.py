@@ -6,24 +6,26 @@ Runs on the consensus thread only. `raft.metadata.state` applies the commands.
 from collections.abc import Callable
 
 from penstock.raft.metadata import state
-from penstock.raft.metadata.access_records import AccessEncoder
-from penstock.raft.metadata.group_records import GroupEncoder
+from penstock.raft.metadata.access import AccessSnapshotEncoder
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
-from penstock.raft.metadata.quota_records import QuotaEncoder
-from penstock.raft.metadata.records import decode_image, encode_image
-from penstock.raft.metadata.schema_records import RegistryEncoder
+from penstock.raft.metadata.quotas import QuotaSnapshotEncoder
+from penstock.raft.metadata.records import GroupSnapshotEncoder, decode_image, encode_image
+from penstock.raft.metadata.schemas import SchemaSnapshotEncoder
 
 
-class MetadataMachine:
-    """A `raft.cluster.StateMachine`. `publish` receives every image in order; it is usually `View.publish`."""
+class MetadataStateMachine:
+    """The metadata as Raft's ReplicatedStateMachine.
+
+    `publish` receives every image in order; it is usually `MetadataCache.publish`.
+    """
 
     def __init__(self, publish: Callable[[MetadataImage], None]) -> None:
         self._publish = publish
         self.image = EMPTY_IMAGE
-        self._groups = GroupEncoder()
-        self._schemas = RegistryEncoder()
-        self._access = AccessEncoder()
-        self._quotas = QuotaEncoder()
+        self._groups = GroupSnapshotEncoder()
+        self._schemas = SchemaSnapshotEncoder()
+        self._access = AccessSnapshotEncoder()
+        self._quotas = QuotaSnapshotEncoder()
 
     def apply(self, index: int, command: bytes) -> bytes:
         """Apply a command and return the serialized MetadataResult.

@@ -1,54 +1,66 @@
 """Converts the image to and from its stored form (MetadataSnapshot). Equal images have equal bytes."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.access_image import NO_ACCESS_TABLE
-from penstock.raft.metadata.access_records import AccessEncoder, table_of
+from penstock.protocol.record_set import varint
+from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.raft.metadata.access import NO_ACCESS_TABLE, AccessSnapshotEncoder, table_of
 from penstock.raft.metadata.command import SUPPORTED_LEVEL
-from penstock.raft.metadata.group_records import GroupEncoder, group_of
 from penstock.raft.metadata.image import (
     Address,
+    CompletedTopicCreation,
+    ConsumerGroupMetadata,
+    GroupMemberInfo,
+    GroupPartition,
     MetadataImage,
     NodeInfo,
     PartitionInfo,
-    RememberedRequest,
+    PendingVoterChange,
     TopicInfo,
-    VoterChange,
 )
-from penstock.raft.metadata.quota_records import QuotaEncoder, quotas_of
-from penstock.raft.metadata.schema_records import RegistryEncoder, registry_of
+from penstock.raft.metadata.quotas import QuotaSnapshotEncoder, quotas_of
+from penstock.raft.metadata.schemas import SchemaSnapshotEncoder, registry_of
 from penstock.raft.metadata.topic_config import TopicConfig
 
 FORMAT = 1
 
-_LATER = (
-    "delete_retention_ms",
-    "min_compaction_lag_ms",
-    "max_compaction_lag_ms",
-    "min_dirty_ratio",
-    "timestamp_before_max_ms",
-    "timestamp_after_max_ms",
-    "key_schema_validation",
-    "value_schema_validation",
-    "restoring",
-)
+_ALWAYS_STORED = tuple(one.attribute for one in TOPIC_SETTINGS if one.feature_level == 1 and one.default is not None)
+_UNSTORED_DEFAULTS = {one.attribute: one.default for one in TOPIC_SETTINGS if one.attribute not in _ALWAYS_STORED}
 """These settings are stored only if they differ from the default, so that data of lower levels stays the same."""
-_DEFAULTS = TopicConfig()
 
 
 class SnapshotError(Exception):
     """The snapshot cannot be read, and the node cannot run without it."""
 
 
+class GroupSnapshotEncoder:
+    """An encoder of the groups of successive images for MetadataSnapshot, which encodes only those that changed.
+
+    Consensus stops while a snapshot is made. Encoding thousands of groups would take longer than an election timeout.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[ConsumerGroupMetadata, bytes]] = {}
+
+    def encode(self, groups: Mapping[str, ConsumerGroupMetadata]) -> bytes:
+        """Return the serialized field `groups` of MetadataSnapshot."""
+        known, self._known = self._known, {}
+        for group_id in sorted(groups):
+            group, former = groups[group_id], known.get(group_id)
+            same = former is not None and former[0] is group
+            self._known[group_id] = former if former is not None and same else (group, _group_field(group))
+        return b"".join(field for _, field in self._known.values())
+
+
 def encode_image(
     image: MetadataImage,
-    groups: GroupEncoder | None = None,
-    schemas: RegistryEncoder | None = None,
-    access: AccessEncoder | None = None,
-    quotas: QuotaEncoder | None = None,
+    groups: GroupSnapshotEncoder | None = None,
+    schemas: SchemaSnapshotEncoder | None = None,
+    access: AccessSnapshotEncoder | None = None,
+    quotas: QuotaSnapshotEncoder | None = None,
 ) -> bytes:
     """Encode an image as a snapshot. Callers that encode successive images keep the encoders of the larger parts."""
     snapshot = pb.MetadataSnapshot(
@@ -69,10 +81,10 @@ def encode_image(
     return b"".join(
         (
             snapshot.SerializeToString(deterministic=True),
-            (groups or GroupEncoder()).encode(image.groups),
-            (schemas or RegistryEncoder()).encode(image.schemas),
-            (access or AccessEncoder()).encode(image.access),
-            (quotas or QuotaEncoder()).encode(image.quotas),
+            (groups or GroupSnapshotEncoder()).encode(image.groups),
+            (schemas or SchemaSnapshotEncoder()).encode(image.schemas),
+            (access or AccessSnapshotEncoder()).encode(image.access),
+            (quotas or QuotaSnapshotEncoder()).encode(image.quotas),
             last.SerializeToString(deterministic=True),
         )
     )
@@ -100,7 +112,9 @@ def decode_image(data: bytes) -> MetadataImage:
         topics=topics,
         topic_ids={topic.name: topic.topic_id for topic in topics.values()},
         next_producer_id=snapshot.next_producer_id,
-        requests={record.request_id: RememberedRequest(record.topic_id, record.name) for record in snapshot.requests},
+        requests={
+            record.request_id: CompletedTopicCreation(record.topic_id, record.name) for record in snapshot.requests
+        },
         groups={record.group_id: group_of(record) for record in snapshot.groups},
         schemas=registry_of(snapshot.schemas),
         access=table_of(snapshot.access) if snapshot.HasField("access") else NO_ACCESS_TABLE,
@@ -109,41 +123,29 @@ def decode_image(data: bytes) -> MetadataImage:
     )
 
 
-def _change_record(change: VoterChange | None) -> pb.ChangeVoters | None:
+def _change_record(change: PendingVoterChange | None) -> pb.ChangeVoters | None:
     return None if change is None else pb.ChangeVoters(node_id=change.node_id, voter=change.voter)
 
 
-def _change_of(record: pb.ChangeVoters) -> VoterChange:
-    return VoterChange(record.node_id, record.voter)
+def _change_of(record: pb.ChangeVoters) -> PendingVoterChange:
+    return PendingVoterChange(record.node_id, record.voter)
 
 
 def config_record(config: TopicConfig) -> pb.StoredTopicConfig:
     """Return the stored form of a topic's settings."""
     return pb.StoredTopicConfig(
-        min_insync_replicas=config.min_insync_replicas,
-        cleanup_policy=config.cleanup_policy,
-        retention_time_ms=config.retention_time_ms,
-        retention_bytes=config.retention_bytes,
-        max_batch_bytes=config.max_batch_bytes,
-        timestamp_type=config.timestamp_type,
-        unclean_leader_election=config.unclean_leader_election,
+        **{name: getattr(config, name) for name in _ALWAYS_STORED},
+        **{name: value for name, default in _UNSTORED_DEFAULTS.items() if (value := getattr(config, name)) != default},
         explicit=sorted(config.explicit),
-        **{name: getattr(config, name) for name in _LATER if getattr(config, name) != getattr(_DEFAULTS, name)},
     )
 
 
 def config_of(record: pb.StoredTopicConfig) -> TopicConfig:
     """Read the stored form of a topic's settings."""
     return TopicConfig(
-        min_insync_replicas=record.min_insync_replicas,
-        cleanup_policy=record.cleanup_policy,
-        retention_time_ms=record.retention_time_ms if record.HasField("retention_time_ms") else None,
-        retention_bytes=record.retention_bytes,
-        max_batch_bytes=record.max_batch_bytes,
-        timestamp_type=record.timestamp_type,
-        unclean_leader_election=record.unclean_leader_election,
+        **{name: getattr(record, name) for name in _ALWAYS_STORED},
+        **{field.name: value for field, value in record.ListFields() if field.name in _UNSTORED_DEFAULTS},
         explicit=frozenset(record.explicit),
-        **{field.name: value for field, value in record.ListFields() if field.name in _LATER},
     )
 
 
@@ -167,6 +169,7 @@ def _node_record(node: NodeInfo) -> pb.NodeRecord:
         store_state=node.store_state,
         kafka_address=_address_record(node.kafka_address) if node.kafka_address is not None else None,
         open_listeners=node.open_listeners,
+        machine=node.machine,
     )
 
 
@@ -190,6 +193,7 @@ def _node_of(record: pb.NodeRecord) -> NodeInfo:
         store_state=record.store_state,
         kafka_address=_address_of(record.kafka_address) if record.HasField("kafka_address") else None,
         open_listeners=tuple(record.open_listeners),
+        machine=record.machine,
     )
 
 
@@ -234,6 +238,7 @@ def _partition_record(info: PartitionInfo) -> pb.PartitionRecord:
         leader_node_epoch=info.leader_node_epoch,
         adding=info.adding,
         target=info.target,
+        colocated=[pb.ColocatedReplica(node_id=node, counts_as=other) for node, other in info.colocated] or None,
     )
 
 
@@ -250,4 +255,105 @@ def _partitions_of(records: Iterable[pb.PartitionRecord]) -> Iterable[PartitionI
             leader_node_epoch=record.leader_node_epoch,
             adding=tuple(record.adding),
             target=tuple(record.target),
+            colocated=tuple((one.node_id, one.counts_as) for one in record.colocated),
         )
+
+
+# ---- consumer groups
+
+
+def group_record(group: ConsumerGroupMetadata) -> pb.GroupRecord:
+    """Return the stored form of a group."""
+    return pb.GroupRecord(
+        group_id=group.group_id,
+        group_epoch=group.group_epoch,
+        generation=group.generation,
+        assignor=group.assignor,
+        members=[member_record(group.members[member_id]) for member_id in sorted(group.members)],
+        cause=group.cause,
+        rebalanced_ms=group.rebalanced_ms,
+        emptied_ms=group.emptied_ms,
+    )
+
+
+_GROUPS_TAG = varint(pb.MetadataSnapshot.GROUPS_FIELD_NUMBER << 3 | 2)
+
+
+def _group_field(group: ConsumerGroupMetadata) -> bytes:
+    data = group_record(group).SerializeToString(deterministic=True)
+    return _GROUPS_TAG + varint(len(data)) + data
+
+
+def group_of(record: pb.GroupRecord) -> ConsumerGroupMetadata:
+    """Read the stored form of a group."""
+    return ConsumerGroupMetadata(
+        group_id=record.group_id,
+        group_epoch=record.group_epoch,
+        generation=record.generation,
+        assignor=record.assignor,
+        members={member.member_id: member_of(member) for member in record.members},
+        cause=record.cause,
+        rebalanced_ms=record.rebalanced_ms,
+        emptied_ms=record.emptied_ms,
+    )
+
+
+def member_record(member: GroupMemberInfo) -> pb.GroupMemberRecord:
+    """Return the stored form of a member, which is also used in a GroupChange."""
+    return pb.GroupMemberRecord(
+        member_id=member.member_id,
+        instance_id=member.instance_id,
+        client_id=member.client_id,
+        host=member.host,
+        topics=member.topics,
+        pattern=member.pattern,
+        assignor=member.assignor,
+        session_timeout_ms=member.session_timeout_ms,
+        rebalance_timeout_ms=member.rebalance_timeout_ms,
+        max_poll_interval_ms=member.max_poll_interval_ms,
+        joined_ms=member.joined_ms,
+        owned=_owned(member.owned),
+        target=_target(member.target),
+    )
+
+
+def member_of(record: pb.GroupMemberRecord) -> GroupMemberInfo:
+    """Read the stored form of a member."""
+    return GroupMemberInfo(
+        member_id=record.member_id,
+        instance_id=record.instance_id,
+        client_id=record.client_id,
+        host=record.host,
+        topics=tuple(record.topics),
+        pattern=record.pattern,
+        assignor=record.assignor,
+        session_timeout_ms=record.session_timeout_ms,
+        rebalance_timeout_ms=record.rebalance_timeout_ms,
+        max_poll_interval_ms=record.max_poll_interval_ms,
+        joined_ms=record.joined_ms,
+        owned={
+            GroupPartition(share.topic_id, index): granted
+            for share in record.owned
+            for index, granted in zip(share.partitions, share.granted_generations, strict=True)
+        },
+        target=frozenset(
+            GroupPartition(share.topic_id, index) for share in record.target for index in share.partitions
+        ),
+    )
+
+
+def _owned(owned: Mapping[GroupPartition, int]) -> Iterator[pb.GroupShareRecord]:
+    by_topic: dict[bytes, list[tuple[int, int]]] = {}
+    for (topic_id, index), granted in owned.items():
+        by_topic.setdefault(topic_id, []).append((index, granted))
+    for topic_id in sorted(by_topic):
+        indexes, generations = zip(*sorted(by_topic[topic_id]), strict=True)
+        yield pb.GroupShareRecord(topic_id=topic_id, partitions=indexes, granted_generations=generations)
+
+
+def _target(target: Iterable[GroupPartition]) -> Iterator[pb.GroupShareRecord]:
+    by_topic: dict[bytes, list[int]] = {}
+    for topic_id, index in target:
+        by_topic.setdefault(topic_id, []).append(index)
+    for topic_id in sorted(by_topic):
+        yield pb.GroupShareRecord(topic_id=topic_id, partitions=sorted(by_topic[topic_id]))

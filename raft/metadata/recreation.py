@@ -1,4 +1,4 @@
-"""The commands that give another cluster the users, ACLs, limits and schemas of this one. Pure.
+"""The commands that give another cluster the users, ACLs, quotas and schemas of this one. Pure.
 
 Backups contain them, as no command ever changes its meaning. Topics, groups and nodes are not included. What the other
 cluster has already stays as it is: `fitted` leaves that out.
@@ -11,13 +11,11 @@ from typing import Any, NamedTuple, TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import compress
-from penstock.raft.metadata.access_image import UserInfo
-from penstock.raft.metadata.access_records import acl_record
+from penstock.raft.metadata.access import UserInfo, acl_record
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.quota_image import order_of
-from penstock.raft.metadata.quota_records import entity_of, entity_record
-from penstock.raft.metadata.schema_image import SchemaRegistry, SubjectInfo, SubjectVersion
+from penstock.raft.metadata.quotas import entity_of, entity_record, order_of
+from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectInfo, SubjectVersionInfo
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
 ACLS_IN_COMMAND = 200
@@ -27,8 +25,8 @@ RESERVED = "__reserved"
 T = TypeVar("T")
 
 
-class Fitted(NamedTuple):
-    """What is left of a command for a cluster. `kept` names what that has already, and otherwise."""
+class FilteredRestoreCommand(NamedTuple):
+    """A backup's command without what the cluster has already. `kept` names what it has with other content."""
 
     command: pb.MetadataCommand | None
     kept: tuple[str, ...] = ()
@@ -70,10 +68,13 @@ def _user_change(user: UserInfo) -> pb.UserChange:
 # ---- schemas
 
 
-def _schema_commands(registry: SchemaRegistry) -> Iterator[pb.MetadataCommand]:
+def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataCommand]:
     """Rules come first: they do not restrict what is applied, but only what users register."""
     subjects = [registry.subjects[name] for name in sorted(registry.subjects)]
-    ruling: list[tuple[str, SchemaRegistry | SubjectInfo]] = [("", registry), *((one.name, one) for one in subjects)]
+    ruling: list[tuple[str, SchemaRegistryImage | SubjectInfo]] = [
+        ("", registry),
+        *((one.name, one) for one in subjects),
+    ]
     for name, rules in ruling:
         if rules.compatibility or rules.mode:
             rule = pb.ConfigureSchemas(subject=name, compatibility=rules.compatibility, mode=rules.mode)
@@ -88,7 +89,7 @@ def _schema_commands(registry: SchemaRegistry) -> Iterator[pb.MetadataCommand]:
     if last not in registry.schemas and last:
         yield _registration(RESERVED, _placeholder(last), 1)
         for permanent in (False, True):
-            yield _deletion(RESERVED, [SubjectVersion(1, last)], permanent=permanent)
+            yield _deletion(RESERVED, [SubjectVersionInfo(1, last)], permanent=permanent)
 
 
 def _registration(subject: str, schema: pb.StoredSchema, version: int) -> pb.MetadataCommand:
@@ -96,7 +97,7 @@ def _registration(subject: str, schema: pb.StoredSchema, version: int) -> pb.Met
     return pb.MetadataCommand(register_schema=command)
 
 
-def _deletion(subject: str, versions: Sequence[SubjectVersion], *, permanent: bool = False) -> pb.MetadataCommand:
+def _deletion(subject: str, versions: Sequence[SubjectVersionInfo], *, permanent: bool = False) -> pb.MetadataCommand:
     numbers, ids = [version.version for version in versions], [version.schema_id for version in versions]
     command = pb.DeleteSchemas(subject=subject, versions=numbers, schema_ids=ids, permanent=permanent)
     return pb.MetadataCommand(delete_schemas=command)
@@ -113,7 +114,9 @@ def _placeholder(schema_id: int) -> pb.StoredSchema:
     )
 
 
-def _ordered(registry: SchemaRegistry, subjects: Iterable[SubjectInfo]) -> Iterator[tuple[SubjectInfo, SubjectVersion]]:
+def _ordered(
+    registry: SchemaRegistryImage, subjects: Iterable[SubjectInfo]
+) -> Iterator[tuple[SubjectInfo, SubjectVersionInfo]]:
     """Yield all versions, each after those to which its schema refers."""
     waiting = [(subject, version) for subject in subjects for version in subject.versions]
     done: set[tuple[str, int]] = set()
@@ -135,28 +138,28 @@ def _ordered(registry: SchemaRegistry, subjects: Iterable[SubjectInfo]) -> Itera
 # ---- the other cluster
 
 
-def fitted(command: pb.MetadataCommand, image: MetadataImage) -> Fitted | None:
+def fitted(command: pb.MetadataCommand, image: MetadataImage) -> FilteredRestoreCommand | None:
     """Return what is left of a command for the cluster with this image. None: it is not one of `commands_of`."""
     kind = command.WhichOneof("kind")
     fit = _FITS.get(kind) if kind else None
     return None if fit is None or kind is None else fit(command, getattr(command, kind), image)
 
 
-def _as_it_is(command: pb.MetadataCommand, body: object, image: MetadataImage) -> Fitted:
+def _as_it_is(command: pb.MetadataCommand, body: object, image: MetadataImage) -> FilteredRestoreCommand:
     del body, image
-    return Fitted(command)
+    return FilteredRestoreCommand(command)
 
 
-def _fit_users(command: pb.MetadataCommand, body: pb.AlterUsers, image: MetadataImage) -> Fitted:
+def _fit_users(command: pb.MetadataCommand, body: pb.AlterUsers, image: MetadataImage) -> FilteredRestoreCommand:
     del command
     users = image.access.users
     new = [change for change in body.changes if change.name not in users]
     kept = [one.name for one in body.changes if one.name in users and _user_change(users[one.name]) != one]
     left = pb.MetadataCommand(alter_users=pb.AlterUsers(changes=new)) if new else None
-    return Fitted(left, tuple(f"user {name}" for name in kept))
+    return FilteredRestoreCommand(left, tuple(f"user {name}" for name in kept))
 
 
-def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: MetadataImage) -> Fitted:
+def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: MetadataImage) -> FilteredRestoreCommand:
     del command
     new, kept = [], []
     for change in body.changes:
@@ -166,36 +169,38 @@ def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: Metada
             new.append(change)
         elif dict(known) != {value.key: value.value for value in change.put}:
             kept.append("limits of " + " ".join(name or "(default)" for name in entity if name is not None))
-    return Fitted(pb.MetadataCommand(alter_quotas=pb.AlterQuotas(changes=new)) if new else None, tuple(kept))
+    return FilteredRestoreCommand(
+        pb.MetadataCommand(alter_quotas=pb.AlterQuotas(changes=new)) if new else None, tuple(kept)
+    )
 
 
-def _fit_rules(command: pb.MetadataCommand, body: pb.ConfigureSchemas, image: MetadataImage) -> Fitted:
+def _fit_rules(command: pb.MetadataCommand, body: pb.ConfigureSchemas, image: MetadataImage) -> FilteredRestoreCommand:
     registry = image.schemas
     known = registry.subjects.get(body.subject) if body.subject else registry
     if known is None or not (known.compatibility or known.mode):
-        return Fitted(command)
+        return FilteredRestoreCommand(command)
     same = (known.compatibility, known.mode) == (body.compatibility, body.mode)
-    return Fitted(None, () if same else (f"rules for schemas of {body.subject or 'all subjects'}",))
+    return FilteredRestoreCommand(None, () if same else (f"rules for schemas of {body.subject or 'all subjects'}",))
 
 
-def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: MetadataImage) -> Fitted:
+def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: MetadataImage) -> FilteredRestoreCommand:
     """Name what is there now. Another schema with this id or version makes `apply` refuse the command."""
     del command
     registry = image.schemas
     if body.subject == RESERVED and registry.last_schema_id >= body.schema_id:
-        return Fitted(None)
+        return FilteredRestoreCommand(None)
     subject = registry.subjects.get(body.subject)
     known = subject.version(body.version) if subject is not None else None
     if known is not None and registry.schemas[known.schema_id].fingerprint == body.schema.fingerprint:
-        return Fitted(None)
+        return FilteredRestoreCommand(None)
     current = pb.RegisterSchema()
     current.CopyFrom(body)
     current.subject_epoch = subject.subject_epoch if subject is not None else 0
     current.config_epoch = registry.config_epoch
-    return Fitted(pb.MetadataCommand(register_schema=current))
+    return FilteredRestoreCommand(pb.MetadataCommand(register_schema=current))
 
 
-_FITS: dict[str, Callable[[pb.MetadataCommand, Any, MetadataImage], Fitted]] = {
+_FITS: dict[str, Callable[[pb.MetadataCommand, Any, MetadataImage], FilteredRestoreCommand]] = {
     "allocate_producer_ids": _as_it_is,
     "configure_schemas": _fit_rules,
     "register_schema": _fit_schema,

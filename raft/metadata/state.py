@@ -16,18 +16,14 @@ from penstock.raft.metadata import (
     apply_groups,
     apply_nodes,
     apply_partitions,
-    apply_quotas,
-    apply_reassignments,
     apply_schemas,
     apply_topics,
-    apply_voters,
 )
-from penstock.raft.metadata.command import body, decode, level_of
-from penstock.raft.metadata.draft import Draft
+from penstock.raft.metadata.command import CommandRefused, body, decode, level_of, malformed
+from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.refused import Refused, malformed
 
-_HANDLERS: dict[str, Callable[[Draft, Any, int], pb.MetadataResult]] = {
+_HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResult]] = {
     "genesis": apply_cluster.genesis,
     "identify_cluster": apply_cluster.identify_cluster,
     "raise_feature_level": apply_cluster.raise_feature_level,
@@ -36,8 +32,8 @@ _HANDLERS: dict[str, Callable[[Draft, Any, int], pb.MetadataResult]] = {
     "drain_node": apply_nodes.drain_node,
     "remove_node": apply_nodes.remove_node,
     "note_store_state": apply_nodes.note_store_state,
-    "change_voters": apply_voters.change_voters,
-    "admit_voter": apply_voters.admit_voter,
+    "change_voters": apply_nodes.change_voters,
+    "admit_voter": apply_nodes.admit_voter,
     "create_topic": apply_topics.create_topic,
     "alter_topic_config": apply_topics.alter_topic_config,
     "add_partitions": apply_topics.add_partitions,
@@ -46,43 +42,43 @@ _HANDLERS: dict[str, Callable[[Draft, Any, int], pb.MetadataResult]] = {
     "elect_leaders": apply_partitions.elect_leaders,
     "alter_replicas": apply_partitions.alter_replicas,
     "allocate_producer_ids": apply_cluster.allocate_producer_ids,
-    "reassign_partitions": apply_reassignments.reassign_partitions,
-    "complete_reassignments": apply_reassignments.complete_reassignments,
+    "reassign_partitions": apply_partitions.reassign_partitions,
+    "complete_reassignments": apply_partitions.complete_reassignments,
     "alter_groups": apply_groups.alter_groups,
     "register_schema": apply_schemas.register_schema,
     "delete_schemas": apply_schemas.delete_schemas,
     "configure_schemas": apply_schemas.configure_schemas,
     "alter_users": apply_access.alter_users,
     "alter_acls": apply_access.alter_acls,
-    "alter_quotas": apply_quotas.alter_quotas,
+    "alter_quotas": apply_access.alter_quotas,
 }
 
 
-class Step(NamedTuple):
-    """The result of a command."""
+class CommandApplyResult(NamedTuple):
+    """The result of a command, and the image after it."""
 
     image: MetadataImage
     result: pb.MetadataResult
 
 
-def apply(image: MetadataImage, index: int, data: bytes) -> Step:
+def apply(image: MetadataImage, index: int, data: bytes) -> CommandApplyResult:
     """Apply the command at a Raft index. Raises only UnknownCommandError."""
-    draft = Draft(image)
+    draft = MetadataImageBuilder(image)
     try:
         result = _apply(draft, index, data)
-    except Refused as refused:
+    except CommandRefused as refused:
         result = pb.MetadataResult(refusal=refused.refusal, detail=refused.detail)
-        return Step(replace(image, version=index), result)
-    return Step(draft.build(index), result)
+        return CommandApplyResult(replace(image, version=index), result)
+    return CommandApplyResult(draft.build(index), result)
 
 
-def _apply(draft: Draft, index: int, data: bytes) -> pb.MetadataResult:
+def _apply(draft: MetadataImageBuilder, index: int, data: bytes) -> pb.MetadataResult:
     command = decode(data)
     if command is None or not data:
         raise malformed("the entry is not a metadata command")
     level = level_of(command)
     if level > draft.feature_level:
         text = f"the command needs feature level {level}, but the cluster has {draft.feature_level}"
-        raise Refused(pb.REFUSAL_UNSUPPORTED, text)
+        raise CommandRefused(pb.REFUSAL_UNSUPPORTED, text)
     kind, content = body(command)
     return _HANDLERS[kind](draft, content, index)

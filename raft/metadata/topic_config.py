@@ -1,28 +1,23 @@
 """Settings of a topic: their defaults, requested changes, and validation. Pure.
 
 A field that is absent in a request keeps its current value, or gets the default when the topic is created. Invariant: a
-TopicConfig returned by `initial` or `altered` is within its limits.
+TopicConfig returned by `initial` or `altered` is within its limits. Names, defaults and limits are those of the table
+in penstock.protocol.topic_settings.
 """
 
 import difflib
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from penstock.protocol.limits import (
-    DEFAULT_DELETE_RETENTION_MS,
-    DEFAULT_MAX_BATCH_BYTES,
-    DEFAULT_MIN_DIRTY_RATIO,
-    DEFAULT_TIMESTAMP_AFTER_MAX_MS,
-    MAX_BACKUP_NAME,
-    MAX_BATCH_BYTES,
     MAX_DURATION_MS,
 )
+from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
+from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as pb
 
-MIN_MAX_BATCH_BYTES = 1024
-"""The lowest max_batch_bytes that a topic may have."""
 FIRST_NODE_COUNT_FOR_TWO = 3
 """From this replication factor on, min_insync_replicas defaults to 2."""
 
@@ -36,30 +31,13 @@ class InvalidConfigError(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class TopicConfig:
+class TopicConfig(TopicConfigFields):
     """All settings of one topic, with their values. Enums are those of v1. Times in ms; None means no limit."""
 
-    min_insync_replicas: int = 1
-    cleanup_policy: int = common.CLEANUP_POLICY_DELETE
-    retention_time_ms: int | None = None
-    retention_bytes: int = 0
-    max_batch_bytes: int = DEFAULT_MAX_BATCH_BYTES
-    timestamp_type: int = common.TIMESTAMP_TYPE_CREATE
-    unclean_leader_election: bool = False
-    delete_retention_ms: int = DEFAULT_DELETE_RETENTION_MS
-    min_compaction_lag_ms: int = 0
-    max_compaction_lag_ms: int | None = None
-    min_dirty_ratio: float = DEFAULT_MIN_DIRTY_RATIO
-    timestamp_before_max_ms: int | None = None
-    timestamp_after_max_ms: int = DEFAULT_TIMESTAMP_AFTER_MAX_MS
-    key_schema_validation: bool = False
-    value_schema_validation: bool = False
-    restoring: str = ""
-    """The backup from which the topic is being restored. Until it is complete, only that writes to the topic."""
     explicit: frozenset[str] = frozenset()
     """Settings that count as set although they may have their default, by their names in the API.
 
-    Besides, as `name=value`, what programs for Kafka have set that has no effect here.
+    Besides, as `name=value`, what programs for Kafka have set that has no effect here, or not exactly this one.
     """
 
     @property
@@ -84,21 +62,10 @@ class TopicConfig:
 
     def to_proto(self) -> pb.TopicConfig:
         """Return the settings in the API's form."""
-        config = pb.TopicConfig(
-            min_insync_replicas=self.min_insync_replicas,
-            cleanup_policy=self.cleanup_policy,  # type: ignore[arg-type]  # a plain int of the enum
-            retention_bytes=self.retention_bytes,
-            max_batch_bytes=self.max_batch_bytes,
-            timestamp_type=self.timestamp_type,  # type: ignore[arg-type]  # a plain int of the enum
-            unclean_leader_election=self.unclean_leader_election,
-            min_dirty_ratio=self.min_dirty_ratio,
-            key_schema_validation=self.key_schema_validation,
-            value_schema_validation=self.value_schema_validation,
-            restoring=self.restoring,
-            explicit=sorted(self.explicit),
-        )
-        for name, own_name in _DURATIONS.items():
-            milliseconds = getattr(self, own_name)
+        plain = {name: getattr(self, attribute) for name, attribute in _PLAIN.items()}
+        config = pb.TopicConfig(**plain, explicit=sorted(self.explicit))
+        for name, attribute in _DURATIONS.items():
+            milliseconds = getattr(self, attribute)
             if milliseconds is not None:
                 getattr(config, name).FromMilliseconds(milliseconds)
         return config
@@ -106,17 +73,12 @@ class TopicConfig:
 
 _COMPACTING = frozenset({common.CLEANUP_POLICY_COMPACT, common.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _DELETING = frozenset({common.CLEANUP_POLICY_DELETE, common.CLEANUP_POLICY_COMPACT_AND_DELETE})
-_DURATIONS = {
-    "retention_time": "retention_time_ms",
-    "delete_retention_time": "delete_retention_ms",
-    "min_compaction_lag": "min_compaction_lag_ms",
-    "max_compaction_lag": "max_compaction_lag_ms",
-    "timestamp_before_max": "timestamp_before_max_ms",
-    "timestamp_after_max": "timestamp_after_max_ms",
-}
-"""Settings that are times: their names in the API and in TopicConfig."""
-_ABOVE_ZERO = frozenset({"retention_time", "max_compaction_lag"})
-_API_NAMES = {own_name: name for name, own_name in _DURATIONS.items()}
+_SETTINGS = {setting.field: setting for setting in TOPIC_SETTINGS}
+"""By their names in the API."""
+_DURATIONS = {name: one.attribute for name, one in _SETTINGS.items() if one.type is SettingType.DURATION}
+_PLAIN = {name: one.attribute for name, one in _SETTINGS.items() if name not in _DURATIONS}
+_CHECK_ORDER = sorted(TOPIC_SETTINGS, key=lambda setting: setting.type)
+_RETENTION = frozenset({"cleanup_policy", "retention_time", "retention_bytes"})
 _EXPLICIT = "explicit"
 MAX_FOREIGN = 50
 """Settings without effect that a topic keeps."""
@@ -134,32 +96,30 @@ def initial(asked: pb.TopicConfig, replication_factor: int) -> TopicConfig:
     return _changed(defaults(replication_factor), asked, replication_factor)
 
 
+def from_proto(message: pb.TopicConfig) -> TopicConfig:
+    """Return the settings of which `to_proto` has made the message."""
+    return TopicConfig(**_values(message), explicit=frozenset(message.explicit))
+
+
 def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], replication_factor: int) -> TopicConfig:
     """Return `present` with the settings in `reset` set to their defaults, and then those in `asked` changed.
 
     `name=` resets one that has no effect here. Raises InvalidConfigError, also for a name that is both reset and set.
     """
     back = defaults(replication_factor)
-    own_names = _own_names()
     for name in reset:
         if name.endswith("="):
             present = replace(present, explicit=_without(present.explicit, {name[:-1]}))
             continue
-        if name not in own_names:
-            near = difflib.get_close_matches(name, own_names, 1)
-            hint = f"did you mean {near[0]}?" if near else f"settings are: {', '.join(own_names)}"
+        if name not in _SETTINGS:
+            near = difflib.get_close_matches(name, _SETTINGS, 1)
+            hint = f"did you mean {near[0]}?" if near else f"settings are: {', '.join(_SETTINGS)}"
             raise InvalidConfigError(name[:100], f"topics have no setting named {name[:100]!r}; {hint}")
         if _is_set(asked, name):
             raise InvalidConfigError(name, f"{name} is both set and reset")
-        former = {own_names[name]: getattr(back, own_names[name])}
+        former = {_SETTINGS[name].attribute: getattr(back, _SETTINGS[name].attribute)}
         present = replace(present, **former, explicit=present.explicit - {name})
     return _changed(present, asked, replication_factor)
-
-
-def _own_names() -> dict[str, str]:
-    """Return the settings by their names in the API."""
-    names = (field.name for field in fields(TopicConfig) if field.name != _EXPLICIT)
-    return {_API_NAMES.get(name, name): name for name in names}
 
 
 def _is_set(asked: pb.TopicConfig, name: str) -> bool:
@@ -167,15 +127,18 @@ def _is_set(asked: pb.TopicConfig, name: str) -> bool:
 
 
 def _changed(base: TopicConfig, asked: pb.TopicConfig, replication_factor: int) -> TopicConfig:
-    names = [field.name for field, _ in asked.ListFields() if field.name != _EXPLICIT]
-    values: dict[str, Any] = {_own_name(name): _value(asked, name) for name in names}
     foreign = {one for one in asked.explicit if "=" in one[1:]}
     kept = _without(base.explicit, {one.partition("=")[0] for one in foreign})
-    config = replace(base, **values, explicit=kept | foreign | (_own_names().keys() & set(asked.explicit)))
+    config = replace(base, **_values(asked), explicit=kept | foreign | (_SETTINGS.keys() & set(asked.explicit)))
     _check(config, replication_factor)
     _check_foreign(config)
     _check_together(config, asked)
     return config
+
+
+def _values(message: pb.TopicConfig) -> dict[str, Any]:
+    names = [field.name for field, _ in message.ListFields() if field.name != _EXPLICIT]
+    return {_SETTINGS[name].attribute: _value(message, name) for name in names}
 
 
 def _without(explicit: frozenset[str], names: Collection[str]) -> frozenset[str]:
@@ -193,43 +156,42 @@ def _check_foreign(config: TopicConfig) -> None:
             raise InvalidConfigError(_EXPLICIT, text)
 
 
-def _own_name(name: str) -> str:
-    return _DURATIONS.get(name, name)
-
-
 def _value(asked: pb.TopicConfig, name: str) -> int | bool | float | str:
     if name not in _DURATIONS:
         value: int | bool | float | str = getattr(asked, name)
         return value
     duration = getattr(asked, name)
     milliseconds: int = duration.seconds * 1000 + duration.nanos // 1_000_000
-    least = 1 if name in _ABOVE_ZERO else 0
+    least = _SETTINGS[name].least
     if not least <= milliseconds <= MAX_DURATION_MS:
         raise InvalidConfigError(name, f"{name} {milliseconds} ms is not in {least}..{MAX_DURATION_MS} ms")
     return milliseconds
 
 
 def _check(config: TopicConfig, replication_factor: int) -> None:
-    if config.min_insync_replicas < 1:
-        raise InvalidConfigError("min_insync_replicas", "min_insync_replicas is 0; it must be 1 or more")
-    if config.min_insync_replicas > replication_factor:
-        text = f"min_insync_replicas {config.min_insync_replicas} is above the replication factor {replication_factor}"
-        raise InvalidConfigError("min_insync_replicas", text)
-    if config.cleanup_policy not in _COMPACTING | _DELETING:
-        text = f"cleanup_policy {config.cleanup_policy} is unknown; 1 is DELETE, 2 COMPACT, 3 COMPACT_AND_DELETE"
-        raise InvalidConfigError("cleanup_policy", text)
-    if config.timestamp_type not in {common.TIMESTAMP_TYPE_CREATE, common.TIMESTAMP_TYPE_APPEND}:
-        text = f"timestamp_type {config.timestamp_type} is unknown; 1 is CREATE, 2 is APPEND"
-        raise InvalidConfigError("timestamp_type", text)
-    if not MIN_MAX_BATCH_BYTES <= config.max_batch_bytes <= MAX_BATCH_BYTES:
-        text = f"max_batch_bytes {config.max_batch_bytes} is not in {MIN_MAX_BATCH_BYTES}..{MAX_BATCH_BYTES}"
-        raise InvalidConfigError("max_batch_bytes", text)
-    if config.retention_bytes >= 2**63:
-        raise InvalidConfigError("retention_bytes", "retention_bytes must be below 2^63")
-    if len(config.restoring) > MAX_BACKUP_NAME:
-        raise InvalidConfigError("restoring", f"restoring has more than {MAX_BACKUP_NAME} characters")
-    if not 0 <= config.min_dirty_ratio <= 1:  # nor NaN
-        raise InvalidConfigError("min_dirty_ratio", f"min_dirty_ratio {config.min_dirty_ratio} is not in 0..1")
+    for setting in _CHECK_ORDER:
+        if problem := _problem(setting, getattr(config, setting.attribute), replication_factor):
+            raise InvalidConfigError(setting.field, f"{setting.field} {problem}")
+
+
+def _problem(setting: TopicSetting, value: Any, replication_factor: int) -> str | None:
+    """Say why a value is out of range. Durations are checked when they are read, in `_value`."""
+    match setting.type:
+        case SettingType.REPLICA_COUNT if value < setting.least:
+            return f"is {value}; it must be {setting.least} or more"
+        case SettingType.REPLICA_COUNT if value > replication_factor:
+            return f"{value} is above the replication factor {replication_factor}"
+        case SettingType.CHOICE if all(value != choice.number for choice in setting.choices):
+            return f"{value} is unknown; {setting.legend}"
+        case SettingType.INTEGER if not setting.least <= value <= setting.most:
+            return f"{value} is not in {setting.least}..{setting.most}"
+        case SettingType.BYTE_LIMIT if value >= 2**63:
+            return "must be below 2^63"
+        case SettingType.TEXT if len(value) > setting.most:
+            return f"has more than {setting.most} characters"
+        case SettingType.RATIO if not 0 <= value <= 1:  # nor NaN
+            return f"{value} is not in 0..1"
+    return None
 
 
 def _check_together(config: TopicConfig, asked: pb.TopicConfig) -> None:
@@ -239,11 +201,20 @@ def _check_together(config: TopicConfig, asked: pb.TopicConfig) -> None:
         at_fault = "max_compaction_lag" if _is_set(asked, "max_compaction_lag") else "min_compaction_lag"
         text = f"max_compaction_lag {longest} ms is below min_compaction_lag {least} ms"
         raise InvalidConfigError(at_fault, text)
-    if config.deletes:
-        return
+    if (
+        not config.deletes
+        and not asked.restoring
+        and any(_is_set(asked, name) for name in _RETENTION - set(asked.explicit))
+    ):
+        _refuse_retention(config, asked)
+
+
+def _refuse_retention(config: TopicConfig, asked: pb.TopicConfig) -> None:
+    """Refuse a retention without effect. Programs for Kafka name what they set; they and backups may bring one."""
     # This also checks values that were set earlier. If the policy changed to compact,delete, they would delete records.
     for name, value in (("retention_time", config.retention_time_ms), ("retention_bytes", config.retention_bytes)):
         if value:
             way_out = "leave it out" if _is_set(asked, name) else "the topic has it: reset it in the same request"
-            text = f"{name} has no effect if cleanup_policy is compact; {way_out}, or use compact,delete"
+            policy, deleting = ("compact", "compact,delete") if config.compacts else ("none", "delete")
+            text = f"{name} has no effect if cleanup_policy is {policy}; {way_out}, or use {deleting}"
             raise InvalidConfigError(name, text)

@@ -12,13 +12,13 @@ from collections.abc import Callable
 
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.raft.metadata.view")
 
 Subscriber = Callable[[MetadataImage, MetadataImage], None]
 
 
-class View:
-    """Must be created on the event loop of its subscribers."""
+class MetadataCache:
+    """This node's newest metadata image, and its subscribers. Must be created on their event loop."""
 
     def __init__(self, image: MetadataImage = EMPTY_IMAGE, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop = loop

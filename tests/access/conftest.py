@@ -11,7 +11,7 @@ import pytest
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.node.guard.access.founding import name_administrator
+from penstock.node.guard.access.first_administrator import name_administrator
 from penstock.node.process.clock import wall_ms
 from tests.access.callers import Caller
 from tests.access.http_caller import HttpCaller

@@ -91,6 +91,7 @@ def requests(world: World) -> dict[str, KafkaRequest]:
         "DescribeUserScramCredentials": asked(0),
         "AlterUserScramCredentials": asked(0, upsertions=[(world.user, 1, 4096, b"salt", bytes(32))]),
         "DescribeCluster": asked(1, endpoint_type=1),
+        "DescribeProducers": asked(0, topics=[(topic, [0])]),
         "DescribeTransactions": asked(0, transactional_ids=[transactional_id]),
         "ListTransactions": asked(1),
         "ConsumerGroupHeartbeat": asked(

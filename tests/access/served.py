@@ -8,11 +8,11 @@ from typing import Any
 import grpc
 
 from penstock.node.broker import Broker
-from penstock.node.parts.platform import Platform
+from penstock.node.parts.platform import HostPlatform
 from penstock.node.settings.config import load
 
 
-class _Recording(Platform):
+class _Recording(HostPlatform):
     """Remembers what is registered, and says when all of it is."""
 
     def __init__(self) -> None:

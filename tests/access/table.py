@@ -204,6 +204,7 @@ AlterClientQuotas                         | ALTER_CONFIGS cluster     | refused 
 DescribeUserScramCredentials              | DESCRIBE cluster          | refused | refused | denied  | answers
 AlterUserScramCredentials                 | ALTER cluster             | refused | refused | denied  | changes
 DescribeCluster                           | -                         | refused | refused | answers | answers
+DescribeProducers                         | READ topic                | refused | refused | denied  | answers
 DescribeTransactions                      | DESCRIBE transactional id | refused | refused | denied  | answers
 ListTransactions                          | DESCRIBE transactional id | refused | refused | nothing | answers
 ConsumerGroupHeartbeat                    | READ group, DESCRIBE topic | refused | refused | denied | changes

@@ -15,8 +15,8 @@ import grpc
 import pytest
 
 from penstock.client import Admin
-from penstock.client.certificates.folder import CertificateFolder, Lifetimes
-from penstock.client.certificates.names import CLIENT_AUTHORITY, NODE_AUTHORITY, NodeNames, node_file, peer_file
+from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
+from penstock.client.certificates.names import CLIENT_AUTHORITY, NODE_AUTHORITY, NodeHostnames, node_file, peer_file
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
@@ -35,7 +35,7 @@ LATE, GONE = 8, 9
 
 
 def issue(folder: Path, now: datetime, node_id: int, user: str) -> None:
-    CertificateFolder(folder, now, Lifetimes(DAY, 100 * DAY)).add([NodeNames(node_id, HERE)], [user])
+    CertificateFolder(folder, now, CertificateLifetimes(DAY, 100 * DAY)).add([NodeHostnames(node_id, HERE)], [user])
 
 
 @pytest.fixture(scope="module")

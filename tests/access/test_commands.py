@@ -123,3 +123,16 @@ def test_the_commands_of_the_guide(capsys: Output, environment: dict[str, str], 
     assert done.stdout.startswith("alice (by token")
     assert "billing may read topic:orders: an ACL allows User:billing" in done.stdout
     assert "hidden" not in done.stdout
+
+
+def test_an_acl_without_effect_is_shown_as_such(capsys: Output) -> None:
+    assert run(["acl", "add", "tom", "--read", "topic:tea*", "--topic", "tea*", "--operation", "read"]) == 0
+    capsys.readouterr()
+    assert run(["acl", "list", "tom"]) == 0
+    shown = capsys.readouterr()
+    assert re.findall(r"topic:tea\*(?: \(literal\))?", shown.out) == ["topic:tea*", "topic:tea* (literal)"]
+    assert "an ACL has no effect: no topic is named 'tea*'" in shown.err
+    (removed,) = told(capsys, "acl", "remove", "tom", "--read", "topic:tea* (literal)", "--yes")["removed"]
+    assert (removed["resource_name"], removed["prefixed"]) == ("tea*", False)
+    assert run(["acl", "add", "tom", "--deny", "--read", "topic:tea", "--host", "localhost"]) != 0
+    assert "the host 'localhost' would match no client" in capsys.readouterr().err

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.node.coordinators.group.membership.subscription import Matching
+from penstock.node.coordinators.group.membership.subscription import TopicPatternMatcher
 from penstock.node.guard.access.audit import NoAuditLog
-from penstock.node.guard.access.authorizer import RIGHTS, Authorizer, Rights
+from penstock.node.guard.access.authorizer import PERMISSIONS, Authorizer, CallerPermissions
 from penstock.node.guard.access.decisions import allows_all
-from penstock.node.guard.access.identity import Identity
-from penstock.node.services.locate import Locator
-from penstock.node.services.topic_service import TopicService
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.admin.topic_service import TopicService
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.access_image import Acl
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.access import AclInfo
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import DeleteTopicRequest
 from tests.raft.metadata.metadata_world import World
@@ -29,7 +29,7 @@ PATTERNS = st.lists(st.tuples(PARTS, QUANTIFIERS).map("".join), min_size=1, max_
 
 @given(st.data(), PATTERNS, st.sampled_from(["", "^"]))
 def test_all_names_that_match_a_pattern_begin_alike(data: st.DataObject, pattern: str, start: str) -> None:
-    matching = Matching(start + pattern)
+    matching = TopicPatternMatcher(start + pattern)
     name = data.draw(st.from_regex(pattern, fullmatch=True, alphabet=st.sampled_from("ab-.")))
     assert matching.has(name)
     assert name.startswith(matching.beginning)
@@ -37,12 +37,12 @@ def test_all_names_that_match_a_pattern_begin_alike(data: st.DataObject, pattern
 
 @pytest.mark.parametrize("pattern", ["ab(?i)?", "ab+(?i)*", "ab+?(?i){0}", r"ab\Q\E*"])
 def test_a_repetition_may_reach_back_to_a_letter(pattern: str) -> None:
-    assert Matching(pattern).has("a")
-    assert Matching(pattern).beginning == "a"
+    assert TopicPatternMatcher(pattern).has("a")
+    assert TopicPatternMatcher(pattern).beginning == "a"
 
 
-def acl(name: str, *, prefixed: bool = False, denies: bool = False) -> Acl:
-    return Acl(TOPIC, name, prefixed, "User:a", "*", READ, denies)
+def acl(name: str, *, prefixed: bool = False, denies: bool = False) -> AclInfo:
+    return AclInfo(TOPIC, name, prefixed, "User:a", "*", READ, denies)
 
 
 @pytest.mark.parametrize(
@@ -62,14 +62,14 @@ def acl(name: str, *, prefixed: bool = False, denies: bool = False) -> Acl:
         ("a.*", [acl("*"), acl("*", denies=True)], False),
     ],
 )
-def test_a_pattern_needs_the_right_to_all_that_it_can_match(pattern: str, acls: list[Acl], allowed: bool) -> None:
-    assert allows_all(acls, READ, TOPIC, Matching(pattern)) is allowed
+def test_a_pattern_needs_the_right_to_all_that_it_can_match(pattern: str, acls: list[AclInfo], allowed: bool) -> None:
+    assert allows_all(acls, READ, TOPIC, TopicPatternMatcher(pattern)) is allowed
 
 
 async def test_a_topic_that_is_new_to_a_node_is_not_deleted_without_the_right() -> None:
     """The controller knows it, but not who calls."""
     world = World.with_nodes()
-    view = View(world.image)
+    view = MetadataCache(world.image)
     world.create("secret", (1, 2, 3))
     topic_id = world.topic("secret").topic_id
 
@@ -78,10 +78,10 @@ async def test_a_topic_that_is_new_to_a_node_is_not_deleted_without_the_right() 
         await view.wait_for(world.index, 60.0)
         return world.index
 
-    locator = Locator(1, view, SimpleNamespace(find=lambda _: None), lambda: True, barrier)
+    locator = PartitionLocator(1, view, SimpleNamespace(find=lambda _: None), lambda: True, barrier)
     controller: Any = None  # asking it would fail
     authorizer = Authorizer(lambda: view.image.access, (), NoAuditLog())
-    RIGHTS.set(Rights(authorizer, Identity("alice", "", "certificate")))
+    PERMISSIONS.set(CallerPermissions(authorizer, CallerIdentity("alice", "", "certificate")))
     service = TopicService(locator, controller, controller)
     with pytest.raises(PenstockError, match=f"user 'alice' may not DELETE topic '{topic_id.hex()}'"):
         await service.DeleteTopic(DeleteTopicRequest(topic_id=topic_id), controller)

@@ -10,8 +10,8 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
 from penstock.node.listeners.console.rules import RULES
-from penstock.node.listeners.kafka.versions import APIS
-from penstock.node.schemas.rest.routes import Routes
+from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.schemas.rest.routes import RegistryRouter
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as access
@@ -183,7 +183,7 @@ def test_the_table_has_every_api_of_kafka() -> None:
 
 
 def test_the_table_has_every_route() -> None:
-    routes = Routes(None)._table  # type: ignore[arg-type]  # it only makes the table
+    routes = RegistryRouter(None)._table  # type: ignore[arg-type]  # it only makes the table
     served = {f"{method} /{pattern}" for pattern, methods in routes.items() for method in methods}
     assert served == {row.call.partition(" to ")[0].partition(" of ")[0] for row in rows(HTTP)}
 

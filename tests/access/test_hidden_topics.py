@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from penstock.node.services.paging import encode_token
+from penstock.node.services.rpc.paging import encode_token
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1 import group_service_pb2 as group

@@ -13,7 +13,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.call_rules import RULES
-from penstock.node.guard.access.founding import name_administrator
+from penstock.node.guard.access.first_administrator import name_administrator
 from penstock.node.process.clock import wall_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason

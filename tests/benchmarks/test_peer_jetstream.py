@@ -11,7 +11,7 @@ from benchmarks.peers.jetstream_servers import Server, Servers
 from benchmarks.registry import driver, system
 from benchmarks.system import UnavailableError
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 SERVER = Server("n1", Path("/data") / "n1", client_port=1, cluster_port=2, http_port=3)
 WORKLOAD = Workload("series", "series", 1, 3, "all", 100, records=4)
@@ -86,7 +86,7 @@ def test_exact_microseconds_of_the_client_become_buckets(monkeypatch: pytest.Mon
     monkeypatch.setattr(jetstream, "CLIENT", program(tmp_path / "client", script))
     load = driver("jetstream").drive("nats://127.0.0.1:1", WORKLOAD)
     assert (load.records, load.bytes, load.seconds, load.client_cpu_s) == (4, 400, 2.0, 0.5)
-    assert load.latency == Histogram(rows).to_json()
+    assert load.latency == LatencyHistogram(rows).to_json()
 
 
 def test_what_the_client_says_of_its_failure_is_raised(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -46,6 +46,16 @@ def test_figures_of_a_run() -> None:
     assert medians == {"records_s": 500, "mb_s": 0.512, **latencies, "server_cpu_s": 2, "cpu_us": 1500, "anon_mb": 20}
 
 
+def test_latencies_and_costs_have_a_row_for_each_system_that_ran() -> None:
+    runs = [run("penstock", "open-5k", 1, us=4000, cpu_s=2), run("limit", "batch-64k", 1, cpu_s=2)]
+    rows = {table.title: table.rows for table in tables(Summary(results([OPEN, BATCH], runs)))}
+    assert rows["Latency in milliseconds"] == [["open-5k", "penstock", "4.00", "4.00", "4.00", "4.00"]]
+    assert rows["What it takes"] == [
+        ["open-5k", "penstock", "2.00 s", "20.00"],
+        ["batch-64k", "limit", "1,500 µs", "20.00"],
+    ]
+
+
 def test_failed_runs_count_nowhere_and_are_told() -> None:
     failed = Run("penstock", "batch-64k", 2, None, "a | b\nc")
     summary = Summary(results([BATCH], [run("penstock", "batch-64k", 1), failed]))
@@ -186,6 +196,10 @@ def test_a_document_takes_the_report_between_its_marks(tmp_path: Path) -> None:
     assert written.endswith(f"{report.END}\nafter\n")
     assert "old" not in written
     assert "| batch-64k | 1,000 | 1,000 |" in written
+    assert "Ratio to the ceiling" in report.text(summary)
+    assert "### Ratio to" not in written
+    assert "\nAims\n" in report.text(summary)
+    assert "### Aims" not in written
     assert [file.name for file in files[1:]] == ["throughput.svg", "latency.svg", "ceiling.svg"]
     assert all(f"](performance/{file.name})" in written and file.stat().st_size for file in files[1:])
     drawn = [file.read_bytes() for file in files]

@@ -5,13 +5,13 @@ import pytest
 from benchmarks.summary import Summary
 from benchmarks.table import machine_lines
 from benchmarks.warmth import LEAST_S, MOST_S, WarmUp, describe, ended, is_steady
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 from tests.benchmarks.fakes import results, run, workload
 
 
-def rounds(*medians_us: int, tail: int = 10) -> list[Histogram]:
+def rounds(*medians_us: int, tail: int = 10) -> list[LatencyHistogram]:
     """Of 1,000 latencies in each round, 20 are `tail` times the median."""
-    return [Histogram([(median_us, 980), (median_us * tail, 20)]) for median_us in medians_us]
+    return [LatencyHistogram([(median_us, 980), (median_us * tail, 20)]) for median_us in medians_us]
 
 
 STEADY = rounds(9_000, 2_000, 2_100, 1_950, 2_050)
@@ -41,7 +41,7 @@ def test_a_few_rounds_prove_nothing() -> None:
     ],
 )
 def test_a_warm_up_ends_when_it_is_long_enough_and_steady_or_at_its_limit(
-    seconds: float, seen: list[Histogram], expected: WarmUp | None
+    seconds: float, seen: list[LatencyHistogram], expected: WarmUp | None
 ) -> None:
     assert ended(seconds, seen) == expected
 

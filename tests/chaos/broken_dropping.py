@@ -12,12 +12,11 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from penstock.node.partitions.cleanup import cleaner
-from penstock.node.partitions.cleanup import compaction_process as asking
-from penstock.node.partitions.cleanup.retention import Batch, Choice, Retention
+from penstock.node.partitions.cleanup import cleaner, log_compactor
+from penstock.node.partitions.cleanup.policy import BatchSizeAndTime, RetentionDecision, RetentionPolicy
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.storage import compaction, compactor
-from penstock.storage.compaction import Survey
+from penstock.storage.compaction import OffsetMapBuilder
 from penstock.storage.types import LogBatch
 
 ROOT = Path(__file__).parents[2]
@@ -40,15 +39,19 @@ def _own_start_is_enough(self: LeaderCore, offset: int) -> bool:
 
 
 def _drops_all_that_is_committed(
-    batches: Iterable[Batch], size_bytes: int, high_watermark: int, retention: Retention, now_ms: int | None
-) -> Choice:
+    batches: Iterable[BatchSizeAndTime],
+    size_bytes: int,
+    high_watermark: int,
+    retention: RetentionPolicy,
+    now_ms: int | None,
+) -> RetentionDecision:
     del size_bytes, retention, now_ms
     start = None
     for batch in batches:
         if batch.last_offset >= high_watermark:
-            return Choice(start, whole=False, due_ms=None, due_bytes=0)
+            return RetentionDecision(start, whole=False, due_ms=None, due_bytes=0)
         start = batch.last_offset + 1
-    return Choice(start, whole=False, due_ms=None, due_bytes=0)
+    return RetentionDecision(start, whole=False, due_ms=None, due_bytes=0)
 
 
 @contextmanager
@@ -61,10 +64,10 @@ def put(owner: object, name: str, value: object) -> Iterator[None]:
 # ---- in the process that plans
 
 
-_latest, _keys_of = Survey.latest, compaction._keys_of
+_latest, _keys_of = OffsetMapBuilder.latest, compaction._keys_of
 
 
-def _nothing_is_the_latest(self: Survey, keys: list[bytes]) -> list[int]:
+def _nothing_is_the_latest(self: OffsetMapBuilder, keys: list[bytes]) -> list[int]:
     return [offset + (offset >= 0) for offset in _latest(self, keys)]
 
 
@@ -77,7 +80,7 @@ def _tombstones_replace_nothing(batch: LogBatch) -> tuple[list[bytes], "range | 
 
 
 PLANNING: Mapping[str, tuple[object, str, object]] = {
-    "the latest of a key goes": (Survey, "latest", _nothing_is_the_latest),
+    "the latest of a key goes": (OffsetMapBuilder, "latest", _nothing_is_the_latest),
     "tombstones replace nothing": (compaction, "_keys_of", _tombstones_replace_nothing),
 }
 """What is put there in the process that plans."""
@@ -90,7 +93,7 @@ def _planned_by(name: str) -> Iterator[None]:
         command = [sys.executable, "-P", "-c", code, name]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
-    with mock.patch.object(asking, "_started", started):
+    with mock.patch.object(log_compactor, "_started", started):
         yield
 
 
@@ -106,7 +109,7 @@ BUGS: Mapping[str, Bug] = {
         partial(put, LeaderCore, "has_trimmed", _own_start_is_enough),
     ),
     "retention leaves nothing": Bug(
-        "all that is committed goes", partial(put, cleaner, "choose", _drops_all_that_is_committed)
+        "all that is committed goes", partial(put, cleaner, "choose_log_start", _drops_all_that_is_committed)
     ),
     "the latest of a key goes": Bug(
         "compaction takes each record for an older one", partial(_planned_by, "the latest of a key goes")

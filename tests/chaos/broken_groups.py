@@ -7,37 +7,37 @@ from functools import partial
 
 from penstock.node.coordinators.group import coordinator
 from penstock.node.coordinators.group.membership import decision as deciding
-from penstock.node.coordinators.group.membership.core import GroupCore
-from penstock.node.coordinators.group.membership.decision import Decision
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.coordinators.group.membership.decision import RebalanceDecision
 from penstock.node.coordinators.group.membership.member_session import MemberSession
-from penstock.node.coordinators.group.offsets.table import OffsetTable
+from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable
 from penstock.node.partitions import Partition
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.image import GroupPartition, MemberInfo
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 from tests.chaos.broken_dropping import Bug, put
 
 NEVER_MS = 1 << 60
 
 
-def _gives_up_at_once(decision: Decision) -> None:
+def _gives_up_at_once(decision: RebalanceDecision) -> None:
     for member_id, member in list(decision.members.items()):
         kept = {partition: granted for partition, granted in member.owned.items() if partition in member.target}
         decision.members[member_id] = replace(member, owned=kept)
 
 
 def _anybody_commits(
-    self: GroupCore, member_id: str, generation: int, partitions: Iterable[GroupPartition]
+    self: ConsumerGroupCore, member_id: str, generation: int, partitions: Iterable[GroupPartition]
 ) -> list[PenstockError | None]:
     del self, member_id, generation
     return [None for _ in partitions]
 
 
-async def _loads_nothing(partition: Partition, leader_epoch: int) -> OffsetTable:
+async def _loads_nothing(partition: Partition, leader_epoch: int) -> CommittedOffsetTable:
     del partition, leader_epoch
-    return OffsetTable()
+    return CommittedOffsetTable()
 
 
-def _never_ends(self: MemberSession, member: MemberInfo) -> int:
+def _never_ends(self: MemberSession, member: GroupMemberInfo) -> int:
     del self, member
     return NEVER_MS
 
@@ -53,7 +53,7 @@ BUGS: Mapping[str, Bug] = {
     ),
     "anybody commits": Bug(
         "commits of an old generation, and of members that are gone, count (rule 20)",
-        _replaces(GroupCore, "check_commit", _anybody_commits),
+        _replaces(ConsumerGroupCore, "check_commit", _anybody_commits),
     ),
     "offsets forgotten at failover": Bug(
         "a new coordinator begins without what was committed", _replaces(coordinator, "load", _loads_nothing)

@@ -7,9 +7,9 @@ from functools import partial
 from pathlib import Path
 
 from penstock.chaos.member import nursery
-from penstock.client.consumer.group.member import MemberCore
-from penstock.client.consumer.group.positions import Positions
-from penstock.client.consumer.processing.run import Processing
+from penstock.client.consumer.group.member import GroupMemberCore
+from penstock.client.consumer.group.positions import ConsumerPositions
+from penstock.client.consumer.processing.run import ProcessingLoop
 from penstock.client.records import CommitPoint, TopicPartition
 from tests.chaos.broken_dropping import Bug, put
 
@@ -21,19 +21,19 @@ ROOT = Path(__file__).parents[2]
 def _no_session() -> Iterator[None]:
     """Neither of the two places where a member looks at the time."""
     with (
-        put(MemberCore, "_check_session", lambda _self, _now_ms: None),
-        put(MemberCore, "valid_until_ms", property(lambda _self: NEVER_MS)),
+        put(GroupMemberCore, "_check_session", lambda _self, _now_ms: None),
+        put(GroupMemberCore, "valid_until_ms", property(lambda _self: NEVER_MS)),
     ):
         yield
 
 
 def _all_that_was_handed_out(
-    self: Positions, partitions: Iterable[TopicPartition] | None = None
+    self: ConsumerPositions, partitions: Iterable[TopicPartition] | None = None
 ) -> dict[TopicPartition, CommitPoint]:
     return self.handed_out(partitions)
 
 
-async def _waits_for_nobody(self: Processing, partitions: Sequence[TopicPartition]) -> None:
+async def _waits_for_nobody(self: ProcessingLoop, partitions: Sequence[TopicPartition]) -> None:
     self._core.cut(partitions)
 
 
@@ -43,11 +43,12 @@ BUGS: Mapping[str, Bug] = {
         _no_session,
     ),
     "commits what was only handed out": Bug(
-        "by itself it commits what was not asked past", partial(put, Positions, "asked_past", _all_that_was_handed_out)
+        "by itself it commits what was not asked past",
+        partial(put, ConsumerPositions, "asked_past", _all_that_was_handed_out),
     ),
     "gives up what is being handled": Bug(
         "process() gives a partition up without waiting for its handlers",
-        partial(put, Processing, "_drained", _waits_for_nobody),
+        partial(put, ProcessingLoop, "_drained", _waits_for_nobody),
     ),
 }
 

@@ -14,7 +14,7 @@ from tests.simulation.consensus import mutants as consensus
 
 PLACES: Mapping[str, tuple[object, str]] = {
     "machine": (cluster, "RaftMachine"),
-    "outbox": (cluster, "Outbox"),
+    "outbox": (cluster, "RaftOutbox"),
     "journal": (journal, "RaftJournal"),
 }
 """Where a node takes the class from that a mutant of consensus replaces."""

@@ -253,6 +253,7 @@ class Broker:
                 ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
                 ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
                 ("grpc.so_reuseport", 0),
+                ("grpc.http2.max_ping_strikes", 0),  # as a node
             ),
         )
         cluster_service_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterApi(self), self.server)

@@ -20,7 +20,8 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
-from penstock.client.blocking.loop_thread import LoopThread
+from penstock.client.blocking.generate import blocking_admin
+from penstock.client.blocking.loop_thread import EventLoopThread
 from penstock.client.blocking.producer import HANDOVER_RECORDS
 from tests.client.conftest import ServedCluster
 
@@ -35,6 +36,19 @@ def test_the_names_and_arguments_are_the_same(name: str) -> None:
         if member.startswith("_") or member in internal:
             continue
         assert list(inspect.signature(value).parameters) == list(inspect.signature(getattr(here, member)).parameters)
+
+
+def test_the_generated_admin_has_the_types_defaults_and_docstrings_of_the_asyncio_one() -> None:
+    for name, there in inspect.getmembers(penstock.client.Admin, inspect.iscoroutinefunction):
+        if not name.startswith("_") and name != "open":
+            here = getattr(blocking.Admin, name)
+            assert (inspect.signature(here), here.__doc__) == (inspect.signature(there), there.__doc__), "make blocking"
+
+
+def test_a_new_method_of_admin_is_forwarded_with_all_its_arguments() -> None:
+    source = inspect.getsource(penstock.client.Admin)
+    source += "    async def count(self, a, /, b=1, *c, d=2, **e) -> int:\n        return 0\n"
+    assert "return self._run(self._inner.count(a, b, *c, d=d, **e))" in blocking_admin(source)
 
 
 def test_from_creation_to_reading(served: ServedCluster) -> None:
@@ -148,13 +162,13 @@ def test_an_interrupted_wait_loses_no_record(served: ServedCluster, monkeypatch:
             producer.send("orders", b"%d" % number)
     with blocking.Consumer(served.cluster.bootstrap()) as consumer:
         consumer.assign([P0], "earliest")
-        real = LoopThread.run
+        real = EventLoopThread.run
 
-        def interrupted(self: LoopThread, coroutine: Any) -> Any:
+        def interrupted(self: EventLoopThread, coroutine: Any) -> Any:
             real(self, coroutine)
             raise KeyboardInterrupt
 
-        monkeypatch.setattr(LoopThread, "run", interrupted)
+        monkeypatch.setattr(EventLoopThread, "run", interrupted)
         with pytest.raises(KeyboardInterrupt):
             consumer.poll(timeout=60)
         monkeypatch.undo()

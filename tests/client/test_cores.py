@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.admin.topic_config import config_message, config_of, names_of_none, reset_names
-from penstock.client.consumer.cursor import Cursor
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.errors import (
     InvalidRequestError,
@@ -19,7 +19,7 @@ from penstock.client.errors import (
     UnavailableError,
     make_error,
 )
-from penstock.client.network.catalog import NO_LEADER, Catalog, Leadership
+from penstock.client.network.catalog import NO_LEADER, LeaderAndEpoch, MetadataCatalog
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.failures import error_of_call
 from penstock.client.network.retry import Backoff
@@ -42,43 +42,43 @@ def metadata(version: int, leader: int | None, leader_epoch: int, topic_id: byte
     return cluster_service_pb2.ClusterMetadata(metadata_version=version, brokers=brokers, topics=[topic])
 
 
-def learn(catalog: Catalog, *args: object) -> bool:
+def learn(catalog: MetadataCatalog, *args: object) -> bool:
     return catalog.learn(metadata(*args), ["orders"])  # type: ignore[arg-type]  # built above
 
 
 def test_older_metadata_is_dropped() -> None:
-    catalog = Catalog()
+    catalog = MetadataCatalog()
     assert learn(catalog, 5, 1, 3)
     assert not learn(catalog, 4, 2, 9)
-    assert catalog.topics["orders"].partitions == (Leadership(1, 3),)
+    assert catalog.topics["orders"].partitions == (LeaderAndEpoch(1, 3),)
     assert catalog.live == ("h:1", "h:2")
     assert [catalog.node_at(f"h:{port}") for port in (1, 2, 3)] == [1, 2, None]  # the last one is fenced
 
 
 def test_a_lower_leader_epoch_is_never_accepted() -> None:
-    catalog = Catalog()
+    catalog = MetadataCatalog()
     learn(catalog, 5, 1, 3)
     assert catalog.learn_leader(b"a" * 16, 0, {"leader": "2", "leader_epoch": "7", "host": "x", "port": "9"})
     assert catalog.leader_address(catalog.topics["orders"].partitions[0]) == "x:9"
     assert not catalog.learn_leader(b"a" * 16, 0, {"leader": "1", "leader_epoch": "6"})
     learn(catalog, 6, 1, 3)
-    assert catalog.topics["orders"].partitions == (Leadership(2, 7),)
+    assert catalog.topics["orders"].partitions == (LeaderAndEpoch(2, 7),)
     learn(catalog, 7, None, 8)
-    assert catalog.topics["orders"].partitions == (Leadership(NO_LEADER, 8),)
+    assert catalog.topics["orders"].partitions == (LeaderAndEpoch(NO_LEADER, 8),)
 
 
 def test_a_topic_created_again_is_another_topic() -> None:
-    catalog = Catalog()
+    catalog = MetadataCatalog()
     learn(catalog, 5, 1, 3)
     learn(catalog, 6, 2, 0, b"b" * 16)
-    assert catalog.topics["orders"].partitions == (Leadership(2, 0),)
+    assert catalog.topics["orders"].partitions == (LeaderAndEpoch(2, 0),)
     catalog.learn(cluster_service_pb2.ClusterMetadata(metadata_version=7), ["orders"])
     assert catalog.absent == {"orders"}
 
 
 @pytest.mark.parametrize("hint", [{}, {"leader": "x", "leader_epoch": "1"}, {"leader": "-1", "leader_epoch": "9"}])
 def test_a_useless_hint_is_no_news(hint: dict[str, str]) -> None:
-    catalog = Catalog()
+    catalog = MetadataCatalog()
     learn(catalog, 5, 1, 3)
     assert not catalog.learn_leader(b"a" * 16, 0, hint)
 
@@ -93,13 +93,13 @@ def stored(base: int, count: int, leader_epoch: int = 0, last: int | None = None
     )
 
 
-def accept(cursor: Cursor, *batches: record_pb2.StoredBatch, leader_epoch: int = 9) -> None:
+def accept(cursor: PartitionCursor, *batches: record_pb2.StoredBatch, leader_epoch: int = 9) -> None:
     consumed = consumer_service_pb2.ConsumedPartition(leader_epoch=leader_epoch, batches=batches)
     cursor.accept(consumed, None, check_crc=True)
 
 
 def test_a_cursor_gives_out_each_record_once_from_its_offset_on() -> None:
-    cursor = Cursor(b"", HERE, 3)
+    cursor = PartitionCursor(b"", HERE, 3)
     accept(cursor, stored(0, 5), stored(5, 2))
     taken, _ = cursor.take(3)
     assert [record.offset for record in taken] == [3, 4, 5]
@@ -112,7 +112,7 @@ def test_a_cursor_gives_out_each_record_once_from_its_offset_on() -> None:
 
 @given(st.lists(st.integers(1, 4), min_size=1), st.lists(st.integers(1, 5)), st.integers(0, 30))
 def test_any_way_of_taking_gives_the_same_records(sizes: list[int], takes: list[int], start: int) -> None:
-    cursor = Cursor(b"", HERE, min(start, sum(sizes) - 1))
+    cursor = PartitionCursor(b"", HERE, min(start, sum(sizes) - 1))
     first = cursor.position
     base, batches = 0, []
     for size in sizes:
@@ -144,7 +144,7 @@ def test_any_way_of_taking_gives_the_same_records(sizes: list[int], takes: list[
     ],
 )
 def test_a_log_with_a_gap_or_falling_epochs_is_damaged(batches: list[tuple[int, int, int]], why: str) -> None:
-    cursor = Cursor(b"", HERE, 3)
+    cursor = PartitionCursor(b"", HERE, 3)
     with pytest.raises(LogDamagedError, match=why):
         accept(cursor, *(stored(*batch) for batch in batches))
     assert not cursor.has_data
@@ -152,7 +152,7 @@ def test_a_log_with_a_gap_or_falling_epochs_is_damaged(batches: list[tuple[int, 
 
 
 def test_a_flipped_bit_is_found() -> None:
-    cursor = Cursor(b"", HERE, 0)
+    cursor = PartitionCursor(b"", HERE, 0)
     batch = stored(0, 2)
     batch.batch.records = batch.batch.records[:-1] + b"?"
     with pytest.raises(LogDamagedError, match="CRC"):
@@ -160,14 +160,14 @@ def test_a_flipped_bit_is_found() -> None:
 
 
 def test_a_compacted_batch_moves_the_position_to_its_end() -> None:
-    cursor = Cursor(b"", HERE, 0)
+    cursor = PartitionCursor(b"", HERE, 0)
     accept(cursor, stored(0, 2, last=9), stored(10, 1))
     assert [record.offset for record in cursor.take(2)[0]] == [0, 1]
     assert cursor.position == 10
 
 
 def test_where_reading_goes_on_the_log_is_held_to_what_was_given_out() -> None:
-    former = Cursor(b"", HERE, 0)
+    former = PartitionCursor(b"", HERE, 0)
     accept(former, stored(0, 2, leader_epoch=3), leader_epoch=3)
     assert len(former.take(2)[0]) == 2
     former.paused = True
@@ -180,7 +180,7 @@ def test_where_reading_goes_on_the_log_is_held_to_what_was_given_out() -> None:
 
 
 def test_a_lower_leadership_is_stale() -> None:
-    cursor = Cursor(b"", HERE, 0)
+    cursor = PartitionCursor(b"", HERE, 0)
     accept(cursor, stored(0, 1), leader_epoch=4)
     assert cursor.is_stale(consumer_service_pb2.ConsumedPartition(leader_epoch=3))
     assert not cursor.is_stale(consumer_service_pb2.ConsumedPartition(leader_epoch=4))
@@ -216,6 +216,12 @@ def test_bootstrap_addresses() -> None:
 @pytest.mark.parametrize("bad", ["", " , ", "host", "host:", ":9", "host:0", "host:70000", "host:x"])
 def test_bad_bootstrap_addresses_are_refused(bad: str) -> None:
     with pytest.raises(InvalidRequestError):
+        parse_bootstrap(bad)
+
+
+@pytest.mark.parametrize("bad", ["::1:9092", "::1", "2001:db8:0:0:0:0:0:1:9092"])
+def test_an_ipv6_bootstrap_address_needs_brackets(bad):
+    with pytest.raises(InvalidRequestError, match="in brackets"):
         parse_bootstrap(bad)
 
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.copying.merging import Merging
+from penstock.client.copying.merge_queue import TimestampMergeQueue
 from penstock.client.records import Record
 
 
@@ -14,7 +14,7 @@ def records(partition: int, times) -> list[Record]:
 @given(st.lists(st.lists(st.integers(0, 30), max_size=12).map(sorted), min_size=1, max_size=4), st.randoms())
 def test_records_come_in_the_order_of_their_times_however_they_arrive(times, rng) -> None:
     logs = {partition: records(partition, each) for partition, each in enumerate(times)}
-    left, merging, taken = {partition: list(log) for partition, log in logs.items()}, Merging(), []
+    left, merging, taken = {partition: list(log) for partition, log in logs.items()}, TimestampMergeQueue(), []
     while any(left.values()):
         partition = rng.choice([partition for partition, log in left.items() if log])
         count = rng.randint(1, 5)
@@ -31,7 +31,7 @@ def test_records_come_in_the_order_of_their_times_however_they_arrive(times, rng
 
 
 def test_a_partition_keeps_its_order_if_its_times_go_back() -> None:
-    merging = Merging()
+    merging = TimestampMergeQueue()
     merging.add(records(0, [5, 1, 9]))
     merging.add(records(1, [2, 3, 4]))
     taken = merging.take([0, 1], lambda _: True)
@@ -39,7 +39,7 @@ def test_a_partition_keeps_its_order_if_its_times_go_back() -> None:
 
 
 def test_what_is_forgotten_may_come_again() -> None:
-    merging = Merging()
+    merging = TimestampMergeQueue()
     merging.add(records(0, [1, 2]))
     assert merging.take([0, 1], lambda _: False) == []
     merging.clear()

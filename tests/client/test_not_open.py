@@ -20,6 +20,7 @@ ARGUMENTS: dict[str, Any] = {
     "group_id": "billing",
     "transactional_id": "billing-1",
     "node_id": 1,
+    "machine": "big-1",
     "before": 0,
     "to": 0,
     "offsets": {TopicPartition("orders", 0): 1},

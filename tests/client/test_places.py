@@ -3,7 +3,7 @@
 import pytest
 
 from penstock.client import Timestamp
-from penstock.client.places import MAX_TEXT, Place, PlaceError, parse_moment, parse_place
+from penstock.client.places import MAX_TEXT, Place, PositionSyntaxError, parse_moment, parse_place
 from penstock.client.records import BeforeEnd
 
 NOON_MS = 1_769_860_800_000
@@ -61,16 +61,16 @@ def test_a_place_has_one_meaning(text: str, place: Place) -> None:
     ],
 )
 def test_what_names_no_place_is_refused_with_the_ways_to_name_one(text: str) -> None:
-    with pytest.raises(PlaceError, match="-2h") as refused:
+    with pytest.raises(PositionSyntaxError, match="-2h") as refused:
         parse_place(text, NOON_MS)
     assert repr(text) in str(refused.value)
 
 
 def test_numbers_and_texts_without_end_are_refused() -> None:
     for text in (str(1 << 63), f"-{1 << 63}", f"@{1 << 63}", f"-{1 << 63}d"):
-        with pytest.raises(PlaceError):
+        with pytest.raises(PositionSyntaxError):
             parse_place(text, NOON_MS)
-    with pytest.raises(PlaceError) as refused:
+    with pytest.raises(PositionSyntaxError) as refused:
         parse_place("9" * 5_000, NOON_MS)
     assert len(str(refused.value)) < 5 * MAX_TEXT
 
@@ -78,5 +78,5 @@ def test_numbers_and_texts_without_end_are_refused() -> None:
 def test_a_moment_is_no_offset() -> None:
     assert parse_moment("-2h", NOON_MS) == NOON_MS - 7_200_000
     for text in ("1200", "-100", "latest"):
-        with pytest.raises(PlaceError, match="like 2026-01-31"):
+        with pytest.raises(PositionSyntaxError, match="like 2026-01-31"):
             parse_moment(text, NOON_MS)

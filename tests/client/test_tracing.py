@@ -190,5 +190,5 @@ async def test_without_the_library_the_error_says_what_to_install(
 ) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
     producer = Producer(cluster.bootstrap(), tracing=True)
-    with pytest.raises(ImportError, match=r"pip install 'penstock\[tracing\]'"):
+    with pytest.raises(ImportError, match=r"pip install '/path/to/penstock\[tracing\]'"):
         await producer.open()

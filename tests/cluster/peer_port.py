@@ -6,15 +6,15 @@ from penstock.client import Admin
 from penstock.client.local.cluster import DevCluster
 from penstock.node.cluster.peers import channel_to
 from penstock.node.settings.config import Endpoint
-from penstock.raft.addressee import Addressee, addressed
+from penstock.raft.addressee import NodeAddressee, addressed
 
 
-async def addressee_in(admin: Admin, node_id: int) -> Addressee:
+async def addressee_in(admin: Admin, node_id: int) -> NodeAddressee:
     described = await admin.describe_cluster()
-    return Addressee(described.cluster_id, described.cluster_uuid, node_id)
+    return NodeAddressee(described.cluster_id, described.cluster_uuid, node_id)
 
 
-def peer_channel(cluster: DevCluster, node_id: int, addressee: Addressee | None) -> grpc.aio.Channel:
+def peer_channel(cluster: DevCluster, node_id: int, addressee: NodeAddressee | None) -> grpc.aio.Channel:
     """Without an addressee, the calls are as versions before 0.8 make them."""
     host, _, port = next(node.peer for node in cluster.plan.nodes if node.node_id == node_id).rpartition(":")
     channel = channel_to(Endpoint(host, int(port)))

@@ -21,11 +21,16 @@ pytestmark = pytest.mark.long
 
 LEFT_OUT = {
     "penstock topic create orders": "it was typed before all others",
-    "penstock dev ": "it starts and stops clusters of its own: tests/client/cli/test_dev.py",
+    "penstock dev ": "it starts and stops clusters of its own: tests/client/cli/tools/test_dev.py",
     "penstock backup restore": "it needs an empty cluster: tests/cluster/test_backup.py",
+    "penstock cluster restart-check --machine": "it needs named machines: tests/cluster/test_machines.py",
+    "penstock broker drain --machine": "it needs named machines, and a spare one",
+    "penstock broker undrain --machine": "it needs named machines: tests/cluster/test_machines.py",
     "penstock topic reassignments --watch": "it goes on until it is interrupted",
     "penstock consume orders --from-beginning --decode": "it goes on until it is interrupted",
 }
+TUTORIAL = ROOT / "docs" / "tutorial.md"
+"""Its commands build on each other: tests/docs/test_tutorial.py follows it."""
 CODES = {"penstock schema check order.avsc --subject orders-value": {0, 1}, "penstock cluster restart-check": {0, 10}}
 """What may be answered to a question, where that is not only 0."""
 FILES = {
@@ -45,7 +50,7 @@ PREPARED = (
 def documented() -> list[str]:
     """Return the commands in the order of the pages; one that stands on several pages once."""
     found: dict[str, None] = {}
-    for page in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
+    for page in [ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {TUTORIAL})]:
         for block in re.findall(r"^```\w*\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL):
             lines = re.findall(r"^(?:\$ )?(penstock .*?)(?: +#.*)?$", block, re.MULTILINE)
             found |= dict.fromkeys(line.partition(" && ")[0].partition(" | ")[0] for line in lines)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from penstock.client import Record, TopicPartition, blocking
-from penstock.client.consumer.group.reader import GroupReader
+from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.errors import make_error
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
@@ -53,10 +53,10 @@ def test_the_blocking_face_shares_and_hands_over_record_by_record(boot: str) -> 
             if len(handled) == 5:
                 break
         assert consumer._group is not None
-        assert consumer._reading.group is not None
+        assert consumer._runtime.group is not None
         ahead = {TopicPartition(*record[:2]) for record in consumer._group._lookahead}
         assert ahead
-        assert all(consumer._reading.group.positions.is_in_hand(place) for place in ahead)
+        assert all(consumer._runtime.group.positions.is_in_hand(place) for place in ahead)
         other = Blocked(boot, group=group, topics=name)
         while (member := consumer.group_member) is None or member.generation < 2:
             pass
@@ -85,11 +85,11 @@ def test_the_blocking_face_gives_out_nothing_of_what_was_lost(boot: str) -> None
         assert next(records).offset == 1
         assert consumer._group is not None
         assert consumer._group._lookahead
-        consumer._run(_lose(consumer._reading.group))
+        consumer._run(_lose(consumer._runtime.group))
         assert next(records).offset == 0  # of the next membership: nothing was committed
 
 
-async def _lose(group: GroupReader | None) -> None:
+async def _lose(group: ConsumerGroupReader | None) -> None:
     assert group is not None
     core = group._core
     core._lose_all(make_error(Reason.UNKNOWN_MEMBER, "it is a test"))

@@ -39,13 +39,13 @@ async def test_members_share_and_what_stays_is_not_interrupted(boot: str) -> Non
         assert len(await read(first, 20)) == 20
         assert first.group_member is not None
         generation = first.group_member.generation
-        cursors = dict(first._reading.fetcher.cursors)
+        cursors = dict(first._runtime.fetcher.cursors)
         async with Consumer(boot, group=group, topics=name) as second:
             await until(lambda: len(second.assignment()) == 2, first, second)
             stayed = first.assignment()
             assert len(stayed) == 2
             assert set(stayed) | set(second.assignment()) == {TopicPartition(name, p) for p in range(4)}
-            assert all(first._reading.fetcher.cursors[partition] is cursors[partition] for partition in stayed)
+            assert all(first._runtime.fetcher.cursors[partition] is cursors[partition] for partition in stayed)
             assert first.group_member.generation == generation + 1
             await produce(boot, name, 4, records=1)
             both = await asyncio.gather(read(first, 2), read(second, 2))
@@ -99,7 +99,7 @@ async def test_commits_of_ones_own_in_order_and_of_given_offsets(boot: str) -> N
 async def test_a_revocation_lets_what_is_in_hand_finish_and_be_committed(boot: str) -> None:
     name, group = await topic(boot, 2, records=1), new_group()
     async with Consumer(boot, group=group, topics=name) as first:
-        fetcher = first._reading.fetcher
+        fetcher = first._runtime.fetcher
         await fetcher.wait(lambda: len(fetcher.ready) == 2)
         in_hand = await first.poll()  # one poll: what an earlier one gave would be done
         assert [record.offset for record in in_hand] == [0, 0]
@@ -134,8 +134,8 @@ async def test_heartbeats_go_on_while_a_handler_blocks_the_loop(boot: str) -> No
     async with Consumer(boot, group=group, topics=name, session_timeout_ms=10_000) as consumer:
         await read(consumer, 1)
         before = consumer.group_member
-        assert consumer._reading.group is not None
-        watchdog = consumer._reading.group._watchdog
+        assert consumer._runtime.group is not None
+        watchdog = consumer._runtime.group._watchdog
         assert watchdog is not None
         await happens(lambda: bool(watchdog._beat.address))
         watchdog.alive(replace(watchdog._beat, interval_ms=50))  # the last that it hears of the loop
@@ -182,8 +182,8 @@ async def test_the_death_of_the_coordinator_costs_no_rebalance(boot: str, calm_c
     async with Consumer(boot, group=group, topics=name, listener=heard) as consumer:
         await read(consumer, 2)
         member = consumer.group_member
-        assert consumer._reading.group is not None
-        port = int(str(consumer._reading.group._coordinator.known).rpartition(":")[2])
+        assert consumer._runtime.group is not None
+        port = int(str(consumer._runtime.group._coordinator.known).rpartition(":")[2])
         (node_id,) = [node for node in calm_cluster.node_ids if port in _ports(calm_cluster, node)]
         calm_cluster.kill(node_id)
         try:

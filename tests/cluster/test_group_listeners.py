@@ -28,8 +28,8 @@ async def test_of_what_was_given_up_before_it_was_told_the_listener_hears_nothin
         async with Consumer(boot, group=group, topics=name):
             while len(first.assignment()) == 4:  # noqa: ASYNC110  another task's doing, of which nothing tells
                 await asyncio.sleep(0)
-            assert first._reading.group is not None
-            await first._reading.group.rebalances.tell_all()  # at once: they are not released yet
+            assert first._runtime.group is not None
+            await first._runtime.group.rebalances.tell_all()  # at once: they are not released yet
             assert heard.events == [("assigned", {partition for _, partition in first.assignment()})]
 
 

@@ -22,8 +22,8 @@ from penstock.client import (
     TopicPartition,
     blocking,
 )
-from penstock.client.consumer.group.face import Offsets
-from penstock.client.consumer.processing.letters import PREFIX
+from penstock.client.consumer.consumer import Offsets
+from penstock.client.consumer.processing.policies import PREFIX
 from penstock.client.local.cluster import DevCluster
 from tests.client.conftest import until
 
@@ -231,7 +231,7 @@ async def test_who_is_fenced_has_its_handlers_cancelled_and_commits_nothing(boot
 
 async def silence(consumer: Consumer) -> None:
     """Nothing of the membership is sent any more, as where the process stands still."""
-    group = consumer._reading.group
+    group = consumer._runtime.group
     assert group is not None
     group._tasks[0].cancel()
     if group._watchdog is not None:

@@ -6,7 +6,7 @@ import grpc
 
 from penstock.client import Admin, TopicDescription
 from penstock.client.local.cluster import DevCluster
-from penstock.node.services.new_partitions import USABLE_S
+from penstock.node.requests.locator import USABLE_S
 from penstock.v1 import common_pb2
 from penstock.v1 import consumer_service_pb2 as pb
 from penstock.v1 import consumer_service_pb2_grpc as services

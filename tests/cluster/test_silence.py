@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from penstock.client import Admin, Producer
-from penstock.client.network.connection import Connections
+from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.dependencies import dial
 from penstock.v1 import consumer_service_pb2, consumer_service_pb2_grpc
 
@@ -72,7 +72,7 @@ async def a_busy_subscriber(address, processes):
 
 
 async def a_frozen_node(cluster):
-    connections = Connections(None, dial)
+    connections = BrokerConnectionPool(None, dial)
     connection = await connections.ready(cluster.bootstrap)
     stream = connection.channel.unary_stream("/grpc.health.v1.Health/Watch")(b"")
     await stream.read()

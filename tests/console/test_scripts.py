@@ -16,9 +16,9 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.json_format import ParseDict
 from playwright.sync_api import Page, Route
 
-from penstock.client.cli.csv_format import cell
-from penstock.client.schemas.frame import encode_path
-from penstock.node.listeners.console.files import static_files
+from penstock.client.cli.records.formatters import cell
+from penstock.client.schemas.codec import encode_path
+from penstock.node.listeners.console.listener import static_files
 from penstock.protocol.keys import partition_of
 from tests.console.browser import browser, chromium
 

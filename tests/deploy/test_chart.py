@@ -86,6 +86,11 @@ def test_each_pod_is_the_node_that_the_others_expect(tmp_path: Path) -> None:
     assert environment(resources, 1)["PENSTOCK_NEW_CLUSTER_UNTIL"]
 
 
+@pytest.mark.parametrize(("values", "host"), [("", "0.0.0.0"), ("ipv6: null", "0.0.0.0"), ("ipv6: true", "[::]")])
+def test_pods_listen_on_ipv6_only_on_request_because_older_images_cannot(values, host):
+    assert f'kafka = "{host}:9092"' in rendered(values)["ConfigMap", "log-penstock"]["data"]["node.toml"]
+
+
 def test_settings_and_certificates_reach_the_nodes(tmp_path: Path) -> None:
     resources = rendered(SECURE)
     config = configuration(resources, 5, tmp_path)

@@ -273,11 +273,12 @@ def test_containers_restart_one_after_the_other_when_the_others_can_carry_on(tmp
 # ---- systemd
 
 
-def test_the_service_is_well_made_and_shut_in(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["penstock.service", "penstock@.service"])
+def test_the_service_is_well_made_and_shut_in(tmp_path: Path, name: str) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is not installed")
-    unit = tmp_path / "penstock.service"
-    unit.write_text(SERVICE.read_text().replace("/opt/penstock/bin/penstockd", sys.executable))
+    unit = tmp_path / name.replace("@", "@101")
+    unit.write_text(SERVICE.with_name(name).read_text().replace("/opt/penstock/bin/penstockd", sys.executable))
     command = ["systemd-analyze", "verify", str(unit)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
@@ -288,3 +289,9 @@ def test_the_service_is_well_made_and_shut_in(tmp_path: Path) -> None:
 
 def test_the_service_stays_stopped_after_a_failed_disk() -> None:
     assert re.search(r"^RestartPreventExitStatus=.*\b70\b", SERVICE.read_text(), re.MULTILINE)
+
+
+def test_the_template_differs_from_the_service_only_by_the_node() -> None:
+    template = SERVICE.with_name("penstock@.service").read_text()
+    single = template.replace("node-%i.toml", "node.toml").replace("/node-%i", "").replace(" %i", "")
+    assert single.partition("[Unit]")[2] == SERVICE.read_text().partition("[Unit]")[2]

@@ -183,7 +183,7 @@ def test_without_its_dependencies_the_chaos_suite_says_what_to_install() -> None
     code = "import sys; sys.modules['toxiproxy'] = None; from penstock.chaos.__main__ import main; main()"
     done = subprocess.run([sys.executable, "-c", code], check=False, capture_output=True, text=True, timeout=280)
     assert done.returncode == 1
-    assert done.stderr.strip().endswith("are not installed (toxiproxy): pip install 'penstock[node,chaos]'")
+    assert done.stderr.strip().endswith("are not installed (toxiproxy): pip install '/path/to/penstock[node,chaos]'")
 
 
 def test_every_requirement_has_a_locked_version_within_its_range() -> None:

@@ -135,8 +135,8 @@ def test_all_metrics_of_the_process_are_there_where_systemd_hides_the_rest_of_pr
     hidden += ['mount -t proc -o subset=pid proc /proc && exec "$@"', "sh"]
     if subprocess.run([*hidden, "test", "!", "-e", "/proc/stat"], capture_output=True, check=False).returncode:
         pytest.skip("this system lets users mount no /proc of their own")
-    code = "import asyncio; from penstock.node.listeners.metrics.exporter import Exporter; "
-    code += "print(asyncio.run(Exporter(()).page('')).body.decode())"
+    code = "import asyncio; from penstock.node.listeners.metrics.exporter import PrometheusExporter; "
+    code += "print(asyncio.run(PrometheusExporter(()).page('')).body.decode())"
     begin_s = time.time()
     done = subprocess.run([*hidden, sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
@@ -154,7 +154,7 @@ def test_all_metrics_of_the_process_are_there_where_systemd_hides_the_rest_of_pr
     ("listen", "asked"),
     [
         ("0.0.0.0:9464", ("127.0.0.1", 9464)),
-        ("[::]:9464", ("::1", 9464)),
+        ("[::]:9464", ("127.0.0.1", 9464)),
         ("[fd00::7]:9464", ("fd00::7", 9464)),
         ("10.0.0.1:9464", ("10.0.0.1", 9464)),
         ("node1:9464", ("node1", 9464)),

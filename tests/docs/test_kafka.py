@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from penstock.node.listeners.kafka.versions import APIS
+from penstock.node.listeners.kafka.server.versions import APIS
 
 TEXT = (Path(__file__).parents[2] / "docs" / "kafka.md").read_text()
 

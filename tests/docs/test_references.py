@@ -7,16 +7,18 @@ from pathlib import Path
 import pytest
 import typer
 
+from docs.site import reference
 from penstock.chaos.cli import app as chaos
 from penstock.chaos.faults.registry import FAULTS
 from penstock.client.cli import app
-from penstock.client.cli.formats import DEFAULTS as CONSUMER_PROPERTIES
-from penstock.client.cli.health_advice import ADVICE
-from penstock.client.cli.lines import DEFAULTS as PRODUCER_PROPERTIES
-from penstock.node.settings.config import Limits
+from penstock.client.cli.nodes.health import ADVICE
+from penstock.client.cli.records.formatters import DEFAULTS as CONSUMER_PROPERTIES
+from penstock.client.cli.records.lines import DEFAULTS as PRODUCER_PROPERTIES
+from penstock.node.settings.config import NodeLimits
 from tests.docs.repository import ROOT, texts
 
-CLI = (ROOT / "docs" / "cli.md").read_text()
+CLI = "".join(path.read_text() for path in ROOT.glob("docs/cli/*.md"))
+COMMANDS = (ROOT / "docs" / "reference" / "commands.md").read_text()
 ARCHITECTURE = (ROOT / "ARCHITECTURE.md").read_text()
 GUARANTEE = (ROOT / "docs" / "guarantee.md").read_text()
 CHAOS = (ROOT / "docs" / "chaos.md").read_text()
@@ -26,10 +28,15 @@ DISASTERS = (ROOT / "docs" / "operations" / "disasters.md").read_text()
 DOCUMENTS = sorted(path for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 
 
+@pytest.mark.parametrize("page", reference.PARTS)
+def test_the_tables_are_those_that_the_code_gives(page: str) -> None:
+    assert (ROOT / page).read_text() == reference.current(page), "run `make reference`"
+
+
 def test_every_limit_is_documented_with_its_default() -> None:
     table = CONFIGURATION.partition("<!-- limits")[2].partition("<!-- end of limits -->")[0]
     documented = dict(re.findall(r"^\| `(\w+)` \| (\d+) \|", table, re.MULTILINE))
-    assert documented == {field.name: str(field.default) for field in fields(Limits)}
+    assert documented == {field.name: str(field.default) for field in fields(NodeLimits)}
 
 
 def test_every_command_is_documented() -> None:
@@ -37,13 +44,14 @@ def test_every_command_is_documented() -> None:
     names = []
     for noun, command in root.commands.items():  # type: ignore[attr-defined]  # a group's
         names += [f"penstock {noun} {verb}" for verb in getattr(command, "commands", {})] or [f"penstock {noun}"]
-    missing = [name for name in names if f"`{name}" not in CLI]
+    missing = [name for name in names if f"# {name}\n" not in COMMANDS]
     assert not missing
 
 
-def test_every_command_is_documented_once() -> None:
-    rows = re.findall(r"^\| `penstock ([\w-]+(?: [\w-]+)?)", CLI.partition("## Options everywhere")[0], re.MULTILINE)
-    assert sorted(set(rows)) == sorted(rows)
+def test_the_guide_to_the_command_line_has_every_noun_once() -> None:
+    table = (ROOT / "docs" / "cli.md").read_text().partition("## Options everywhere")[0]
+    nouns = re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (.+?) \|", table, re.MULTILINE)))
+    assert sorted(nouns) == sorted(typer.main.get_command(app).commands)  # type: ignore[attr-defined]
 
 
 def test_every_problem_of_a_cluster_is_documented() -> None:

@@ -8,8 +8,11 @@ import pytest
 from tests.docs.repository import ROOT, texts
 
 PAGE = (ROOT / "docs" / "replication-rules.md").read_text()
-SECTIONS = {int(rule): text for rule, text in re.findall(r"^## Rule (\d+)\n(.*?)(?=^## |\Z)", PAGE, re.M | re.S)}
-UNBUILT = "This rule is about transactions, which are not built yet."
+SECTIONS = {
+    int(rule): text
+    for path in ROOT.glob("docs/replication-rules/*.md")
+    for rule, text in re.findall(r"^## Rule (\d+): [^\n]+\n(.*?)(?=^## |\Z)", path.read_text(), re.M | re.S)
+}
 PARTS = ["Rule", "Why", "Code", "Tests", "Mutants"]
 CORES = [
     ROOT / "tests" / "node" / name / "mutants.py"
@@ -27,16 +30,13 @@ def parts_of(rule: int) -> dict[str, str]:
     return dict(re.findall(r"^\*\*(\w+)\.\*\*\s(.*?)(?=^\*\*|\Z)", SECTIONS[rule], re.M | re.S))
 
 
-BUILT = [rule for rule, text in SECTIONS.items() if text.strip() != UNBUILT]
-
-
 def test_the_overview_lists_every_rule_once_in_order() -> None:
-    rows = re.findall(r"^\| \[(\d+)\]\(#rule-(\d+)\) \|", PAGE, re.MULTILINE)
-    assert rows == [(str(rule), str(rule)) for rule in SECTIONS]
-    assert list(SECTIONS) == list(range(1, 47))
+    rows = re.findall(r"^\| \[(\d+)\]\(\S+#rule-(\d+)-\S+\) \|", PAGE, re.MULTILINE)
+    assert rows == [(str(rule), str(rule)) for rule in sorted(SECTIONS)]
+    assert sorted(SECTIONS) == list(range(1, 47))
 
 
-@pytest.mark.parametrize("rule", BUILT)
+@pytest.mark.parametrize("rule", sorted(SECTIONS))
 def test_every_rule_has_the_same_parts(rule: int) -> None:
     parts = parts_of(rule)
     assert list(parts) == PARTS
@@ -44,7 +44,7 @@ def test_every_rule_has_the_same_parts(rule: int) -> None:
     assert '"' in parts["Mutants"] or parts["Mutants"].strip() == "None."
 
 
-@pytest.mark.parametrize("rule", BUILT)
+@pytest.mark.parametrize("rule", sorted(SECTIONS))
 def test_the_code_that_a_rule_names_exists(rule: int) -> None:
     missing = []
     for place in parts_of(rule)["Code"].split(";"):
@@ -60,7 +60,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     tests = "".join(text for path, text in texts().items() if path.name.startswith("test_"))
     mutants = "".join(path.read_text() for path in MUTANTS)
     missing = []
-    for rule in BUILT:
+    for rule in SECTIONS:
         parts = parts_of(rule)
         missing += [name for name in re.findall(r"`(\w+)`", parts["Tests"]) if f"def {name}(" not in tests]
         names = re.findall(r'"([^"]+)"', parts["Mutants"])  # consensus mutants are called as their classes
@@ -72,7 +72,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
 def test_every_mutant_is_of_a_rule_that_exists(path: Path) -> None:
     table = re.findall(r'[mM]utant\(\s*"([^"]+)",\s*"([\d, ]+)"', path.read_text())
     rules = [(name, int(rule)) for name, cited in table for rule in cited.split(",")]
-    assert not [(name, rule) for name, rule in rules if rule not in BUILT]
+    assert not [(name, rule) for name, rule in rules if rule not in SECTIONS]
     if path in CORES:
         assert rules
         assert not [(name, rule) for name, rule in rules if f'"{name}"' not in parts_of(rule)["Mutants"]]

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from penstock.node.network.http.bodies import MAX_BODY_BYTES
+from penstock.node.network.http_server import MAX_BODY_BYTES
 from penstock.node.schemas.rest.listener import MAX_CONNECTIONS
 from penstock.protocol import limits
 

@@ -9,18 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.node.guard.access.authentication import Authenticator
-from penstock.node.guard.access.identity import ANONYMOUS_USER
+from penstock.node.guard.access.identity import ANONYMOUS_USER, hash_of, token_text
 from penstock.node.guard.access.scram_exchange import LoginError, ScramExchange
-from penstock.node.guard.access.tokens import hash_of, token_text
-from penstock.node.listeners.kafka.sasl import _bearer, _plain
-from penstock.node.settings.certificate_names import RuleError, default_name, names_by
+from penstock.node.listeners.kafka.server.authentication import _bearer, _plain
+from penstock.node.settings.access import PrincipalMappingError, default_name, names_by
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access_image import AccessTable, ScramCredential, TokenInfo, UserInfo
+from penstock.raft.metadata.access import AccessControlImage, ScramCredential, TokenInfo, UserInfo
 from tests.fuzz.damage import damaged, few
 
 TOKEN = token_text("00ff", bytes(32))
-TABLE = AccessTable(
+TABLE = AccessControlImage(
     users={"alice": UserInfo("alice", tokens={"00ff": TokenInfo("00ff", hash_of(TOKEN), 0)})},
     token_users={"00ff": "alice"},
 )
@@ -62,7 +61,7 @@ def test_authorization_headers(header: bytes) -> None:
 @given(st.lists(RULES, max_size=3), SUBJECTS)
 @few
 def test_names_of_certificates(rules: list[str], subject: str) -> None:
-    with contextlib.suppress(RuleError):
+    with contextlib.suppress(PrincipalMappingError):
         name = names_by(rules)(subject)
         assert name is None or name
 

@@ -8,9 +8,8 @@ from urllib.parse import quote
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.node.schemas.rest.connection import Connection, Shared
-from penstock.node.schemas.rest.entrance import Entrance
-from penstock.node.schemas.rest.routes import Routes
+from penstock.node.schemas.rest.listener import RegistryHttpConnection, RegistryHttpContext
+from penstock.node.schemas.rest.routes import RegistryAuthorizer, RegistryRouter
 from tests.fuzz.damage import damaged, few
 from tests.node.schemas.schema_node import INT, SchemaNode
 
@@ -81,14 +80,16 @@ async def exchange(requests: bytes) -> bytes:
     node = SchemaNode()
     await node.register("s", INT)
     client: Any = Client(requests)
-    await Connection(Shared(Entrance(Routes(node.registrar))), client.reader, client).run()
+    await RegistryHttpConnection(
+        RegistryHttpContext(RegistryAuthorizer(RegistryRouter(node.registrar))), client.reader, client
+    ).run()
     return bytes(client.received)
 
 
 @st.composite
 def requests(draw: st.DrawFn) -> bytes:
     """A request to one of the routes, which may make no sense."""
-    routes: dict[str, Any] = Routes(None)._table  # type: ignore[arg-type]  # it only makes the table
+    routes: dict[str, Any] = RegistryRouter(None)._table  # type: ignore[arg-type]  # it only makes the table
     pattern = draw(st.sampled_from(sorted(routes)))
     path = "/".join(quote(draw(SEGMENTS), safe="") if part == "*" else part for part in pattern.split("/"))
     query = "&".join(f"{name}={quote(value)}" for name, value in draw(QUERIES).items())

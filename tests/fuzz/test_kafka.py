@@ -6,9 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.node.listeners.kafka.frames import ROOM_BYTES, Frames, GrpcError, client_id_of, header_of
-from penstock.node.listeners.kafka.schemas.schema import load
-from penstock.node.listeners.kafka.wire import MalformedError
+from penstock.node.listeners.kafka.schemas.generate import load
+from penstock.node.listeners.kafka.server.frames import (
+    ROOM_BYTES,
+    FrameReader,
+    GrpcPrefaceError,
+    client_id_of,
+    header_of,
+)
+from penstock.node.listeners.kafka.wire import KafkaDecodeError
 from tests.fuzz.damage import damaged, few
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 from tests.node.listeners.kafka.test_messages import values, written
@@ -26,7 +32,7 @@ def test_each_message(name: str) -> None:
     def reads(data: st.DataObject, version: int) -> None:
         valid = values(schema, name, version, classes).map(lambda message: written(layouts, version, message))
         frame = data.draw(damaged(valid))
-        with contextlib.suppress(MalformedError):
+        with contextlib.suppress(KafkaDecodeError):
             ours.read(version, memoryview(frame))
 
     reads()
@@ -37,7 +43,7 @@ def test_each_message(name: str) -> None:
 def test_headers(frame: bytes, flexible: bool) -> None:
     if len(frame) >= 8:  # a shorter frame ends the connection before
         header_of(memoryview(frame))
-        with contextlib.suppress(MalformedError):
+        with contextlib.suppress(KafkaDecodeError):
             _, end = client_id_of(memoryview(frame), flexible=flexible)
             assert 8 < end <= len(frame)
 
@@ -50,8 +56,8 @@ def framed(content: bytes) -> bytes:
 @few
 def test_frames(stream: bytes, data: st.DataObject) -> None:
     """In whatever pieces they arrive."""
-    frames, left = Frames(memoryview(bytearray(ROOM_BYTES))), stream
-    with contextlib.suppress(MalformedError, GrpcError):
+    frames, left = FrameReader(memoryview(bytearray(ROOM_BYTES))), stream
+    with contextlib.suppress(KafkaDecodeError, GrpcPrefaceError):
         while left:
             count = min(data.draw(st.integers(1, 60)), len(left), len(frames.room()))
             frames.room()[:count] = left[:count]

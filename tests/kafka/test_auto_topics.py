@@ -2,9 +2,9 @@
 
 import confluent_kafka
 import pytest
+from confluent_kafka import KafkaError
 
-from penstock.client.local import cluster as local
-from penstock.client.local.plan import make_plan, node_config
+from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.nodes import formatted, running
 from tests.ports import base_port
@@ -13,10 +13,10 @@ TIMEOUT_S = 60
 
 
 @pytest.fixture
-def boot(tmp_path, monkeypatch):
+def boot(tmp_path):
     """One node that creates topics."""
-    monkeypatch.setattr(local, "node_config", lambda *plan: f"{node_config(*plan)}[kafka]\nauto_create_topics = true\n")
-    with running(formatted(tmp_path / "cluster", make_plan(free_ports(2)).with_kafka(base_port()))) as cluster:
+    plan = make_plan(free_ports(2), auto_create_topics=True).with_kafka(base_port())
+    with running(formatted(tmp_path / "cluster", plan)) as cluster:
         yield cluster.bootstrap
 
 
@@ -24,11 +24,13 @@ def test_a_topic_appears_when_a_client_names_it_unless_it_forbids_that(boot):
     producer = confluent_kafka.Producer({"bootstrap.servers": boot, "log_level": 2})
     failures = []
     producer.produce("made", b"value", on_delivery=lambda error, _: failures.append(error))
+    producer.produce("__debezium-heartbeat.x", b"value", on_delivery=lambda error, _: failures.append(error))
     assert producer.flush(TIMEOUT_S) == 0
-    assert failures == [None]
-    for name in ("__made", "no name"):
-        assert producer.list_topics(name, TIMEOUT_S).topics[name].error is not None
+    assert failures == [None, None]
+    unknown, invalid = KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION
+    refused = {"__transactions": unknown, "__consumer_offsets": unknown, "no name": invalid, "__no name": invalid}
+    assert {name: producer.list_topics(name, TIMEOUT_S).topics[name].error.code() for name in refused} == refused
     consumer = confluent_kafka.Consumer({"bootstrap.servers": boot, "group.id": "g", "log_level": 2})
     assert consumer.list_topics("only-read", TIMEOUT_S).topics["only-read"].error is not None
-    assert set(consumer.list_topics(timeout=TIMEOUT_S).topics) - {"__offsets"} == {"made"}
+    assert set(consumer.list_topics(timeout=TIMEOUT_S).topics) - {"__offsets"} == {"made", "__debezium-heartbeat.x"}
     consumer.close()

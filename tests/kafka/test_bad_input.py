@@ -13,10 +13,10 @@ import pytest
 
 from penstock.client import Consumer, PenstockError, Producer
 from penstock.client.local.cluster import DevCluster
-from penstock.node.listeners.kafka.errors import Code
-from penstock.node.listeners.kafka.frames import MAX_FRAME_BYTES
-from penstock.node.listeners.kafka.versions import APIS
-from penstock.node.listeners.kafka.wire import Out
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.server.frames import MAX_FRAME_BYTES
+from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.listeners.kafka.wire import WriteBuffer
 from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2, schema_service_pb2_grpc
 from tests.kafka.access.raw_client import RawClient, part
@@ -85,7 +85,7 @@ def test_a_batch_that_is_none_is_refused_with_its_reason(kafka):
     request = both_ways("ProduceRequest")
     topic = request.writers[9].__globals__["TopicProduceData"]
     part = request.writers[9].__globals__["PartitionProduceData"]
-    out = Out()
+    out = WriteBuffer()
     asked = request.message(
         None, -1, 1000, [topic("refusing", partition_data=[part(0, [b"no batch at all"]), part(7, None)])]
     )
@@ -107,9 +107,12 @@ def test_a_topic_that_a_request_names_twice_is_not_created(kafka):
     topics = [part("CreateTopics", "CreatableTopic", name, count, 3) for name, count in (("a", 1), ("b", 2), ("b", 3))]
     with RawClient(port) as client:
         created = client.call("CreateTopics", topics=topics, timeout_ms=60_000).topics
-        assert {topic.name: topic.error_code for topic in created} == {"a": Code.NONE, "b": Code.INVALID_REQUEST}
+        assert {topic.name: topic.error_code for topic in created} == {
+            "a": ErrorCode.NONE,
+            "b": ErrorCode.INVALID_REQUEST,
+        }
         (found,) = client.call("Metadata", topics=[part("Metadata", "MetadataRequestTopic", bytes(16), "b")]).topics
-        assert found.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_grpc_clients_may_begin_at_the_port_for_kafkas_clients(kafka):

@@ -5,7 +5,7 @@ import struct
 
 from confluent_kafka.admin import AdminClient
 
-from penstock.node.listeners.kafka.wire import Out
+from penstock.node.listeners.kafka.wire import WriteBuffer
 from tests.kafka.clients.python_clients import TIMEOUT_S, Sent, confluent_writes, create
 from tests.node.listeners.kafka.generated import both_ways
 
@@ -34,7 +34,7 @@ def fetch(topic: str, *, min_bytes: int, max_wait_ms: int) -> bytes:
     message = layouts.message(
         min_bytes=min_bytes, max_wait_ms=max_wait_ms, topics=[types["FetchTopic"](topic, partitions=[partition])]
     )
-    out = Out()
+    out = WriteBuffer()
     layouts.writers[VERSION](out, message)
     content = struct.pack(">hhih", 1, VERSION, 0, -1) + out
     return struct.pack(">i", len(content)) + content

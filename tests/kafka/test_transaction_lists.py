@@ -8,6 +8,7 @@ import pytest
 
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.access.raw_client import RawClient
+from tests.kafka.clients.programs import until
 from tests.kafka.clients.python_clients import create
 
 NAME = "billing-1"
@@ -43,6 +44,20 @@ def listed(nodes: list[RawClient], **filters: Any) -> list[tuple[str, str]]:
     return found
 
 
+def producers(nodes: list[RawClient], topic: str) -> list[Any]:
+    """What the replicas of partition 0 say, once they agree."""
+    answers: list[Any] = []
+
+    def agree() -> bool:
+        answers[:] = [node.call("DescribeProducers", topics=[(topic, [0, 0])]).topics[0].partitions for node in nodes]
+        return all(answer == answers[0] for answer in answers)
+
+    until(agree)
+    (answer,) = answers[0]
+    assert answer.error_code == 0
+    return list(answer.active_producers)
+
+
 def test_a_transaction_from_its_beginning_to_its_end(
     nodes: list[RawClient], producer: confluent_kafka.Producer
 ) -> None:
@@ -57,7 +72,12 @@ def test_a_transaction_from_its_beginning_to_its_end(
         one for node in nodes for one in node.call("ListTransactions", producer_id_filters=[state.producer_id])[3]
     )
     assert summary.producer_id == state.producer_id
+    (writing,) = producers(nodes, "invoices")
+    assert writing[:3] == (state.producer_id, state.producer_epoch, 0)
+    assert writing.last_timestamp > 0
+    assert writing.current_txn_start_offset == 0
     producer.commit_transaction(60)
+    until(lambda: [one.current_txn_start_offset for one in producers(nodes, "invoices")] == [-1])
     assert listed(nodes, state_filters=["Empty"]) == [(NAME, "Empty")]
     states = [node.call("DescribeTransactions", transactional_ids=[NAME]).transaction_states[0] for node in nodes]
     assert {(state.transaction_start_time_ms, len(state.topics)) for state in states if not state.error_code} == {

@@ -318,3 +318,12 @@ def test_snappy_without_frames_is_read() -> None:
     import cramjam  # noqa: PLC0415
 
     assert decompress_from_kafka(bytes(cramjam.snappy.compress_raw(b"ab" * 50)), pb.COMPRESSION_SNAPPY) == b"ab" * 50
+
+
+def test_joined_streams_of_snappy_are_read() -> None:
+    parts = [b"ab" * 50, b"", b"cd" * 40_000, b""]
+    joined = b"".join(compress_for_kafka(part, pb.COMPRESSION_SNAPPY) for part in parts)
+    assert decompress_from_kafka(joined, pb.COMPRESSION_SNAPPY) == b"".join(parts)
+    for data, limit in ((joined, 80_099), (joined[:-1], 1 << 20)):
+        with pytest.raises(ValueError, match="the records"):
+            decompress_from_kafka(data, pb.COMPRESSION_SNAPPY, limit)

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from penstock.node.partitions.replication import wire
-from penstock.node.services import produce_wire
+from penstock.node.services.records import producer_service
 from penstock.protocol import compiled, messages
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_REQUEST_BATCHES
@@ -19,7 +19,7 @@ from tests.protocol.leaks import check_for_leaks
 
 CODECS = pytest.mark.parametrize(
     "codec",
-    [wire.REQUESTS, wire.RESPONSES, produce_wire._REQUESTS, produce_wire._RESPONSES],
+    [wire.REQUESTS, wire.RESPONSES, producer_service._REQUESTS, producer_service._RESPONSES],
     ids=lambda codec: codec._type.__name__,
 )
 is_compiled = pytest.mark.skipif(compiled.read_tuple is compiled.decline_message, reason="pip install --editable .")
@@ -95,26 +95,28 @@ def test_of_damaged_messages_it_reads_only_what_protobuf_reads_alike(codec) -> N
 
 def test_a_message_with_other_fields_comes_whole_as_well() -> None:
     request = wire.pb.ReplicateRequest(node_epoch=3, closes=[7])
-    assert wire.REQUESTS.read(request.SerializeToString()) == (wire.Fetches(3, [], 0, 0), request)
+    assert wire.REQUESTS.read(request.SerializeToString()) == (wire.ReplicateRequestFields(3, [], 0, 0), request)
 
 
 @pytest.mark.parametrize("wrong", [-1, 2**64, "1", 1.5])
 def test_a_value_that_does_not_fit_is_not_written(wrong) -> None:
     with pytest.raises((ValueError, TypeError)):
-        wire.REQUESTS.write(wire.Fetches(wrong, [], 0, 0))
+        wire.REQUESTS.write(wire.ReplicateRequestFields(wrong, [], 0, 0))
 
 
 def test_a_request_may_have_only_so_many_batches() -> None:
     empty = b"\x1a\x00"
     with pytest.raises(PenstockError, match="100001 batches") as caught:
-        produce_wire.read_request(empty * (MAX_REQUEST_BATCHES + 1))
+        producer_service.read_request(empty * (MAX_REQUEST_BATCHES + 1))
     assert caught.value.reason is Reason.INVALID_ARGUMENT
-    assert len(produce_wire.read_request(empty * MAX_REQUEST_BATCHES).batches) == MAX_REQUEST_BATCHES
+    assert len(producer_service.read_request(empty * MAX_REQUEST_BATCHES).batches) == MAX_REQUEST_BATCHES
 
 
 def test_a_follower_takes_any_number_of_batches() -> None:
     """A read of 1 MiB has more than a request may, if they are tiny. A refusal would end the follower each time."""
-    data = wire.RESPONSES.write(wire.Pushed([(1, True, [(0, 0, 0, 0, None, b"", 0)] * (MAX_REQUEST_BATCHES + 1))], []))
+    data = wire.RESPONSES.write(
+        wire.ReplicateResponseFields([(1, True, [(0, 0, 0, 0, None, b"", 0)] * (MAX_REQUEST_BATCHES + 1))], [])
+    )
     ((_, _, batches),) = wire.RESPONSES.read(data)[0].appends
     assert len(batches) == MAX_REQUEST_BATCHES + 1
 

@@ -12,7 +12,7 @@ from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.partitions.replication.wire import batches_of
-from penstock.node.services.admission import admit
+from penstock.node.requests.validation import admit
 from penstock.protocol import batch, compiled, payload
 from penstock.protocol.batch import NewRecord, build, header_of, seal, serialized_head
 from penstock.protocol.errors import PenstockError

@@ -13,7 +13,7 @@ from grpc_status import rpc_status
 from penstock.client import InvalidRequestError, Producer, Quota
 from penstock.client.blocking import Admin
 from penstock.client.local.cluster import DevCluster
-from penstock.node.guard.quotas.calls import THROTTLE_KEY, client_id_of
+from penstock.node.guard.quotas.interceptor import THROTTLE_KEY, client_id_of
 from penstock.protocol.batch import NewRecord, build
 from penstock.v1 import (
     common_pb2,

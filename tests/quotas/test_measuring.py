@@ -2,30 +2,30 @@
 
 import pytest
 
-from penstock.node.guard.quotas import measuring as module
 from penstock.node.guard.quotas import meter as meters
-from penstock.node.guard.quotas.measuring import GRPC, KAFKA, Caller, Client, Measure, caller_of
-from penstock.node.guard.quotas.meter import Quotas
+from penstock.node.guard.quotas import usage
+from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
-from penstock.node.services.clients import list_clients
+from penstock.node.guard.quotas.usage import GRPC, KAFKA, MeteredCaller, MeteredClient, UsageMeasurement, caller_of
+from penstock.node.services.admin.cluster_service import list_clients
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.quota_image import QuotaEntity
+from penstock.raft.metadata.quotas import QuotaEntity
 from penstock.v1 import cluster_service_pb2 as pb
 
 T = 1_000.0
 
 
-def caller(client_id: str, connection: str = "1", host: str = "10.0.0.1", protocol: str = KAFKA) -> Caller:
+def caller(client_id: str, connection: str = "1", host: str = "10.0.0.1", protocol: str = KAFKA) -> MeteredCaller:
     return caller_of("alice", client_id, protocol, host, connection)
 
 
-def quotas(**limits: float) -> Quotas:
+def quotas(**limits: float) -> QuotaManager:
     table = {QuotaEntity("alice"): limits} if limits else {}
-    return Quotas(lambda: table, now_s=lambda: T)
+    return QuotaManager(lambda: table, now_s=lambda: T)
 
 
 def test_connections_of_a_client_are_added_up_and_the_busiest_client_is_first() -> None:
-    measure = Measure()
+    measure = UsageMeasurement()
     measure.use_of(caller("small")).charge(PRODUCED, 10)
     for connection, host in (("1", "10.0.0.1"), ("2", "10.0.0.1"), ("3", "10.0.0.2")):
         use = measure.use_of(caller("large", connection, host))
@@ -33,7 +33,9 @@ def test_connections_of_a_client_are_added_up_and_the_busiest_client_is_first() 
         use.charge(REQUESTS, 50)
         use.requests += 1
     found, others = measure.clients((caller("idle"), caller("large", "4")), 10)
-    assert [total.client for total in found] == [Client("alice", name, KAFKA) for name in ("large", "small", "idle")]
+    assert [total.client for total in found] == [
+        MeteredClient("alice", name, KAFKA) for name in ("large", "small", "idle")
+    ]
     large = found[0]
     assert (large.use.consumed, large.use.requests, large.use.busy_s) == (300, 3, 1.5)
     assert (large.hosts, len(large.connections)) == ({"10.0.0.1", "10.0.0.2"}, 4)
@@ -41,13 +43,13 @@ def test_connections_of_a_client_are_added_up_and_the_busiest_client_is_first() 
 
 
 def test_those_with_the_same_name_and_another_protocol_are_other_clients() -> None:
-    measure = Measure()
+    measure = UsageMeasurement()
     found, _ = measure.clients((caller("app"), caller("app", protocol=GRPC)), 10)
     assert {total.client.protocol for total in found} == {GRPC, KAFKA}
 
 
 def test_the_quietest_are_summed_up() -> None:
-    measure = Measure()
+    measure = UsageMeasurement()
     for number in range(5):
         measure.use_of(caller(f"c{number}")).charge(PRODUCED, 10**number)
     found, others = measure.clients((), 2)
@@ -57,8 +59,8 @@ def test_the_quietest_are_summed_up() -> None:
 
 
 def test_the_number_of_those_who_are_counted_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_COUNTED", 3)
-    measure = Measure()
+    monkeypatch.setattr(usage, "MAX_COUNTED", 3)
+    measure = UsageMeasurement()
     for number in range(1_000):
         measure.use_of(caller(f"c{number}")).charge(PRODUCED, 1)
     assert len(measure._uses) == 4
@@ -69,7 +71,7 @@ def test_the_number_of_those_who_are_counted_is_bounded(monkeypatch: pytest.Monk
 
 
 def test_long_names_are_cut() -> None:
-    assert len(caller("x" * 32_000).client.client_id) == module.MAX_NAME
+    assert len(caller("x" * 32_000).client.client_id) == usage.MAX_NAME
 
 
 def test_nothing_is_counted_while_nobody_asks() -> None:

@@ -2,9 +2,11 @@
 
 import pytest
 
-from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, check_limits, rules_for, rules_of_address
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, check_limits, rules_for
+from penstock.node.network.addresses import address_of
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.quota_image import EACH, QuotaEntity
+from penstock.raft.metadata.quotas import EACH, QuotaEntity
 
 ALICE_APP = QuotaEntity("alice", "app")
 ORDER = [
@@ -49,8 +51,19 @@ def test_a_client_without_a_name_has_only_the_limits_for_everybody() -> None:
 
 def test_an_address_has_its_own_limits_before_those_for_everybody() -> None:
     table = {QuotaEntity(ip=EACH): {"connections": 5.0, "other": 1.0}, QuotaEntity(ip="::1"): {"connections": 9.0}}
-    assert rules_of_address(table, "::1") == {"connections": 9, "other": 1}
-    assert rules_of_address(table, "10.0.0.1") == {"connections": 5, "other": 1}
+    quotas = QuotaManager(lambda: table)
+    assert quotas.of_address("::1") == {"connections": 9, "other": 1}
+    assert quotas.of_address("10.0.0.1") == {"connections": 5, "other": 1}
+    table = {QuotaEntity(ip="::1"): {"connections": 3.0}}
+    assert quotas.of_address("::1") == {"connections": 3}
+
+
+def test_a_new_connection_costs_no_look_at_other_addresses() -> None:
+    table = {QuotaEntity(ip=f"10.0.0.{number}"): {"connections": 1.0} for number in range(100)}
+    quotas = QuotaManager(lambda: table)
+    assert quotas.of_address("10.0.0.7") == {"connections": 1}
+    address_of.cache_clear()
+    assert (quotas.of_address("::1"), address_of.cache_info().misses) == ({}, 1)
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from penstock.node.guard.quotas import timing
-from penstock.node.guard.quotas.timing import timed
+from penstock.node.guard.quotas import meter
+from penstock.node.guard.quotas.meter import timed
 
 
 class Clock:
@@ -21,7 +21,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(timing, "perf_counter", clock)
+    monkeypatch.setattr(meter, "perf_counter", clock)
     return clock
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from penstock.raft.errors import DamagedJournalError
 from penstock.raft.journal import RaftJournal
-from penstock.raft.journal_file import DATA_FILE, LOCK_FILE
+from penstock.raft.journal_disk import DATA_FILE, LOCK_FILE
 from penstock.raft.journal_records import StoredSnapshot
 from tests.storage.damage_run import (
     DAMAGED,

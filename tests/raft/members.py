@@ -14,7 +14,7 @@ from typing import TypeVar
 import grpc.aio
 
 from penstock.internal.v1 import raft_pb2_grpc
-from penstock.raft.cluster import Applied, OutcomeUnknown, RaftConfig, RaftNode, SubmitRefused
+from penstock.raft.cluster import AppliedRaftEntry, OutcomeUnknown, RaftConfig, RaftNode, SubmitRefused
 from penstock.raft.journal import RaftJournal
 
 T = TypeVar("T")
@@ -123,10 +123,10 @@ class Members:
         await member.bind()
         await member.run(self.voters)
 
-    async def submit(self, member: Member, command: bytes) -> Applied:
+    async def submit(self, member: Member, command: bytes) -> AppliedRaftEntry:
         """Submit there until it is known to be applied. What is of unknown outcome may be applied once an attempt."""
 
-        async def attempt() -> Applied:
+        async def attempt() -> AppliedRaftEntry:
             self.attempts[command] += 1
             try:
                 return await member.node.submit(command, WAIT_S)

@@ -9,13 +9,11 @@ from typing import Any
 
 import pysyncobj
 
-from penstock.raft.core import CANDIDATE
 from penstock.raft.errors import JournalWriteError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import NO_OP, StoredSnapshot
-from penstock.raft.machine import RaftMachine
-from penstock.raft.outbox import Message, Outbox
-from penstock.raft.peer import PeerNode
+from penstock.raft.machine import CANDIDATE, RaftMachine
+from penstock.raft.outbox import Message, PeerNode, RaftOutbox
 
 # ruff: noqa: N802
 
@@ -162,7 +160,7 @@ class SnapshotBusy(RaftMachine):
 
     def _send_snapshot(self, node: PeerNode) -> None:
         for _ in range(10):
-            self._sending.pop(node, None)
+            self._snapshot_senders.pop(node, None)
             super()._send_snapshot(node)
 
 
@@ -202,7 +200,7 @@ class ForgetfulJournal(RaftJournal):
         self._state = state
 
 
-class EagerOutbox(Outbox):
+class EagerOutbox(RaftOutbox):
     """Messages leave before the journal is durable."""
 
     def flush(self, journal: RaftJournal) -> None:
@@ -308,13 +306,13 @@ class ChunksUnordered(RaftMachine):
     """Parts of a snapshot are put together as they come, and any answer asks for the next."""
 
     def _on_snapshot_chunk(self, node: PeerNode, message: Message) -> None:
-        if self._receiving is not None and message["chunk"].data:
+        if self._snapshot_receiver is not None and message["chunk"].data:
             chunk = message["chunk"]
-            message = message | {"chunk": dataclasses.replace(chunk, position=len(self._receiving._data))}
+            message = message | {"chunk": dataclasses.replace(chunk, position=len(self._snapshot_receiver._data))}
         super()._on_snapshot_chunk(node, message)
 
     def _on_snapshot_progress(self, node: PeerNode, message: Message) -> None:
-        sending = self._sending.get(node)
+        sending = self._snapshot_senders.get(node)
         if sending is not None:
             sending._awaiting, message = True, message | {"sequence": sending._sequence}
         super()._on_snapshot_progress(node, message)
@@ -466,7 +464,7 @@ class FailureSwallowedJournal(RaftJournal):
             self._new_snapshot = None
 
 
-class NotUrgentOutbox(Outbox):
+class NotUrgentOutbox(RaftOutbox):
     """Messages that speak of no entries leave before a new term is durable."""
 
     def flush(self, journal: RaftJournal) -> None:

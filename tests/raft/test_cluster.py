@@ -9,8 +9,8 @@ import pysyncobj.pickle
 import pytest
 
 from penstock.raft.cluster import OutcomeUnknown, RaftConfig, RaftNode, SubmitRefused
-from penstock.raft.core import MAX_COMMAND_BYTES
-from penstock.raft.errors import ForeignJournalError, JournalLockedError, NotFormattedError
+from penstock.raft.errors import ForeignJournalError, JournalLockedError, JournalNotFormattedError
+from penstock.raft.machine import MAX_COMMAND_BYTES
 from tests.raft.members import RETRY_S, WAIT_S, Ledger, Member, Members, settled, until
 
 
@@ -247,7 +247,7 @@ async def test_nothing_is_pickled_or_unpickled(tmp_path: Path, monkeypatch: pyte
 async def test_a_node_without_a_fitting_journal_does_not_start(tmp_path: Path) -> None:
     member = Member(1, tmp_path)
     member.format()
-    with pytest.raises(NotFormattedError):
+    with pytest.raises(JournalNotFormattedError):
         await RaftNode(RaftConfig(1, tmp_path, {1: "127.0.0.1:1"}), member).start()  # type: ignore[arg-type]
     with pytest.raises(ForeignJournalError):
         await RaftNode(RaftConfig(2, member.root, {2: "127.0.0.1:1"}), member).start()  # type: ignore[arg-type]

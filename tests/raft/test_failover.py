@@ -2,8 +2,7 @@
 
 import pytest
 
-from penstock.raft.machine import Connected, Disconnected
-from penstock.raft.voting import REOPEN_S, TURN_S
+from penstock.raft.machine import REOPEN_S, TURN_S, PeerConnected, PeerDisconnected
 from tests.raft.metadata.small import Bench, Peer
 
 STEP_S = 0.01
@@ -51,18 +50,18 @@ def test_each_dead_leader_is_replaced_without_an_election_timeout(monkeypatch: p
 def test_who_still_hears_from_the_dead_is_asked_again_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = led_by(monkeypatch, 1)
     bench.cut = {(1, 2), (2, 1), (1, 3), (3, 1)}
-    bench.peers[2].round(Disconnected(1))
+    bench.peers[2].round(PeerDisconnected(1))
     bench.run(0.1, STEP_S)
     assert leader_of(bench, 1) is None
-    bench.peers[3].round(Disconnected(1))
+    bench.peers[3].round(PeerDisconnected(1))
     assert wait_s(bench, 1) <= 2 * TURN_S + STEP_S
 
 
 def test_a_leader_that_connects_again_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = led_by(monkeypatch, 1)
     for follower in (2, 3):
-        bench.peers[follower].round(Disconnected(1))
-        bench.peers[follower].round(Connected(1))
+        bench.peers[follower].round(PeerDisconnected(1))
+        bench.peers[follower].round(PeerConnected(1))
     bench.now += REOPEN_S + 3 * TURN_S  # its next heartbeat is still to come
     for follower in (2, 3):
         bench.peers[follower].round()

@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2
-from penstock.raft import errors, journal_file
+from penstock.raft import errors, journal_disk
 from penstock.raft.journal import RaftJournal
-from penstock.raft.journal_disk import LmdbDisk, _sealed
-from penstock.raft.journal_records import NO_OP, Entry, StoredSnapshot
+from penstock.raft.journal_disk import LmdbJournalDisk, _sealed
+from penstock.raft.journal_records import NO_OP, RaftLogEntry, StoredSnapshot
 from tests.raft import mutants
 from tests.raft.metadata.small import Bench
 from tests.simulation.consensus.disk import MemoryDisk
@@ -47,7 +47,7 @@ def test_what_was_synced_is_there_again_and_what_was_not_is_not(path: Path) -> N
     journal.add(b"\0three", 3, 3)
     journal.abandon()
     journal = RaftJournal.open(path, 7, "c1")
-    assert journal[:] == [Entry(NO_OP, 1, 0), Entry(b"\0two", 2, 1)]
+    assert journal[:] == [RaftLogEntry(NO_OP, 1, 0), RaftLogEntry(b"\0two", 2, 1)]
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId(), journal.getRaftCommitIndex()) == (3, 2, 2)
     assert journal.identity.cluster_id == "c1"
     assert len(journal.identity.journal_id) == 16
@@ -55,8 +55,8 @@ def test_what_was_synced_is_there_again_and_what_was_not_is_not(path: Path) -> N
 
 
 def test_the_map_grows_with_the_journal(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal_file, "MAP_BYTES", 64 * 1024)
-    entries = [Entry(b"\0" + bytes([index]) * 100_000 * index, index, 1) for index in range(2, 8)]
+    monkeypatch.setattr(journal_disk, "MAP_BYTES", 64 * 1024)
+    entries = [RaftLogEntry(b"\0" + bytes([index]) * 100_000 * index, index, 1) for index in range(2, 8)]
     for some in (entries[:1], entries[1:]):
         journal = RaftJournal.open(path)
         journal.setCurrentTerm(1, None)
@@ -132,9 +132,9 @@ def test_each_journal_has_an_id_of_its_own(tmp_path: Path) -> None:
 
 
 def test_errors_say_what_is_wrong(path: Path, tmp_path: Path) -> None:
-    with pytest.raises(errors.NotFormattedError, match=r"penstockd format.*has run before.*--join"):
+    with pytest.raises(errors.JournalNotFormattedError, match=r"penstockd format.*has run before.*--join"):
         RaftJournal.open(tmp_path / "nothing")
-    with pytest.raises(errors.AlreadyFormattedError, match="not empty"):
+    with pytest.raises(errors.JournalAlreadyFormattedError, match="not empty"):
         RaftJournal.format(path, "c1", 7, founding=True)
     with pytest.raises(errors.ForeignJournalError, match="node 7, not to node 8"):
         RaftJournal.open(path, 8)
@@ -144,11 +144,11 @@ def test_errors_say_what_is_wrong(path: Path, tmp_path: Path) -> None:
 
 def test_a_newer_format_is_refused(path: Path) -> None:
     record = raft_pb2.JournalIdentity(format=2, cluster_id="c1", node_id=7).SerializeToString()
-    disk = LmdbDisk.open(path, None, None)
+    disk = LmdbJournalDisk.open(path, None, None)
     with disk._environment.begin(write=True) as transaction:
         disk._put(transaction, b"identity", record)
     disk.close()
-    with pytest.raises(errors.NewerFormatError, match="format 2"):
+    with pytest.raises(errors.NewerJournalFormatError, match="format 2"):
         RaftJournal.open(path)
 
 
@@ -230,14 +230,14 @@ def _step(journal: RaftJournal, step: str, number: int) -> None:
 def test_both_disks_hold_the_same(tmp_path_factory: pytest.TempPathFactory, steps: list[tuple[str, int]]) -> None:
     """The simulator's disk behaves as the one in LMDB, through any history with crashes."""
     path = tmp_path_factory.mktemp("journal") / "raft"
-    identity = LmdbDisk.format(path, "simulated", 1, founding=True, reserve=0)
+    identity = LmdbJournalDisk.format(path, "simulated", 1, founding=True, reserve=0)
     fake = MemoryDisk(1, identity.journal_id, founding=True)
-    real = RaftJournal(LmdbDisk.open(path, None, None, reserve=0))
+    real = RaftJournal(LmdbJournalDisk.open(path, None, None, reserve=0))
     model = RaftJournal(fake)
     for step, number in [*steps, ("sync", 0), ("crash", 0)]:
         if step == "crash":
             real.abandon()
-            real, model = RaftJournal(LmdbDisk.open(path, None, None, reserve=0)), RaftJournal(fake)
+            real, model = RaftJournal(LmdbJournalDisk.open(path, None, None, reserve=0)), RaftJournal(fake)
             assert real[:] == model[:]
             assert (real._state, real.snapshot) == (model._state, model.snapshot)
         else:

@@ -10,7 +10,7 @@ from penstock.chaos import filling
 from penstock.chaos.disks import DiskKind, Disks, missing
 from penstock.raft import errors
 from penstock.raft.journal import RaftJournal
-from penstock.raft.journal_disk import LmdbDisk
+from penstock.raft.journal_disk import LmdbJournalDisk
 from penstock.raft.journal_records import StoredSnapshot
 
 MIB = 1024 * 1024
@@ -30,7 +30,7 @@ def root(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
 
 
 def journal_at(root: Path) -> RaftJournal:
-    LmdbDisk.format(root / "raft", "c1", 1, founding=True)
+    LmdbJournalDisk.format(root / "raft", "c1", 1, founding=True)
     journal = RaftJournal.open(root / "raft")
     journal.sync()
     return journal
@@ -83,8 +83,8 @@ def test_the_journal_says_it_when_the_reserve_is_used_up_and_goes_on_with_room(
 
 
 def test_more_is_reserved_before_the_reserve_is_used_up(root: Path) -> None:
-    LmdbDisk.format(root / "raft", "c1", 1, founding=True, reserve=4 * MIB)
-    journal = RaftJournal(LmdbDisk.open(root / "raft", 1, "c1", reserve=4 * MIB))
+    LmdbJournalDisk.format(root / "raft", "c1", 1, founding=True, reserve=4 * MIB)
+    journal = RaftJournal(LmdbJournalDisk.open(root / "raft", 1, "c1", reserve=4 * MIB))
     write_large(journal, 15)
     filling.fill(root, 0)
     write_large(journal, 8)

@@ -3,9 +3,8 @@
 import pytest
 from pysyncobj import FAIL_REASON
 
-from penstock.raft.core import MEMBERSHIP
-from penstock.raft.machine import RaftMachine, Received
-from penstock.raft.membership import Change, Membership, Voter
+from penstock.raft.machine import MEMBERSHIP, RaftMachine, ReceivedRaftMessage
+from penstock.raft.membership import Voter, VoterSet, VoterSetChange
 from tests.raft import mutants
 from tests.raft.metadata.small import Bench, Peer
 from tests.simulation.consensus.disk import MemoryDisk
@@ -14,11 +13,11 @@ Patch = pytest.MonkeyPatch
 
 
 def add(leader: Peer, node_id: int, journal_id: bytes) -> None:
-    leader.submit(Change(adding=True, voter=Voter(node_id, f"n{node_id}", journal_id)).encode(), MEMBERSHIP)
+    leader.submit(VoterSetChange(adding=True, voter=Voter(node_id, f"n{node_id}", journal_id)).encode(), MEMBERSHIP)
 
 
 def remove(leader: Peer, node_id: int) -> None:
-    leader.submit(Change(adding=False, voter=Voter(node_id, "")).encode(), MEMBERSHIP)
+    leader.submit(VoterSetChange(adding=False, voter=Voter(node_id, "")).encode(), MEMBERSHIP)
 
 
 def single_with_observer(patch: Patch, machine: type[RaftMachine] = RaftMachine) -> tuple[Bench, Peer, Peer]:
@@ -134,8 +133,8 @@ def test_a_hand_over_ends_with_its_term(monkeypatch: Patch) -> None:
     asked, term = bench.peers[2], leader.machine.raftCurrentTerm
     place = {"last_log_index": 99, "last_log_term": term, "journal_id": b""}
     asked.round(
-        Received(1, {"type": "timeout_now", "term": term}),
-        Received(3, {"type": "request_vote", "term": term + 1, **place}),
+        ReceivedRaftMessage(1, {"type": "timeout_now", "term": term}),
+        ReceivedRaftMessage(3, {"type": "request_vote", "term": term + 1, **place}),
     )
     bench.cut |= {(1, 2), (2, 1), (3, 2), (2, 3)}  # connected, but nobody's pre-vote arrives
     bench.run(3)
@@ -200,16 +199,16 @@ def test_a_snapshot_holds_the_configuration(monkeypatch: Patch) -> None:
         snapshot_configuration(monkeypatch, mutants.SnapshotWithoutMembership)
 
 
-@pytest.mark.parametrize("data", [b"", b"garbage", Change(adding=True, voter=Voter(0, "")).encode()])
+@pytest.mark.parametrize("data", [b"", b"garbage", VoterSetChange(adding=True, voter=Voter(0, "")).encode()])
 def test_garbage_is_no_change(data: bytes) -> None:
     with pytest.raises(ValueError, match="change"):
-        Change.decode(data)
+        VoterSetChange.decode(data)
 
 
 def test_configurations_and_changes_survive_encoding() -> None:
-    membership = Membership((Voter(1, "a:1"), Voter(2, "b:2", b"journal")))
-    assert Membership.decode(membership.encode()) == membership
-    change = Change(adding=True, voter=Voter(3, "c:3", b"j"))
-    assert Change.decode(change.encode()) == change
+    membership = VoterSet((Voter(1, "a:1"), Voter(2, "b:2", b"journal")))
+    assert VoterSet.decode(membership.encode()) == membership
+    change = VoterSetChange(adding=True, voter=Voter(3, "c:3", b"j"))
+    assert VoterSetChange.decode(change.encode()) == change
     assert membership.after(change).addresses == {1: "a:1", 2: "b:2", 3: "c:3"}
-    assert membership.after(Change(adding=False, voter=Voter(2, ""))).addresses == {1: "a:1"}
+    assert membership.after(VoterSetChange(adding=False, voter=Voter(2, ""))).addresses == {1: "a:1"}

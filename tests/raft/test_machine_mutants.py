@@ -10,9 +10,17 @@ from typing import Any
 import pytest
 from pysyncobj import FAIL_REASON
 
-from penstock.raft.core import COMMAND, MEMBERSHIP
-from penstock.raft.machine import Connected, Disconnected, RaftMachine, Received, Submission, Transfer
-from penstock.raft.membership import Change, Voter
+from penstock.raft.machine import (
+    COMMAND,
+    MEMBERSHIP,
+    CommandSubmission,
+    LeadershipTransfer,
+    PeerConnected,
+    PeerDisconnected,
+    RaftMachine,
+    ReceivedRaftMessage,
+)
+from penstock.raft.membership import Voter, VoterSetChange
 from tests.raft import mutants
 from tests.raft.metadata.small import Bench
 from tests.simulation.consensus.world import Options, World
@@ -94,7 +102,7 @@ def returning_node(patch: Patch, machine: type[RaftMachine]) -> None:
     leader = bench.elect(1)
     term = leader.machine.raftCurrentTerm
     bench.isolate(3)
-    bench.peers[3].round(Connected(2))  # it believes to reach somebody, so that it stands for election
+    bench.peers[3].round(PeerConnected(2))  # it believes to reach somebody, so that it stands for election
     bench.run(5)
     bench.rejoin(3)
     bench.run(3)
@@ -138,7 +146,7 @@ def forward_disconnect(patch: Patch, machine: type[RaftMachine]) -> None:
     follower = bench.peers[2]
     follower.submit(b"forwarded")
     assert follower.answers == []
-    follower.round(Disconnected(1))
+    follower.round(PeerDisconnected(1))
     assert follower.answers == [(None, FAIL_REASON.LEADER_CHANGED)]
 
 
@@ -161,12 +169,12 @@ def former_decision(patch: Patch, machine: type[RaftMachine]) -> None:
     term = former.machine.raftCurrentTerm
     for leader in (2, 1):
         bench.elect(leader)
-        former.round(Submission(COMMAND + b"late", lambda *answer: former.answers.append(answer), term))
+        former.round(CommandSubmission(COMMAND + b"late", lambda *answer: former.answers.append(answer), term))
         bench.run(0.3)
     assert former.answers == [(None, FAIL_REASON.NOT_LEADER)] * 2
     assert former.recorder.commands == []
     present = former.machine.raftCurrentTerm
-    former.round(Submission(COMMAND + b"in time", lambda *_: None, present))
+    former.round(CommandSubmission(COMMAND + b"in time", lambda *_: None, present))
     bench.run(0.3)
     assert bench.peers[3].recorder.commands == [b"in time"]
 
@@ -191,7 +199,7 @@ def callback_error(patch: Patch, machine: type[RaftMachine]) -> None:
     bench = Bench(patch, machine, count=1)
     bench.start(1)
     leader = bench.elect(1)
-    leader.round(Submission(COMMAND + b"once", callback))
+    leader.round(CommandSubmission(COMMAND + b"once", callback))
     for _ in range(2):
         with contextlib.suppress(RuntimeError):
             leader.round()
@@ -204,7 +212,7 @@ def two_changes(patch: Patch, machine: type[RaftMachine]) -> None:
     bench.start(1, 2, 3)
     leader = bench.elect(1)
     for voter in (2, 3):
-        leader.submit(Change(adding=False, voter=Voter(voter, "")).encode(), MEMBERSHIP)
+        leader.submit(VoterSetChange(adding=False, voter=Voter(voter, "")).encode(), MEMBERSHIP)
     assert leader.answers == [(None, FAIL_REASON.REQUEST_DENIED)]
     assert set(leader.machine.membership.addresses) == {1, 3}
 
@@ -214,7 +222,7 @@ def change_after_restart(patch: Patch, machine: type[RaftMachine]) -> None:
     bench = Bench(patch, machine)
     bench.start(1, 2, 3)
     leader = bench.elect(1)
-    leader.submit(Change(adding=False, voter=Voter(3, "")).encode(), MEMBERSHIP)
+    leader.submit(VoterSetChange(adding=False, voter=Voter(3, "")).encode(), MEMBERSHIP)
     bench.start(1)
     assert set(bench.peers[1].machine.membership.addresses) == {1, 2}
 
@@ -230,7 +238,7 @@ def joined_voter_votes(patch: Patch, machine: type[RaftMachine]) -> None:
     assert not [message for _, message in bench.peers[3].sent if message["type"] == "response_vote"]
     bench.isolate(1)
     bench.isolate(2)
-    bench.peers[3].round(Connected(2))
+    bench.peers[3].round(PeerConnected(2))
     bench.run(3)
     assert bench.peers[3].machine.raftCurrentTerm == 0
 
@@ -247,7 +255,7 @@ def forward_after_restart(patch: Patch, machine: type[RaftMachine]) -> None:
     follower = bench.peers[2]
     follower.submit(b"of this process")
     own = follower.sent.popleft()
-    leader.round(Received(2, forwarded[1]))
+    leader.round(ReceivedRaftMessage(2, forwarded[1]))
     answer = next(message for receiver, message in leader.sent if message["type"] == "apply_command_response")
     leader.sent.clear()
     follower.receive(1, answer)
@@ -268,7 +276,7 @@ def busy_snapshot(patch: Patch, machine: type[RaftMachine]) -> None:
         bench.deliver()
     leader = bench.peers[1]
     bench.cut |= {(1, 3), (3, 1)}
-    leader.round(Connected(3))
+    leader.round(PeerConnected(3))
     sent = 0
     for peer in leader.machine._SyncObj__raftNextIndex:
         leader.machine._SyncObj__raftNextIndex[peer] = 2 if peer.id == 3 else leader.journal.last_index + 1
@@ -290,7 +298,7 @@ def snapshot_waiters(patch: Patch, machine: type[RaftMachine]) -> None:
     leader = bench.elect(1)
     follower = bench.peers[2]
     follower.submit(b"skipped")
-    leader.round(Received(2, follower.sent.popleft()[1]))
+    leader.round(ReceivedRaftMessage(2, follower.sent.popleft()[1]))
     answer = next(m for receiver, m in leader.sent if receiver == 2 and m["type"] == "apply_command_response")
     bench.cut |= {(1, 2), (2, 1)}
     follower.receive(1, answer)
@@ -358,7 +366,7 @@ def test_leadership_moves_on_request(monkeypatch: Patch) -> None:
     bench = Bench(monkeypatch)
     bench.start(1, 2, 3)
     leader = bench.elect(1)
-    leader.round(Transfer(3, lambda *answer: leader.answers.append(answer)))
+    leader.round(LeadershipTransfer(3, lambda *answer: leader.answers.append(answer)))
     bench.run(0.3)
     assert leader.answers == [(None, FAIL_REASON.SUCCESS)]
     assert bench.peers[3].machine._isLeader()

@@ -7,17 +7,17 @@ from pathlib import Path
 from penstock.raft.cluster import RaftConfig, RaftNode
 from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.command import decode_result
-from penstock.raft.metadata.machine import MetadataMachine
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.machine import MetadataStateMachine
+from penstock.raft.metadata.view import MetadataCache
 from tests.raft.members import WAIT_S, until
 from tests.raft.metadata.golden import history_1
 
 
 @asynccontextmanager
-async def running(root: Path, snapshot_entries: int = 8192) -> AsyncIterator[tuple[RaftNode, View]]:
+async def running(root: Path, snapshot_entries: int = 8192) -> AsyncIterator[tuple[RaftNode, MetadataCache]]:
     """A single voter."""
-    view = View()
-    machine = MetadataMachine(view.publish)
+    view = MetadataCache()
+    machine = MetadataStateMachine(view.publish)
     settings = RaftConfig(
         1,
         root,

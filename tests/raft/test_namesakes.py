@@ -7,13 +7,13 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.internal.v1 import raft_pb2_grpc
-from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
-from penstock.node.services.server import new_server
+from penstock.node.services.rpc.addressee_check import PeerAddresseeInterceptor, at_both_paths
+from penstock.node.services.rpc.server import new_server
 from penstock.raft.cluster import RaftConfig, RaftNode
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import NO_OP
 from penstock.raft.metadata.command import UUID_LEVEL, decode_result, encode, uuid_given_by
-from penstock.raft.metadata.machine import MetadataMachine
+from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.v1 import common_pb2
 from tests.raft.members import WAIT_S, Member, Members, settled, until
 
@@ -24,9 +24,9 @@ class Node(Member):
     """A member with metadata, and with the check that a peer listener makes."""
 
     async def bind(self) -> None:
-        self.machine = MetadataMachine(lambda _: None)
+        self.machine = MetadataStateMachine(lambda _: None)
         self.proxy = RaftNode(RaftConfig(self.node_id, self.root, {}), self.machine).servicer()
-        self.server = new_server([AddresseeCheck(lambda: self.node.addressee(self.node_id))])
+        self.server = new_server([PeerAddresseeInterceptor(lambda: self.node.addressee(self.node_id))])
         raft_pb2_grpc.add_RaftServiceServicer_to_server(self.proxy, at_both_paths(self.server))
         self.port = self.server.add_insecure_port(f"127.0.0.1:{self.port}")
 

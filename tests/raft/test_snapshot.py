@@ -8,15 +8,15 @@ import pytest
 from penstock.raft.errors import DamagedJournalError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import StoredSnapshot
-from penstock.raft.membership import Membership
-from penstock.raft.snapshot import Chunk, Frame, Receiving, Sending
+from penstock.raft.membership import VoterSet
+from penstock.raft.snapshot import SnapshotChunk, SnapshotFrame, SnapshotReceiver, SnapshotSender
 from tests.raft import mutants
 from tests.raft.metadata.small import Bench
 
-FRAME = Frame(7, 2, Membership.of({1: "a:1", 2: "b:2"}), random.Random(1).randbytes(1000))
+FRAME = SnapshotFrame(7, 2, VoterSet.of({1: "a:1", 2: "b:2"}), random.Random(1).randbytes(1000))
 
 
-def send(sending: Sending, drop: float = 0.0) -> StoredSnapshot:
+def send(sending: SnapshotSender, drop: float = 0.0) -> StoredSnapshot:
     """Send in chunks over a lossy way, asking again whenever an answer is late."""
     rng, receiving, position, now = random.Random(5), None, None, 0.0
     while True:
@@ -25,7 +25,7 @@ def send(sending: Sending, drop: float = 0.0) -> StoredSnapshot:
         position = None
         if rng.random() < drop:
             continue
-        receiving = receiving or Receiving(1, chunk)
+        receiving = receiving or SnapshotReceiver(1, chunk)
         received = receiving.add_chunk(chunk)
         if snapshot := receiving.complete():
             return snapshot
@@ -36,12 +36,12 @@ def send(sending: Sending, drop: float = 0.0) -> StoredSnapshot:
 @pytest.mark.parametrize("drop", [0.0, 0.3])
 @pytest.mark.parametrize("chunk_bytes", [1, 64, 10_000])
 def test_a_frame_arrives_in_chunks(chunk_bytes: int, drop: float) -> None:
-    snapshot = send(Sending(FRAME.encode(), chunk_bytes), drop)
-    assert Frame.decode(snapshot) == FRAME
+    snapshot = send(SnapshotSender(FRAME.encode(), chunk_bytes), drop)
+    assert SnapshotFrame.decode(snapshot) == FRAME
 
 
 def test_only_the_latest_answer_moves_on() -> None:
-    sending = Sending(FRAME.encode(), 64)
+    sending = SnapshotSender(FRAME.encode(), 64)
     first = sending.next(None, 0.0)
     second = sending.next(None, 1.0)
     assert not sending.is_answer(first.index, first.sequence)
@@ -52,22 +52,22 @@ def test_only_the_latest_answer_moves_on() -> None:
 
 def test_a_damaged_chunk_is_dropped_and_a_damaged_whole_is_an_error() -> None:
     frame = FRAME.encode()
-    chunk = Sending(frame, 100).next(0, 0.0)
-    receiving = Receiving(1, chunk)
-    damaged = Chunk(chunk.index, chunk.term, chunk.size, chunk.crc, 0, b"x" * 100, chunk.data_crc, 1)
+    chunk = SnapshotSender(frame, 100).next(0, 0.0)
+    receiving = SnapshotReceiver(1, chunk)
+    damaged = SnapshotChunk(chunk.index, chunk.term, chunk.size, chunk.crc, 0, b"x" * 100, chunk.data_crc, 1)
     assert receiving.add_chunk(damaged) == 0
     assert receiving.add_chunk(chunk) == 100
-    whole = Sending(frame, 10_000).next(0, 0.0)
-    wrong = Chunk(whole.index, whole.term, whole.size, whole.crc ^ 1, 0, whole.data, whole.data_crc, 1)
-    receiving = Receiving(1, wrong)
+    whole = SnapshotSender(frame, 10_000).next(0, 0.0)
+    wrong = SnapshotChunk(whole.index, whole.term, whole.size, whole.crc ^ 1, 0, whole.data, whole.data_crc, 1)
+    receiving = SnapshotReceiver(1, wrong)
     receiving.add_chunk(wrong)
     with pytest.raises(DamagedJournalError, match="CRC"):
         receiving.complete()
 
 
 def test_another_frame_or_sender_begins_anew() -> None:
-    chunk = Sending(FRAME.encode(), 100).next(0, 0.0)
-    receiving = Receiving(1, chunk)
+    chunk = SnapshotSender(FRAME.encode(), 100).next(0, 0.0)
+    receiving = SnapshotReceiver(1, chunk)
     assert receiving.is_of(1, chunk)
     assert not receiving.is_of(2, chunk)
 
@@ -82,7 +82,7 @@ def test_another_frame_or_sender_begins_anew() -> None:
 )
 def test_a_frame_that_is_not_what_it_says_is_an_error(stored: StoredSnapshot) -> None:
     with pytest.raises(DamagedJournalError):
-        Frame.decode(stored)
+        SnapshotFrame.decode(stored)
 
 
 def behind(patch: pytest.MonkeyPatch, journal: type[RaftJournal] = RaftJournal) -> Bench:
@@ -125,8 +125,8 @@ def test_a_superseded_snapshot_does_not_hold_a_follower_back(monkeypatch: pytest
 def test_an_answer_to_a_former_attempt_does_not_move_the_next_one() -> None:
     """It may still be under way when the leader's own stream was opened again (found by the consensus worlds)."""
     sequences = itertools.count(1)
-    former = Sending(FRAME.encode(), 64, sequences).next(None, 0.0)
-    present = Sending(FRAME.encode(), 64, sequences)
+    former = SnapshotSender(FRAME.encode(), 64, sequences).next(None, 0.0)
+    present = SnapshotSender(FRAME.encode(), 64, sequences)
     present.next(None, 0.0)
     assert not present.is_answer(former.index, former.sequence)
 

@@ -14,12 +14,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
-from penstock.node.services.addressee_check import at_both_paths
+from penstock.node.services.rpc.addressee_check import at_both_paths
 from penstock.raft import messages, transport
-from penstock.raft.journal_records import Entry, Identity
-from penstock.raft.machine import Connected, Disconnected, Event, Received
-from penstock.raft.snapshot import Chunk
-from penstock.raft.transport import Inbox, PeerTransport, RaftServicer
+from penstock.raft.journal_records import JournalIdentity, RaftLogEntry
+from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
+from penstock.raft.snapshot import SnapshotChunk
+from penstock.raft.transport import RaftInbox, RaftServicer, RaftTransport
 from tests.nodes import BEHIND_A_DEAD_PROXY
 from tests.raft.members import until
 
@@ -29,9 +29,9 @@ class End:
 
     def __init__(self, node_id: int, cluster_id: str = "c", cluster_uuid: str = "") -> None:
         self.events: list[Event] = []
-        self.inbox = Inbox(self.events.extend)
-        identity = Identity(cluster_id, node_id, bytes([node_id]) * 16)
-        self.transport = PeerTransport(identity, {}, None, self.inbox, random.Random(node_id))
+        self.inbox = RaftInbox(self.events.extend)
+        identity = JournalIdentity(cluster_id, node_id, bytes([node_id]) * 16)
+        self.transport = RaftTransport(identity, {}, None, self.inbox, random.Random(node_id))
         self.cluster_uuid = cluster_uuid
         self.transport.cluster_uuid = lambda: self.cluster_uuid
         self.journal_ids = frozenset({identity.journal_id})
@@ -47,7 +47,7 @@ class End:
         return f"127.0.0.1:{self.port}"
 
     def numbers(self) -> list[int]:
-        return [event.message["next_node_idx"] for event in self.events if isinstance(event, Received)]
+        return [event.message["next_node_idx"] for event in self.events if isinstance(event, ReceivedRaftMessage)]
 
     async def stop(self) -> None:
         await self.transport.stop()
@@ -73,7 +73,7 @@ async def test_messages_arrive_in_order_both_ways() -> None:
     async with ends(End(1), End(2)) as (one, two):
         one.transport.set_voters({2: two.address})
         two.transport.set_voters({1: one.address})
-        await until(lambda: Connected(2) in one.events and Connected(1) in two.events)
+        await until(lambda: PeerConnected(2) in one.events and PeerConnected(1) in two.events)
         one.transport.post([(2, numbered(n)) for n in range(1, 500)])
         two.transport.post([(1, numbered(n)) for n in range(1, 500)])
         await until(lambda: len(two.numbers()) == 499 and len(one.numbers()) == 499)
@@ -85,17 +85,17 @@ async def test_streams_use_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv(name, value)
     async with ends(End(1), End(2)) as (one, two):
         one.transport.set_voters({2: two.address})
-        await until(lambda: Connected(2) in one.events)
+        await until(lambda: PeerConnected(2) in one.events)
 
 
 async def test_an_observer_is_reached_over_the_stream_that_it_dialed() -> None:
     async with ends(End(1), End(9)) as (voter, observer):
         observer.transport.set_voters({1: voter.address})
-        await until(lambda: Connected(9) in voter.events and Connected(1) in observer.events)
+        await until(lambda: PeerConnected(9) in voter.events and PeerConnected(1) in observer.events)
         voter.transport.post([(9, numbered(5))])
         await until(lambda: observer.numbers() == [5])
         await observer.transport.stop()
-        await until(lambda: Disconnected(9) in voter.events)
+        await until(lambda: PeerDisconnected(9) in voter.events)
 
 
 NOBODY = "127.0.0.1:1"
@@ -105,18 +105,18 @@ async def test_a_voter_that_nobody_finds_is_reached_over_the_stream_that_it_dial
     async with ends(End(1), End(2)) as (one, moved):
         one.transport.set_voters({2: NOBODY})
         moved.transport.set_voters({1: one.address})
-        await until(lambda: Connected(2) in one.events)
+        await until(lambda: PeerConnected(2) in one.events)
         one.transport.post([(2, numbered(n)) for n in range(1, 100)])
         await until(lambda: moved.numbers() == list(range(1, 100)))
         await moved.transport.stop()
-        await until(lambda: one.events[-1] == Disconnected(2))
+        await until(lambda: one.events[-1] == PeerDisconnected(2))
 
 
 async def test_a_voter_is_found_at_a_newer_address_while_another_node_has_its_old_one() -> None:
     async with ends(End(1), End(2), End(3), End(2, "other")) as (one, moved, other, foreign):
         one.transport.newer_addresses = lambda _: [NOBODY, foreign.address, moved.address]
         one.transport.set_voters({2: other.address})
-        await until(lambda: Connected(2) in one.events)
+        await until(lambda: PeerConnected(2) in one.events)
         one.transport.post([(2, numbered(5))])
         await until(lambda: moved.numbers() == [5])
         assert other.events == foreign.events == []
@@ -126,11 +126,11 @@ async def test_the_best_address_is_tried_first_whenever_a_stream_has_ended() -> 
     async with ends(End(1), End(2), End(2)) as (one, former, present):
         one.transport.newer_addresses = lambda _: [NOBODY]
         one.transport.set_voters({2: former.address})
-        await until(lambda: Connected(1) in former.events)
+        await until(lambda: PeerConnected(1) in former.events)
         one.transport.newer_addresses = lambda _: [present.address]
         await former.transport._inbound[1].end()
-        await until(lambda: Connected(1) in present.events)
-        assert former.events == [Connected(1), Disconnected(1)]
+        await until(lambda: PeerConnected(1) in present.events)
+        assert former.events == [PeerConnected(1), PeerDisconnected(1)]
 
 
 async def test_an_address_that_replaces_others_is_the_only_one() -> None:
@@ -147,9 +147,9 @@ async def test_a_peer_is_gone_when_the_last_stream_with_it_has_ended() -> None:
         one.transport.on_gone = gone.append
         one.transport.set_voters({2: two.address})
         two.transport.set_voters({1: one.address})
-        await until(lambda: Connected(2) in one.events and Connected(1) in two.events)
+        await until(lambda: PeerConnected(2) in one.events and PeerConnected(1) in two.events)
         one.transport.set_voters({})
-        await until(lambda: Disconnected(2) in one.events)
+        await until(lambda: PeerDisconnected(2) in one.events)
         assert (one.transport.is_connected(2), gone) == (True, [])
         await two.transport.stop()
         await until(lambda: gone == [2])
@@ -164,7 +164,7 @@ async def test_nothing_goes_to_a_peer_that_is_not_connected() -> None:
 
 async def test_a_full_queue_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "QUEUE_BYTES", 100)
-    queue = transport.SendQueue()
+    queue = transport.PeerSendQueue()
     assert queue.has_room
     queue.count(100)
     assert not queue.has_room
@@ -174,14 +174,14 @@ async def test_a_restarted_peer_is_found_again(monkeypatch: pytest.MonkeyPatch) 
     one, two = End(1), End(2)
     async with ends(one, two):
         one.transport.set_voters({2: two.address})
-        await until(lambda: Connected(2) in one.events)
+        await until(lambda: PeerConnected(2) in one.events)
         await two.server.stop(None)
-        await until(lambda: Disconnected(2) in one.events)
+        await until(lambda: PeerDisconnected(2) in one.events)
         one.events.clear()
         again = End(2)
         again.server.add_insecure_port(two.address)
         async with ends(again):
-            await until(lambda: Connected(2) in one.events)
+            await until(lambda: PeerConnected(2) in one.events)
 
 
 async def test_a_link_outlives_whatever_ends_its_stream() -> None:
@@ -227,8 +227,8 @@ async def test_a_new_stream_ends_the_old_one_and_its_messages() -> None:
         assert await calls[0].read() is grpc.aio.EOF
         await calls[1].write(raft_pb2.ExchangeRequest(messages=[messages.encode(numbered(7))]))
         await until(lambda: one.numbers() == [7])
-        assert one.events[0] == Connected(2)
-        assert one.events.index(Disconnected(2)) < len(one.events) - 1 - one.events[::-1].index(Connected(2))
+        assert one.events[0] == PeerConnected(2)
+        assert one.events.index(PeerDisconnected(2)) < len(one.events) - 1 - one.events[::-1].index(PeerConnected(2))
         calls[1].cancel()
 
 
@@ -276,7 +276,7 @@ async def test_a_namesake_is_a_stranger_and_a_node_that_is_behind_is_none() -> N
         behind.journal_ids |= one.journal_ids
         one.transport.newer_addresses = lambda _: [namesake.address]
         one.transport.set_voters({2: behind.address})
-        await until(lambda: Connected(1) in behind.events)
+        await until(lambda: PeerConnected(1) in behind.events)
         assert namesake.events == []
 
 
@@ -287,10 +287,10 @@ async def test_a_new_node_that_learns_its_cluster_leaves_the_namesake_that_it_ha
             new.transport.set_voters({2: namesake.address})
         else:
             namesake.transport.set_voters({1: new.address})
-        await until(lambda: Connected(2) in new.events and Connected(1) in namesake.events)
+        await until(lambda: PeerConnected(2) in new.events and PeerConnected(1) in namesake.events)
         new.cluster_uuid = "b"
         namesake.transport.post([(1, numbered(5))])
-        await until(lambda: Disconnected(2) in new.events)
+        await until(lambda: PeerDisconnected(2) in new.events)
         assert new.numbers() == []
 
 
@@ -303,10 +303,10 @@ async def test_with_its_uuid_an_older_cluster_ends_the_streams_of_all_but_its_me
         if is_registered:
             one.journal_ids |= peer.journal_ids
         one.transport.set_voters({2: peer.address})
-        await until(lambda: Connected(2) in one.events and Connected(1) in peer.events)
+        await until(lambda: PeerConnected(2) in one.events and PeerConnected(1) in peer.events)
         one.cluster_uuid = "upgraded:a"
         peer.transport.post([(1, numbered(5))])
-        await until(lambda: one.numbers() or Disconnected(2) in one.events)
+        await until(lambda: one.numbers() or PeerDisconnected(2) in one.events)
         assert one.numbers() == ([5] if is_registered else [])
 
 
@@ -323,13 +323,13 @@ async def test_who_is_behind_may_answer_but_leads_only_with_the_uuid_in_its_log(
             peer.transport.set_voters({1: one.address})
         else:
             one.transport.set_voters({2: peer.address})
-        await until(lambda: Connected(1) in peer.events)
+        await until(lambda: PeerConnected(1) in peer.events)
         peer.transport.post([(1, numbered(5))])
         await until(lambda: one.numbers() == [5])
         peer.transport.logged_uuid = lambda: logged
         peer.transport.post([(1, order)])
-        await until(lambda: Disconnected(2) in one.events or Received(2, order) in one.events)
-        assert (Received(2, order) in one.events) == (logged == "upgraded:a")
+        await until(lambda: PeerDisconnected(2) in one.events or ReceivedRaftMessage(2, order) in one.events)
+        assert (ReceivedRaftMessage(2, order) in one.events) == (logged == "upgraded:a")
 
 
 async def test_a_message_of_no_known_kind_ends_the_stream() -> None:
@@ -345,7 +345,7 @@ async def test_a_message_of_no_known_kind_ends_the_stream() -> None:
 async def test_reading_pauses_while_the_inbox_is_full() -> None:
     async with ends(End(1), End(2)) as (one, two):
         one.transport.set_voters({2: two.address})
-        await until(lambda: Connected(2) in one.events)
+        await until(lambda: PeerConnected(2) in one.events)
         two.inbox.room.clear()
         for number in range(1, 6):
             one.transport.post([(2, numbered(number))])
@@ -383,32 +383,32 @@ async def test_idle_streams_carry_keepalives_and_dead_ones_are_given_up(monkeypa
     monkeypatch.setattr(transport, "asyncio", SimpleNamespace(**vars(asyncio) | {"timeout": timeouts}))
     monkeypatch.setattr(transport, "KEEPALIVE_S", 0.01)
     heard: Counter[int] = Counter()
-    take = PeerTransport.take
+    take = RaftTransport.take
 
-    async def counted(self: PeerTransport, peer: int, greeting: Any, received: Any) -> None:
+    async def counted(self: RaftTransport, peer: int, greeting: Any, received: Any) -> None:
         heard[peer] += 1
         await take(self, peer, greeting, received)
 
-    monkeypatch.setattr(PeerTransport, "take", counted)
+    monkeypatch.setattr(RaftTransport, "take", counted)
     async with ends(End(1), End(2)) as (one, two):
         one.transport.set_voters({2: two.address})
-        await until(lambda: Connected(2) in one.events)
+        await until(lambda: PeerConnected(2) in one.events)
         for _ in range(4):  # more than twice DEAD_S: only keepalives keep it open
             heard.clear()
             await until(lambda: heard[1] > 1 and heard[2] > 1)
             timeouts.advance(0.6 * transport.DEAD_S)
         heard.clear()
         await until(lambda: heard[1] > 1 and heard[2] > 1)
-        assert (one.events, two.events) == ([Connected(2)], [Connected(1)])
+        assert (one.events, two.events) == ([PeerConnected(2)], [PeerConnected(1)])
         monkeypatch.setattr(transport, "KEEPALIVE_S", 3600.0)
         one.transport.set_voters({})
-        await until(lambda: Disconnected(2) in one.events)
+        await until(lambda: PeerDisconnected(2) in one.events)
         one.transport.set_voters({2: two.address})
-        await until(lambda: one.events[-1] == Connected(2))
+        await until(lambda: one.events[-1] == PeerConnected(2))
 
         def is_given_up() -> bool:
             timeouts.advance(1.1 * transport.DEAD_S)
-            return one.events.count(Disconnected(2)) > 1
+            return one.events.count(PeerDisconnected(2)) > 1
 
         await until(is_given_up)
 
@@ -423,11 +423,11 @@ _MESSAGES: list[dict[str, Any]] = [
         "type": "append_entries",
         "term": 3,
         "commit_index": 4,
-        "entries": [Entry(b"\0a", 6, 2), Entry(b"\1", 7, 3)],
+        "entries": [RaftLogEntry(b"\0a", 6, 2), RaftLogEntry(b"\1", 7, 3)],
         "prevLogIdx": 5,
         "prevLogTerm": 2,
     },
-    {"type": "snapshot_chunk", "term": 3, "chunk": Chunk(5, 2, 100, 7, 10, b"data", 9, 4)},
+    {"type": "snapshot_chunk", "term": 3, "chunk": SnapshotChunk(5, 2, 100, 7, 10, b"data", 9, 4)},
     {"type": "next_node_idx", "term": 3, "next_node_idx": 9, "success": True, "reset": False},
     {"type": "next_node_idx", "term": 3, "next_node_idx": 9, "success": False, "reset": True},
     {"type": "next_node_idx", "term": 3, "next_node_idx": 0, "success": False, "reset": False},

@@ -24,6 +24,7 @@ NODE_SETTINGS = """\
 node_id = 1
 data_dir = "data"
 rack = "a"
+machine = "m"
 durability = "commit"
 log_level = "info"
 log_format = "json"
@@ -128,7 +129,9 @@ def _record_settings(checkout: Path, file: Path) -> None:
     if lacking := unrecorded_settings((checkout / "docs/operations/configuration.md").read_text()):
         raise RefusedError(f"add these settings to NODE_SETTINGS in {__file__}: {', '.join(lacking)}")
     config = import_module("penstock.node.settings.config")
-    file.write_text(NODE_SETTINGS + "".join(f"{each.name} = {each.default}\n" for each in fields(config.Limits)))
+    file.write_text(NODE_SETTINGS)
+    limits = fields(config.load(file).limits)
+    file.write_text(NODE_SETTINGS + "".join(f"{each.name} = {each.default}\n" for each in limits))
     config.load(file)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from penstock.client.moved import MODULES, NAMES, PACKAGES
-from penstock.node.settings.config import Limits, load
+from penstock.node.settings.config import NodeLimits, load
 from tests.released import command_lines, messages, python_api, record
 from tests.released.releases import FIRST, RECORDED, RELEASES, read, read_messages
 
@@ -40,7 +40,7 @@ def test_every_setting_of_a_node_is_taken(release: str) -> None:
     file = RECORDED / release / "node.toml"
     config = load(file)
     assert config.rack == "a"
-    assert config.limits == Limits(**tomllib.loads(file.read_text())["limits"])
+    assert config.limits == NodeLimits(**tomllib.loads(file.read_text())["limits"])
 
 
 def test_a_setting_that_the_next_record_would_lack_is_noticed() -> None:
@@ -114,6 +114,22 @@ def test_an_old_path_gives_the_module_at_the_new_one(old: str) -> None:
     assert found.__spec__ is not None
     assert found.__spec__.name == found.__name__  # reloading it works
     assert len(warned) == 1
+
+
+def test_no_old_name_replaces_a_name_of_today() -> None:
+    """Old names are set on today's modules, where two modules that were joined may have had the same one."""
+    program = (
+        "import importlib, pkgutil\n"
+        "from penstock.client.moved import MODULES, NAMES\n"
+        "today = {new: importlib.import_module(f'penstock.client.{new}') for new in MODULES.values()}\n"
+        "before = [(module, *item) for module in today.values() for item in vars(module).items()]\n"
+        "old = {path: importlib.import_module(f'penstock.client.{path}') for path in NAMES}\n"
+        "print([name for module, name, value in before if getattr(module, name) is not value])\n"
+        "at = lambda place: pkgutil.resolve_name(f'penstock.client.{place}')\n"
+        "print([name for path in old for name, new in NAMES[path].items() if at(f'{path}:{name}') is not at(new)])\n"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.stdout.split() == ["[]", "[]"], done.stderr
 
 
 def test_no_old_path_hides_a_module() -> None:

@@ -24,7 +24,7 @@ def test_no_compiled_code_is_left_to_such_a_world(monkeypatch):
             for attribute, thing in vars(module).items()
             if is_compiled(thing) and not isinstance(thing, type)
         }
-        classes = (python_twins.producer.Accumulator, python_twins.accumulator.PendingBatch)
+        classes = (python_twins.producer.RecordAccumulator, python_twins.accumulator.PendingBatch)
     assert not left
     assert not any(is_compiled(base) for kind in classes for base in kind.__mro__)
 

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from penstock.node.coordinators.transaction.records import TransactionStateTable
+from penstock.protocol import count_limits
 from penstock.protocol.reasons import Reason
-from tests.simulation.transactions import from_json, new_world, plan_of, run, to_json
+from tests.simulation.transactions import crowded, from_json, new_world, plan_of, run, to_json
 from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.mutants import MUTANTS, Mutant, caught
 from tests.simulation.transactions.plan import CALM
@@ -37,6 +39,20 @@ def test_no_schedule_tears_a_transaction(first: int) -> None:
         assert result.failure is None, f"make replay WORLD=transactions SEED={seed}"
         committed += result.facts["committed"]
     assert committed > CHUNK
+
+
+@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 100), marks=pytest.mark.long)], ids=str)
+def test_rule_40_ids_that_make_room_tear_no_transaction(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(count_limits, "ROOM_PERCENT", 0)
+    results = [run(seed, kinds=crowded.KINDS) for seed in seeds]
+    assert {result.seed: result.failure for result in results if result.failure} == {}
+    assert min(sum(result.facts.get(fact, 0) for result in results) for fact in ("forgotten", "committed")) > len(seeds)
+
+
+def test_rule_40_a_replaced_instance_would_begin_anew_if_any_id_made_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(count_limits, "ROOM_PERCENT", 0)
+    monkeypatch.setattr(TransactionStateTable, "dispensable", TransactionStateTable.__iter__)
+    assert any("was replaced, and has begun anew" in str(run(seed, kinds=crowded.KINDS).failure) for seed in range(100))
 
 
 def test_a_seed_is_the_same_world_in_another_process() -> None:

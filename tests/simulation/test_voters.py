@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.node.cluster.controller.voter_changes import ChangeStep, RecordObserver, next_change
+from penstock.node.cluster.controller.voter_changes import ChangeStep, RecordVoterRemoved, next_change
 from penstock.raft.metadata.image import MetadataImage
 from tests.simulation.consensus.invariants import Violation
 from tests.simulation.consensus.options import Options
@@ -33,7 +33,7 @@ def test_a_former_voter_can_be_wiped_at_once(first: int) -> None:
 def recorded_first(image: MetadataImage, voters: Mapping[int, bytes], leader: int | None) -> ChangeStep | None:
     """Say that a node is no voter before the configuration says so."""
     wish = image.voter_change
-    return RecordObserver(wish.node_id) if wish and not wish.voter else next_change(image, voters, leader)
+    return RecordVoterRemoved(wish.node_id) if wish and not wish.voter else next_change(image, voters, leader)
 
 
 def test_a_removal_that_is_recorded_before_it_is_committed_stops_the_cluster() -> None:

@@ -37,8 +37,8 @@ from penstock.storage import (
 from penstock.storage.copying import compact
 from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, READERS_FILE, SEGMENTS
 from tests.storage.support import append, batch, done, formatted, key, new_log, options, settle, use_small_limits
+from tests.systems.pages import PAGE
 
-PAGE = 4096
 HEAD_BYTES = 152
 """The part of LMDB's two meta pages that is in use."""
 MEMORY_BYTES = 2 * 1024**3

@@ -13,7 +13,7 @@ import lmdb
 from penstock.storage import Store
 from penstock.storage.layout import pack_batch, seal
 from penstock.storage.meta_pages import NEW_FILE
-from penstock.storage.snapshots import Snapshot
+from penstock.storage.snapshots import LogSnapshot
 from tests.storage.support import batch, settle
 
 TRANSACTIONS = ("aborted", "aborted_known")
@@ -81,7 +81,7 @@ def _unswept(data: int, offset: int) -> Row:
     return "batches", key, pack_batch(key, found, 0, b"") + found.payload
 
 
-def _log(local: int, snapshot: Snapshot, version: int) -> Iterator[Row]:
+def _log(local: int, snapshot: LogSnapshot, version: int) -> Iterator[Row]:
     row, data, first = snapshot.row, snapshot.data, snapshot.state.first_offset
     maximum, unindexed = -SIGN, 0
     for found, head in snapshot.batches.whole(first, row.state.log_end_offset):

@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.storage.backlog import COMMIT_BYTES, LITTLE_BYTES, Backlog
+from penstock.storage.backlog import COMMIT_BYTES, LITTLE_BYTES, WriteBacklog
 from penstock.storage.types import PartitionKey
 from penstock.storage.writes import Append, CreateLog, Write
 
@@ -20,7 +20,7 @@ def append(log: int, size: int, number: int = 0) -> Any:
     return Append(owner, number, (batch,))
 
 
-def groups(backlog: Backlog, *writes: Write) -> list[list[Write]]:
+def groups(backlog: WriteBacklog, *writes: Write) -> list[list[Write]]:
     """What is committed, one group after the other."""
     found = [backlog.next_group(list(writes))]
     while backlog:
@@ -30,15 +30,15 @@ def groups(backlog: Backlog, *writes: Write) -> list[list[Write]]:
 
 def test_what_fits_into_a_short_commit_leaves_as_it_came() -> None:
     writes = [append(1, 10), append(2, 10), append(1, 10), CreateLog(PartitionKey(b"t" * 16, 3))]
-    assert groups(Backlog(), *writes) == [writes]
-    assert Backlog().next_group([]) == []
+    assert groups(WriteBacklog(), *writes) == [writes]
+    assert WriteBacklog().next_group([]) == []
 
 
 def test_little_goes_before_much_and_much_takes_turns() -> None:
     heavy = [append(1, HALF, number) for number in range(4)]
     other = [append(2, HALF, number) for number in range(2)]
     quiet = append(3, 100)
-    assert groups(Backlog(), *heavy, *other, quiet) == [
+    assert groups(WriteBacklog(), *heavy, *other, quiet) == [
         [quiet],
         [heavy[0], other[0]],
         [heavy[1], other[1]],
@@ -47,7 +47,7 @@ def test_little_goes_before_much_and_much_takes_turns() -> None:
 
 
 def test_logs_with_little_to_write_do_not_hold_up_the_others_for_ever() -> None:
-    backlog = Backlog()
+    backlog = WriteBacklog()
     heavy = [append(1, HALF, number) for number in range(4)]
     quiet = [append(3, 100, number) for number in range(4)]
     assert backlog.next_group([*heavy, quiet[0]]) == [quiet[0]]
@@ -59,7 +59,7 @@ def test_logs_with_little_to_write_do_not_hold_up_the_others_for_ever() -> None:
 
 def test_one_huge_write_is_a_commit_of_its_own() -> None:
     huge = [append(1, 3 * COMMIT_BYTES, number) for number in range(2)]
-    assert groups(Backlog(), *huge) == [[huge[0]], [huge[1]]]
+    assert groups(WriteBacklog(), *huge) == [[huge[0]], [huge[1]]]
 
 
 SIZES = st.sampled_from([0, 100, LITTLE_BYTES, LITTLE_BYTES + 1, COMMIT_BYTES])
@@ -67,7 +67,7 @@ SIZES = st.sampled_from([0, 100, LITTLE_BYTES, LITTLE_BYTES + 1, COMMIT_BYTES])
 
 @given(st.lists(st.lists(st.tuples(st.integers(1, 4), SIZES), max_size=8), max_size=5))
 def test_each_log_keeps_its_order_and_nothing_is_lost(arrivals: list[list[tuple[int, int]]]) -> None:
-    backlog, taken, number = Backlog(), list[Any](), 0
+    backlog, taken, number = WriteBacklog(), list[Any](), 0
     for arrived in arrivals:
         writes = [append(log, size, number + place) for place, (log, size) in enumerate(arrived)]
         number += len(writes)

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from penstock.storage import DamagedStoreError, LogBatch, blocks, layout
-from penstock.storage.blocks import COMPRESSED_FROM, Decoded, Encoded, encode, pack_block, unpack_block
+from penstock.storage.blocks import COMPRESSED_FROM, DecodedBlock, EncodedBlock, encode, pack_block, unpack_block
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, BatchRow
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
 from tests.storage.support import batch
@@ -28,8 +28,8 @@ def row_of(made: LogBatch, undo: bytes = b"", since_ms: int = NO_TIME) -> BatchR
     return key, layout.pack_batch(key, made, 0, undo, since_ms), made.payload
 
 
-def decoded(encoded: Encoded) -> Decoded:
-    return Decoded(DATA, encoded.block, encoded.heads, encoded.payloads)
+def decoded(encoded: EncodedBlock) -> DecodedBlock:
+    return DecodedBlock(DATA, encoded.block, encoded.heads, encoded.payloads)
 
 
 @settings(max_examples=40)
@@ -48,7 +48,7 @@ def test_rows_and_sums_come_back(drawn: list[tuple[list[int], int, int, bytes, i
     assert [found for each in encoded for found, _ in decoded(each).batches(0, ENDLESS)] == made
     assert all(one.block.end == other.block.base for one, other in pairwise(encoded))
     for block, heads, _ in encoded:
-        inside = [head for _, head in Decoded(DATA, block, heads).heads(0, ENDLESS)]
+        inside = [head for _, head in DecodedBlock(DATA, block, heads).heads(0, ENDLESS)]
         assert len(inside) <= 6
         assert len(inside) == 1 or max(head.row_bytes for head in inside) < 2_500
         assert block.end == inside[-1].last_offset + 1
@@ -79,4 +79,4 @@ def test_every_changed_or_missing_byte_shows(count: int) -> None:
     for at in range(len(content)):
         for changed in (content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :], content[:at]):
             with pytest.raises(DamagedStoreError, match="format --join"):
-                list(Decoded(DATA, block, changed[: len(heads)], changed[len(heads) :]).rows(0, count))
+                list(DecodedBlock(DATA, block, changed[: len(heads)], changed[len(heads) :]).rows(0, count))

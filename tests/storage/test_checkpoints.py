@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from penstock.storage import Append, Committer, DropLog, MoveStart, Store, checkpoints, pacing, store_state
-from penstock.storage.room import RoomState
+from penstock.storage.disk_space import DiskSpaceState
 from tests.storage.support import append, batch, done, new_log, new_store, settle
 
 KIB = 1024
@@ -119,7 +119,7 @@ def test_deleting_rests_only_for_appends(store: Store, monkeypatch: pytest.Monke
         if meanwhile != "nothing":
             append(store, kept, batch(steps))
         if meanwhile == "appends and little room":
-            store.room.state = RoomState.NEARLY_FULL
+            store.room.state = DiskSpaceState.NEARLY_FULL
         assert committer.sweep() or committer.is_resting or meanwhile != "appends" or not store.garbage
         steps += 1
     assert 60 < steps < 600 if meanwhile == "appends" else steps < 20
@@ -138,9 +138,10 @@ def test_blocks_that_nobody_reads_leave_the_page_cache(store: Store, is_cached: 
     log.is_cached = is_cached
     append(store, log, *sent)
     settle(store)
+    nowait = getattr(os, "RWF_NOWAIT", None) or pytest.skip("this Python was built without preadv2")
     with store.environment.segments.file(2).open("rb") as file:
         try:
-            found = os.preadv(file.fileno(), [bytearray(1)], 900 * KIB, os.RWF_NOWAIT)
+            found = os.preadv(file.fileno(), [bytearray(1)], 900 * KIB, nowait)
         except BlockingIOError:
             found = 0
         except OSError as error:

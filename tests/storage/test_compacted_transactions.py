@@ -20,7 +20,7 @@ from penstock.storage import (
     Store,
     Truncate,
 )
-from penstock.storage.compaction_run import End, Run, Task
+from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionSummary
 from penstock.storage.integrity import check_integrity
 from penstock.storage.log import Log
 from penstock.v1 import record_pb2
@@ -50,11 +50,11 @@ def compact(
     store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, min_lag_ms: int = 0, last_step: int = 99
 ) -> int | None:
     """Compact the log, or only the first steps; say when the next tombstone or marker is due."""
-    run = Run(log, Task(now_ms, RETENTION_MS, min_lag_ms, passed, 2**20))
+    run = CompactionRun(log, CompactionParameters(now_ms, RETENTION_MS, min_lag_ms, passed, 2**20))
     for number, step in enumerate(run.steps()):
         if number > last_step:
             return None
-        if isinstance(step, End):
+        if isinstance(step, CompactionSummary):
             end = step.cleaned_offset
             done(store, Compact(log, run.content, end, end, (), (), cleaned_offset=end))
             return step.due_ms
@@ -64,8 +64,8 @@ def compact(
 
 def compact_without_first_step(store: Store, log: Log, now_ms: int) -> None:
     """As earlier versions did when the log start moved meanwhile: that step was refused, and others were written."""
-    run = Run(log, Task(now_ms, RETENTION_MS, 0, EVERYTHING, 2**20))
-    _, *others = [step for step in run.steps() if not isinstance(step, End)]
+    run = CompactionRun(log, CompactionParameters(now_ms, RETENTION_MS, 0, EVERYTHING, 2**20))
+    _, *others = [step for step in run.steps() if not isinstance(step, CompactionSummary)]
     done(store, *(Compact(log, run.content, *step) for step in others))
 
 
@@ -245,8 +245,8 @@ def test_a_cut_below_the_high_watermark_keeps_a_decision_that_compaction_has_app
 def test_a_cut_below_the_high_watermark_opens_what_compaction_has_not_applied(store: Store, *, committed: bool) -> None:
     """Its marker was rewritten, and the batch was not. Without the marker nobody knows how the transaction ended."""
     log = filled(store, batch(0), written(1, 7), ended(2, 7, committed=committed), batch(3, keyless=True))
-    run = Run(log, Task(0, RETENTION_MS, 0, EVERYTHING, 2**20))
-    steps = [step for step in run.steps() if not isinstance(step, End)]
+    run = CompactionRun(log, CompactionParameters(0, RETENTION_MS, 0, EVERYTHING, 2**20))
+    steps = [step for step in run.steps() if not isinstance(step, CompactionSummary)]
     done(store, *(Compact(log, run.content, *step) for step in steps if step.start == 2))
     assert kinds(log) == {0: "r", 1: "t", 2: "AC"[committed], 3: "r"}
     done(store, Truncate(log, 0, 2))

@@ -11,18 +11,18 @@ from penstock.protocol.markers import marker
 from penstock.protocol.payload import check_payload, kafka_records, record_batch_of
 from penstock.storage import LogBatch, layout
 from penstock.storage.compaction import (
+    ENTRY_BYTES,
     JOINED_BYTES,
     MERGED_BATCHES,
     MERGED_BYTES,
+    BatchRewriter,
     CompactionPolicy,
-    Rewriter,
-    Step,
-    StoredRow,
-    Survey,
+    CompactionStep,
+    OffsetMapBuilder,
+    StoredBatchRow,
     begin_at,
 )
 from penstock.storage.layout import NO_TIME
-from penstock.storage.offset_map import ENTRY_BYTES
 from penstock.v1 import common_pb2, record_pb2
 from tests.storage.support import as_kafka
 
@@ -56,24 +56,24 @@ def log(*batches: Sequence[Entry], epoch: int = 0, start: int = 0, stamped: bool
     return made
 
 
-def rows(batches: Iterable[LogBatch], since: int = NO_TIME, pinned: Iterable[int] = ()) -> list[StoredRow]:
+def rows(batches: Iterable[LogBatch], since: int = NO_TIME, pinned: Iterable[int] = ()) -> list[StoredBatchRow]:
     known = set(pinned)
-    return [StoredRow(batch, 0, since, batch.base_offset in known) for batch in batches]
+    return [StoredBatchRow(batch, 0, since, batch.base_offset in known) for batch in batches]
 
 
 def compacted(
-    stored: Sequence[StoredRow],
+    stored: Sequence[StoredBatchRow],
     *,
     now_ms: int = 0,
     passed: int = FOREVER,
     log_start: int = 0,
-    survey: Survey | None = None,
-) -> tuple[list[StoredRow], list[Step]]:
+    survey: OffsetMapBuilder | None = None,
+) -> tuple[list[StoredBatchRow], list[CompactionStep]]:
     """The log after all steps, and the steps."""
     if survey is None:
-        survey = Survey(2**20)
+        survey = OffsetMapBuilder(2**20)
         assert all(survey.add_batch(row.batch) for row in stored)
-    rewriter = Rewriter(DATA, log_start, survey, CompactionPolicy(now_ms, RETENTION_MS, passed))
+    rewriter = BatchRewriter(DATA, log_start, survey, CompactionPolicy(now_ms, RETENTION_MS, passed))
     steps = [step for row in stored for step in rewriter.take(row)] + list(rewriter.finish())
     left = list(stored)
     for step in steps:
@@ -81,14 +81,14 @@ def compacted(
         for base, packed in step.rows:
             key = layout.offset_key(DATA, base)
             batch, head = layout.unpack_whole(key, memoryview(packed))
-            new.append(StoredRow(batch, head.position, head.tombstones_since_ms, pinned=False))
+            new.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, pinned=False))
         before = [row for row in left if row.batch.base_offset < step.start]
         left = before + new + [row for row in left if row.batch.base_offset >= step.end]
     assert tiles(left) == tiles(list(stored))[:1] + tiles(left)[1:]
     return left, steps
 
 
-def tiles(stored: Sequence[StoredRow]) -> list[tuple[int, int]]:
+def tiles(stored: Sequence[StoredBatchRow]) -> list[tuple[int, int]]:
     """Whole range, after checking that the batches tile it."""
     expected = stored[0].batch.base_offset
     for row in stored:
@@ -97,7 +97,7 @@ def tiles(stored: Sequence[StoredRow]) -> list[tuple[int, int]]:
     return [(stored[0].batch.base_offset, expected)]
 
 
-def content(stored: Iterable[StoredRow]) -> dict[int, tuple[bytes | None, bytes | None, int]]:
+def content(stored: Iterable[StoredBatchRow]) -> dict[int, tuple[bytes | None, bytes | None, int]]:
     """Key, value and time of each record, by offset; each batch is whole and sealed."""
     found = {}
     for row in stored:
@@ -253,10 +253,10 @@ def test_a_tombstone_that_is_superseded_goes_at_once() -> None:
 
 
 def test_the_next_tombstone_to_go_is_told() -> None:
-    survey = Survey(2**20)
+    survey = OffsetMapBuilder(2**20)
     stored = rows(log([(b"a", b"1")], [(b"a", None)]))
     assert all(survey.add_batch(row.batch) for row in stored)
-    rewriter = Rewriter(DATA, 0, survey, CompactionPolicy(70, RETENTION_MS, FOREVER))
+    rewriter = BatchRewriter(DATA, 0, survey, CompactionPolicy(70, RETENTION_MS, FOREVER))
     _ = [step for row in stored for step in rewriter.take(row)] + list(rewriter.finish())
     assert rewriter.due_ms == 70 + RETENTION_MS
 
@@ -293,18 +293,18 @@ def test_a_marker_stays_when_it_is_found() -> None:
 
 
 def test_the_survey_is_bounded_and_the_first_batch_always_fits() -> None:
-    survey = Survey(10 * ENTRY_BYTES)
+    survey = OffsetMapBuilder(10 * ENTRY_BYTES)
     batches = log(*[[(b"%d-%d" % (number, at), b"v") for at in range(6)] for number in range(4)])
     assert [survey.add_batch(batch) for batch in batches[:2]] == [True, False]
     assert survey.add_batch(batches[0]), "keys that it knows take nothing"
-    large = Survey(1)
+    large = OffsetMapBuilder(1)
     assert large.add_batch(batches[0])
     assert not large.add_batch(batches[1])
 
 
 def test_only_what_the_survey_has_seen_is_removed() -> None:
     batches = log([(b"a", b"1")], [(b"a", b"2")], [(b"a", b"3")])
-    survey = Survey(2**20)
+    survey = OffsetMapBuilder(2**20)
     assert survey.add_batch(batches[0])
     assert survey.add_batch(batches[1])
     left, _ = compacted(rows(batches[:2]), survey=survey)
@@ -318,15 +318,18 @@ def test_long_keys_are_told_apart() -> None:
     assert len(survey_of(long)) == len(long)
 
 
-def survey_of(keys: Sequence[bytes]) -> Survey:
-    survey = Survey(2**20)
+def survey_of(keys: Sequence[bytes]) -> OffsetMapBuilder:
+    survey = OffsetMapBuilder(2**20)
     assert survey.add_batch(log([(key, b"v") for key in keys])[0])
     return survey
 
 
 def test_neighbouring_steps_are_joined_within_the_limits_of_one() -> None:
-    first, second = Step(0, 2, ((0, 7), (1, 8)), ((0, b"a"),), 2), Step(2, 3, ((2, 9),), ((2, b"b"),), 0)
-    assert first.joined(second) == Step(0, 3, ((0, 7), (1, 8), (2, 9)), ((0, b"a"), (2, b"b")), 2)
+    first, second = (
+        CompactionStep(0, 2, ((0, 7), (1, 8)), ((0, b"a"),), 2),
+        CompactionStep(2, 3, ((2, 9),), ((2, b"b"),), 0),
+    )
+    assert first.joined(second) == CompactionStep(0, 3, ((0, 7), (1, 8), (2, 9)), ((0, b"a"), (2, b"b")), 2)
     assert first.joined(second._replace(start=3)) is None
     assert first._replace(rows=((0, bytes(JOINED_BYTES)),)).joined(second) is None
     assert first._replace(replaced=((0, 7),) * MERGED_BATCHES).joined(second) is None

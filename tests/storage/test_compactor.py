@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from penstock.internal.v1 import compaction_pb2
-from penstock.node.partitions.cleanup.compaction_process import CompactionProcess, PlannedWrite
+from penstock.node.partitions.cleanup.log_compactor import CompactionProcess, PlannedCompactionWrite
 from penstock.storage import (
     CheckpointHighWatermark,
     Committer,
@@ -23,14 +23,14 @@ from penstock.storage import (
     Store,
     Truncate,
 )
-from penstock.storage.compaction_run import Run, Task
+from penstock.storage.compaction import CompactionParameters, CompactionRun
 from penstock.storage.compactor import task_of
 from penstock.storage.directory import READERS_FILE
 from penstock.storage.errors import DamagedStoreError, StorageError
 from penstock.storage.log import Log
 from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
 
-TASK = Task(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
+TASK = CompactionParameters(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
 
 
 @pytest.fixture
@@ -56,13 +56,13 @@ async def planner(store: Store) -> AsyncIterator[CompactionProcess]:
     await process.close()
 
 
-async def planned(planner: CompactionProcess, log: Log) -> list[PlannedWrite]:
+async def planned(planner: CompactionProcess, log: Log) -> list[PlannedCompactionWrite]:
     return [item async for item in planner.plan(log, TASK)]
 
 
 async def test_it_plans_what_is_planned_in_this_process(store: Store, planner: CompactionProcess) -> None:
     log = filled(store)
-    run = Run(log, TASK)
+    run = CompactionRun(log, TASK)
     *steps, end = run.steps()
     *writes, last = await planned(planner, log)
     assert [(w.write.start, w.write.end, w.write.replaced, w.write.rows) for w in writes] == [s[:4] for s in steps]
@@ -89,7 +89,7 @@ def test_no_process_takes_a_store_that_is_open_for_its_own_to_prepare(tmp_path: 
 
 async def test_it_reads_while_the_store_is_written_to(store: Store, planner: CompactionProcess) -> None:
     log = filled(store, 2_000)
-    writes: list[PlannedWrite] = []
+    writes: list[PlannedCompactionWrite] = []
     async for item in planner.plan(log, TASK):
         end = log.state.log_end_offset
         append(store, log, batch(end, [9], value=b"new"))

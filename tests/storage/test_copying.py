@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -12,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from penstock import _system
 from penstock.protocol.batch import ProducerStamp
 from penstock.storage import (
     Append,
@@ -33,7 +33,7 @@ from penstock.storage.env import StoreOptions
 from penstock.storage.meta_pages import DamagedMetaPagesError, read_meta_page, renumber
 from tests.storage.damage_run import answers, fill
 from tests.storage.support import append, batch, done, formatted, key, new_log, new_store, options, settle
-from tests.storage.test_room import BIG, MIB, leave_free_pages, on_disk, small_disk, sweep_all
+from tests.storage.test_disk_space import BIG, MIB, leave_free_pages, on_disk, small_disk, sweep_all
 
 __all__ = ["small_disk"]  # a fixture
 
@@ -347,7 +347,7 @@ def test_the_copy_is_durable_before_its_name_and_the_name_before_the_note(
 
     followed(copying, "renumber", "written")
     followed(copying, "check_state", "checked")
-    followed(os, "fsync", "synced")
+    followed(_system, "sync_file", "synced")
     followed(Path, "replace", "named")
     followed(env, "note_commit", "noted")
     compact(path, bare())

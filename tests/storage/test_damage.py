@@ -38,7 +38,7 @@ from penstock.storage.layout import (
     unpack_producer,
     unseal,
 )
-from penstock.storage.snapshots import Snapshots
+from penstock.storage.snapshots import LogSnapshotSource
 from tests.storage.damage_run import written
 from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle
 
@@ -68,7 +68,7 @@ def read_space(space: str, key: bytes, log: Log) -> object:
     if space == "producers":
         return log.producer(read_producer_key(key)[1])
     if space == "partitions":  # a node has it in memory; a compaction reads it
-        with Snapshots(log._snapshots.environment).of(log.local) as snapshot:
+        with LogSnapshotSource(log._snapshots.environment).of(log.local) as snapshot:
             return snapshot and snapshot.row
     return log.epochs() if space == "epochs" else log.read(0, log.state.log_end_offset, 2**30)
 

@@ -25,11 +25,12 @@ from penstock.storage import (
 )
 from penstock.storage import directory as directory_module
 from penstock.storage import rows as rows_module
-from penstock.storage.ballast import AHEAD_BYTES
 from penstock.storage.directory import DATA_FILE
+from penstock.storage.env import AHEAD_BYTES
 from penstock.storage.layout import FIRST_FORMAT, FORMAT_VERSION, LOCAL, seal
 from tests.storage.support import CLUSTER, NODE, append, batch, done, formatted, key, new_log, new_store, options
 from tests.storage.test_damage import raw_put
+from tests.systems.pages import PAGE
 
 TEXT = "the text of somebody else"
 STEPS = 20
@@ -126,10 +127,10 @@ def test_file_cut_short(tmp_path: Path) -> None:
     for index in range(4):
         append(store, log, batch(index, value=b"v" * 500_000))
     done(store, Flush(log))
-    pages = (store.environment.lmdb.info()["last_pgno"] + 1) * 4096
+    pages = (store.environment.lmdb.info()["last_pgno"] + 1) * PAGE
     store.close()
     data = (tmp_path / "store" / DATA_FILE).read_bytes()
-    for length in (0, 100, 4096, 8192, pages // 2, pages - 1):
+    for length in (0, 100, PAGE, 2 * PAGE, pages // 2, pages - 1):
         (tmp_path / "store" / DATA_FILE).write_bytes(data[:length])
         with pytest.raises(DamagedStoreError, match=r"cut short|cannot be opened"):
             Store.open(tmp_path / "store", options())
@@ -161,7 +162,7 @@ def test_the_file_stays_ahead_of_its_pages(tmp_path: Path) -> None:
     for index in range(5):
         append(store, log, batch(index, value=b"v" * (AHEAD_BYTES // 4)))
         done(store, Flush(log))
-        pages = (store.environment.lmdb.info()["last_pgno"] + 1) * 4096
+        pages = (store.environment.lmdb.info()["last_pgno"] + 1) * PAGE
         assert (tmp_path / "store" / DATA_FILE).stat().st_size >= pages + AHEAD_BYTES // 2
     assert store.environment.disk_bytes() < 2 * 5 * AHEAD_BYTES // 4  # a hole takes no room
     store.close()

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from penstock.node.partitions.cleanup.retention import Choice, Retention, choose
+from penstock.node.partitions.cleanup.policy import RetentionDecision, RetentionPolicy, choose_log_start
 from penstock.protocol.batch import ProducerStamp
 from penstock.storage import (
     Append,
@@ -47,8 +47,8 @@ from tests.storage.support import (
     use_small_limits,
 )
 from tests.storage.sweep_run import CHUNK_ROWS, KEPT
-from tests.storage.test_room import BIG, MIB, sweep_all, without_fixed
-from tests.storage.test_room_state import compact_log, keyed
+from tests.storage.test_disk_space import BIG, MIB, sweep_all, without_fixed
+from tests.storage.test_disk_space_state import compact_log, keyed
 
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60
@@ -216,9 +216,9 @@ def count_reads(store: Store) -> Counter[str]:
     return reads
 
 
-def chosen(log: Log, end: int, retention: Retention, now_ms: int, *, merged: bool) -> Choice:
-    def look(size_bytes: int, batches: Iterator[BatchSummary]) -> Choice:
-        return choose(batches, size_bytes, end, retention, now_ms)
+def chosen(log: Log, end: int, retention: RetentionPolicy, now_ms: int, *, merged: bool) -> RetentionDecision:
+    def look(size_bytes: int, batches: Iterator[BatchSummary]) -> RetentionDecision:
+        return choose_log_start(batches, size_bytes, end, retention, now_ms)
 
     return log.look_at_oldest(end, look, merged=merged)
 
@@ -228,7 +228,7 @@ def test_deleting_reads_no_payloads_and_hardly_any_heads(store: Store) -> None:
     write(store, log := new_log(store), 200)
     settle(store)
     reads = count_reads(store)
-    start = chosen(log, 200, Retention(None, 70 * len(BIG)), 0, merged=True).log_start_offset
+    start = chosen(log, 200, RetentionPolicy(None, 70 * len(BIG)), 0, merged=True).log_start_offset
     assert start == 130
     done(store, MoveStart(log, 0, start))
     settle(store)
@@ -253,7 +253,9 @@ def test_retention_chooses_the_same_from_whole_blocks(store: Store, monkeypatch:
             settle(store)
     for _ in range(100):
         end = chance.randint(log.state.log_start_offset, log.state.log_end_offset)
-        retention = Retention(chance.choice([None, 50]), chance.choice([0, chance.randrange(log.state.size_bytes)]))
+        retention = RetentionPolicy(
+            chance.choice([None, 50]), chance.choice([0, chance.randrange(log.state.size_bytes)])
+        )
         ask = partial(chosen, log, end, retention, chance.randrange(100, 500))
         assert ask(merged=True) == ask(merged=False), (end, retention)
 

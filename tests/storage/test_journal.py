@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from penstock.storage import DamagedStoreError
-from penstock.storage.journal import ALIGN, GROWTH_BYTES, Cursor, Journal, size_of
-from penstock.storage.journal_file import BUFFER_BYTES, JournalFile
+from penstock.storage.journal import ALIGN, GROWTH_BYTES, JournalCursor, WriteAheadJournal, size_of
+from penstock.storage.journal_file import BUFFER_BYTES, StoreJournalFile
 
 SALT = b"s" * 16
 PAGES = 16
@@ -22,12 +22,12 @@ class Ring:
     def __init__(self, path: Path, *, direct: bool) -> None:
         path.touch()
         self.path = path
-        self.file = JournalFile(path, direct=direct)
-        self.cursor = Cursor()
+        self.file = StoreJournalFile(path, direct=direct)
+        self.cursor = JournalCursor()
         self.recover()
 
     def recover(self, noted: int = 0, *, pages: int = PAGES, salt: bytes = SALT) -> dict[int, bytes]:
-        self.journal = Journal(self.file, salt, pages * ALIGN)
+        self.journal = WriteAheadJournal(self.file, salt, pages * ALIGN)
         return {number: bytes(body) for number, body in self.journal.recover(self.cursor, noted)}
 
     def append(self, body: bytes, *, sync: bool = True) -> int:
@@ -103,7 +103,7 @@ def test_on_a_full_file_system_it_wraps_within_what_it_has(ring: Ring, monkeypat
     ring.append(b"first")
     length = ring.path.stat().st_size
     with monkeypatch.context() as patch:
-        patch.setattr(os, "posix_fallocate", full)
+        patch.setattr(os, "posix_fallocate", full, raising=False)
         while ring.journal.reserve(1):
             ring.append(b"more")
         ring.release(ring.journal.last)

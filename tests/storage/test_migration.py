@@ -15,6 +15,7 @@ from typing import Any
 import lmdb
 import pytest
 
+from penstock import _system
 from penstock.storage import (
     CheckpointHighWatermark,
     Committer,
@@ -27,13 +28,13 @@ from penstock.storage import (
     StorageError,
     Store,
     Truncate,
-    holes,
-    moves,
+    checkpoints,
+    legacy,
 )
+from penstock.storage.checkpoints import LegacyMigrationScheduler
 from penstock.storage.errors import ForeignStoreError
 from penstock.storage.legacy import BATCHES, LEGACY_FILE
-from penstock.storage.legacy_moves import LegacyMoves
-from penstock.storage.lmdb_pages import Pages
+from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.meta_pages import DamagedMetaPagesError, check_commit_number, note_commit, read_meta_page
 from tests.storage.old_format import turn_old
 from tests.storage.support import (
@@ -48,7 +49,7 @@ from tests.storage.support import (
     settle,
     use_small_limits,
 )
-from tests.storage.test_room import small_disk  # noqa: F401  a fixture
+from tests.storage.test_disk_space import small_disk  # noqa: F401  a fixture
 
 MIB = 1024 * 1024
 SIZES = (700, 1_500, 9_000, 40, 21_000, 1_200)
@@ -93,9 +94,9 @@ def written(original: tuple[Path, Content]) -> Content:
 @pytest.fixture
 def stay(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
     """No batch is moved until this is undone."""
-    monkeypatch.setattr(moves, "MOVE_BYTES", 100_000)
+    monkeypatch.setattr(checkpoints, "MOVE_BYTES", 100_000)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(LegacyMoves, "_fits", lambda *_: False)
+        patch.setattr(LegacyMigrationScheduler, "_fits", lambda *_: False)
         yield patch
 
 
@@ -104,7 +105,7 @@ def no_holes(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: int) -> None:
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
 
-    monkeypatch.setattr(holes, "punch", refuse)
+    monkeypatch.setattr(legacy, "punch", refuse)
 
 
 def opened(path: Path, **changes: Any) -> contextlib.closing[Store]:
@@ -140,7 +141,11 @@ def crash_before_call(patch: pytest.MonkeyPatch, number: int) -> None:
 
         return guard
 
-    for owner, names in ((Path, ("rename", "unlink", "mkdir", "touch")), (os, ("fsync", "truncate"))):
+    for owner, names in (
+        (Path, ("rename", "unlink", "mkdir", "touch")),
+        (os, ("truncate",)),
+        (_system, ("sync_file",)),
+    ):
         for name in names:
             patch.setattr(owner, name, guarded(getattr(owner, name)))
 
@@ -196,7 +201,7 @@ def fill_up(disk: Path) -> Path:
 def test_a_disk_without_any_room_refuses_the_migration_and_keeps_the_store(small_disk: Path) -> None:  # noqa: F811
     path = small_disk / "store"
     written = write_old(path, 2, free_bytes=0)
-    os.truncate(path / "data.mdb", Pages(path / "data.mdb").length)
+    os.truncate(path / "data.mdb", LmdbPageReader(path / "data.mdb").length)
     filler = fill_up(small_disk)
     with pytest.raises(StorageError, match="could not be created") as refusal:
         Store.open(path, options(**SMALL))
@@ -210,10 +215,10 @@ def test_a_full_disk_is_migrated_in_the_room_of_the_free_pages(
     small_disk: Path,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(moves, "MOVE_BYTES", 200_000)
+    monkeypatch.setattr(checkpoints, "MOVE_BYTES", 200_000)
     path = small_disk / "store"
     written = write_old(path, BATCHES_EACH, free_bytes=4 * MIB)
-    os.truncate(path / "data.mdb", Pages(path / "data.mdb").length)
+    os.truncate(path / "data.mdb", LmdbPageReader(path / "data.mdb").length)
     fill_up(small_disk)
     with opened(path) as store:
         settle(store)
@@ -237,7 +242,7 @@ def test_free_pages_go_back_also_if_their_list_is_a_tree_with_branches(old: Path
             with environment.begin(write=True, db=garbage) as txn:
                 txn.delete(b"x")
                 txn.delete(b"y")
-    pages = Pages(old / "data.mdb")
+    pages = LmdbPageReader(old / "data.mdb")
     with opened(old) as store:
         settle(store)
         assert content(store) == written
@@ -247,7 +252,7 @@ def test_free_pages_go_back_also_if_their_list_is_a_tree_with_branches(old: Path
 def test_no_hole_hits_a_batch_that_a_start_would_need(
     old: Path, written: Content, stay: pytest.MonkeyPatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    punch, sizes = holes.punch, []
+    punch, sizes = legacy.punch, []
 
     def checked(descriptor: int, position: int, size: int) -> None:
         punch(descriptor, position, size)
@@ -269,7 +274,7 @@ def test_no_hole_hits_a_batch_that_a_start_would_need(
                 written[key(3)] = written[key(3)][:41]
             elif number == 2:
                 del written[key(2)]
-            patch.setattr(holes, "punch", checked)
+            patch.setattr(legacy, "punch", checked)
             settle(store)
             assert content(store) == written
             assert sizes[-1] * 512 < before - 80_000
@@ -298,10 +303,10 @@ def test_a_reader_whose_batches_become_holes_finds_them_in_their_new_place(old: 
 @pytest.mark.usefixtures("stay")
 def test_a_hole_in_a_batch_that_is_needed_is_damage(old: Path) -> None:
     with opened(old) as store:
-        pages = Pages(old / LEGACY_FILE)
+        pages = LmdbPageReader(old / LEGACY_FILE)
         node = next(node for node in pages.nodes(pages.trees[BATCHES]) if isinstance(node.value, int))
         with (old / LEGACY_FILE).open("r+b") as file:
-            holes.punch(file.fileno(), pages.run_of(node)[0] * pages.page_bytes, pages.page_bytes)
+            legacy.punch(file.fileno(), pages.run_of(node)[0] * pages.page_bytes, pages.page_bytes)
         with pytest.raises(DamagedStoreError):
             content(store)
 

@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule, run_state_machine_as_test
 
 from penstock.storage import Store
+from penstock.storage.checkpoints import LegacyMigrationScheduler
 from penstock.storage.legacy import LEGACY_FILE
-from penstock.storage.legacy_moves import LegacyMoves
 from tests.storage.old_format import turn_old
 from tests.storage.support import use_small_limits
 from tests.storage.test_model import KEYS, OPTIONS, StoreMachine, new_batches
@@ -54,7 +54,7 @@ class MigratingMachine(StoreMachine):
 @pytest.mark.long
 def test_a_migrated_store_is_what_the_model_says(monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_limits(monkeypatch)
-    monkeypatch.setattr(LegacyMoves, "_fits", lambda *_: MigratingMachine.may_move)
+    monkeypatch.setattr(LegacyMigrationScheduler, "_fits", lambda *_: MigratingMachine.may_move)
     run_state_machine_as_test(
         MigratingMachine,
         settings=settings(

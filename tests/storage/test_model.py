@@ -34,13 +34,17 @@ from penstock.storage import (
     Store,
 )
 from penstock.storage.commit import Committer
-from penstock.storage.compaction import Step
-from penstock.storage.compaction_run import End, Run, Task
+from penstock.storage.compaction import (
+    ENTRY_BYTES,
+    CompactionParameters,
+    CompactionRun,
+    CompactionStep,
+    CompactionSummary,
+)
 from penstock.storage.errors import StaleCompactionError
 from penstock.storage.integrity import check_integrity
 from penstock.storage.layout import BATCH_ROW_BYTES, DATABASES
 from penstock.storage.log import Log
-from penstock.storage.offset_map import ENTRY_BYTES
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.storage.types import EpochStart, ReplicaSeed
 from penstock.storage.writes import (
@@ -430,14 +434,14 @@ class StoreMachine(RuleBasedStateMachine):
             return
         model = found[1]
         self.now_ms += data.draw(st.sampled_from([0, 1, DELETE_RETENTION_MS]))
-        task = Task(
+        task = CompactionParameters(
             now_ms=self.now_ms,
             delete_retention_ms=DELETE_RETENTION_MS,
             min_lag_ms=data.draw(st.sampled_from([0, 0, 50])),
             passed_offset=data.draw(st.integers(0, model.high_watermark)),
             max_key_bytes=data.draw(st.sampled_from([1, 3 * ENTRY_BYTES, 2**20])),
         )
-        run = Run(found[0], task)
+        run = CompactionRun(found[0], task)
         before = model.records()
         assert task.passed_offset <= model.high_watermark
         for step in run.steps():
@@ -467,8 +471,8 @@ class StoreMachine(RuleBasedStateMachine):
         self.execute()
         for _ in range(2):
             model = self.logs[KEYS[index]]
-            task = Task(self.now_ms, DELETE_RETENTION_MS, 0, model.end, 2**20)
-            run, before = Run(found[0], task), model.records()
+            task = CompactionParameters(self.now_ms, DELETE_RETENTION_MS, 0, model.end, 2**20)
+            run, before = CompactionRun(found[0], task), model.records()
             for step in run.steps():
                 assert self.perform(found[0], run.content, step, task, before)
             self.now_ms += DELETE_RETENTION_MS
@@ -493,11 +497,16 @@ class StoreMachine(RuleBasedStateMachine):
         return True
 
     def perform(
-        self, log: Log, content: tuple[int, int], step: Step | End, task: Task, before: dict[int, ModelRecord]
+        self,
+        log: Log,
+        content: tuple[int, int],
+        step: CompactionStep | CompactionSummary,
+        task: CompactionParameters,
+        before: dict[int, ModelRecord],
     ) -> bool:
         """Perform one step and say what it did to the model; whether it was performed."""
         model = self.logs[log.key]
-        if isinstance(step, End):
+        if isinstance(step, CompactionSummary):
             write = Compact(log, content, 0, 0, (), (), cleaned_offset=step.cleaned_offset)
             if model.first > 0:
                 write = replace(write, start=model.first, end=model.first)
@@ -520,7 +529,9 @@ class StoreMachine(RuleBasedStateMachine):
         self.dirty = True
         return True
 
-    def check_compacted(self, model: ModelLog, write: Compact, task: Task, before: dict[int, ModelRecord]) -> None:
+    def check_compacted(
+        self, model: ModelLog, write: Compact, task: CompactionParameters, before: dict[int, ModelRecord]
+    ) -> None:
         """No record is another, none that is the latest of its key is missing, all that should go is gone."""
         now = model.records()
         assert all(before[offset] == record for offset, record in now.items() if offset in before)

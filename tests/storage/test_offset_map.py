@@ -5,7 +5,7 @@ import tracemalloc
 
 import pytest
 
-from penstock.storage.offset_map import ENTRY_BYTES, OffsetMap
+from penstock.storage.compaction import ENTRY_BYTES, OffsetMap
 
 
 @pytest.mark.parametrize("capacity", [0, 1, 12, 13, 16, 100, 2_000])

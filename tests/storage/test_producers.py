@@ -8,10 +8,10 @@ from penstock.protocol.batch import MAX_SEQUENCE, BatchHeader, NewRecord, Produc
 from penstock.storage.producers import (
     ACCEPT,
     REMEMBERED_BATCHES,
-    Duplicate,
+    DuplicateBatch,
     ProducerBatch,
     ProducerState,
-    Refusal,
+    SequenceRefusal,
     advance,
     check,
 )
@@ -39,48 +39,48 @@ def test_rule_14_an_unknown_producer_starts_at_0() -> None:
 
 @pytest.mark.parametrize("sequence", [1, 5, MAX_SEQUENCE])
 def test_rule_14_an_unknown_producer_in_the_middle_is_refused(sequence: int) -> None:
-    assert check(None, header(7, 0, sequence)) is Refusal.UNKNOWN_PRODUCER
+    assert check(None, header(7, 0, sequence)) is SequenceRefusal.UNKNOWN_PRODUCER
 
 
 def test_rule_14_the_next_sequence_is_accepted() -> None:
     state = after((0, 0, 3), (0, 3, 2))
     assert check(state, header(7, 0, 5)) == ACCEPT
-    assert check(state, header(7, 0, 4)) is Refusal.OUT_OF_ORDER
-    assert check(state, header(7, 0, 6)) is Refusal.OUT_OF_ORDER
+    assert check(state, header(7, 0, 4)) is SequenceRefusal.OUT_OF_ORDER
+    assert check(state, header(7, 0, 6)) is SequenceRefusal.OUT_OF_ORDER
 
 
 def test_rule_14_a_duplicate_has_the_originals_place() -> None:
     state = after((0, 0, 3), (0, 3, 2), (0, 5, 1))
-    assert check(state, header(7, 0, 0, 3)) == Duplicate(100, 102)
-    assert check(state, header(7, 0, 3, 2)) == Duplicate(103, 104)
-    assert check(state, header(7, 0, 5, 1)) == Duplicate(105, 105)
+    assert check(state, header(7, 0, 0, 3)) == DuplicateBatch(100, 102)
+    assert check(state, header(7, 0, 3, 2)) == DuplicateBatch(103, 104)
+    assert check(state, header(7, 0, 5, 1)) == DuplicateBatch(105, 105)
 
 
 def test_a_retry_of_another_length_is_no_duplicate() -> None:
     state = after((0, 0, 3), (0, 3, 2))
-    assert check(state, header(7, 0, 3, 1)) is Refusal.OUT_OF_ORDER
-    assert check(state, header(7, 0, 3, 3)) is Refusal.OUT_OF_ORDER
+    assert check(state, header(7, 0, 3, 1)) is SequenceRefusal.OUT_OF_ORDER
+    assert check(state, header(7, 0, 3, 3)) is SequenceRefusal.OUT_OF_ORDER
 
 
 def test_five_batches_are_remembered() -> None:
     state = after(*((0, sequence, 1) for sequence in range(8)))
     assert REMEMBERED_BATCHES == 5
     assert [check(state, header(7, 0, sequence)) for sequence in range(3, 8)] == [
-        Duplicate(100 + sequence, 100 + sequence) for sequence in range(3, 8)
+        DuplicateBatch(100 + sequence, 100 + sequence) for sequence in range(3, 8)
     ]
-    assert check(state, header(7, 0, 2)) is Refusal.OUT_OF_ORDER
+    assert check(state, header(7, 0, 2)) is SequenceRefusal.OUT_OF_ORDER
 
 
 def test_rule_14_an_older_epoch_is_fenced() -> None:
     state = after((3, 0, 1))
-    assert check(state, header(7, 2, 0)) is Refusal.FENCED
-    assert check(state, header(7, 2, 1)) is Refusal.FENCED
+    assert check(state, header(7, 2, 0)) is SequenceRefusal.FENCED
+    assert check(state, header(7, 2, 1)) is SequenceRefusal.FENCED
 
 
 def test_a_newer_epoch_starts_at_0() -> None:
     state = after((3, 0, 1), (3, 1, 1))
     assert check(state, header(7, 4, 0)) == ACCEPT
-    assert check(state, header(7, 4, 2)) is Refusal.OUT_OF_ORDER
+    assert check(state, header(7, 4, 2)) is SequenceRefusal.OUT_OF_ORDER
     bumped = advance(state, header(7, 4, 0), 200, 1)
     assert bumped == ProducerState(4, (ProducerBatch(0, 0, 200, 200),), 1)
 
@@ -89,7 +89,7 @@ def test_sequences_wrap() -> None:
     state = after((0, MAX_SEQUENCE - 1, 4))
     assert state.batches[-1].last_sequence == 1
     assert check(state, header(7, 0, 2)) == ACCEPT
-    assert check(state, header(7, 0, MAX_SEQUENCE - 1, 4)) == Duplicate(100, 103)
+    assert check(state, header(7, 0, MAX_SEQUENCE - 1, 4)) == DuplicateBatch(100, 103)
 
 
 def test_the_time_is_that_of_the_last_append() -> None:
@@ -100,7 +100,7 @@ def test_rule_25_a_request_is_its_one_batch() -> None:
     first = header(*request_stamp("order 1"), count=2)
     assert check(None, first) == ACCEPT
     state = advance(None, first, 50, 9)
-    assert check(state, first) == Duplicate(50, 51)
+    assert check(state, first) == DuplicateBatch(50, 51)
     stamp = request_stamp("order 1")
     for other in (
         ProducerStamp(stamp.producer_id, stamp.producer_epoch ^ 1, stamp.base_sequence),
@@ -117,6 +117,6 @@ def test_a_producer_that_counts_on_is_always_accepted(counts: list[int], start: 
         new = header(7, 0, sequence % (MAX_SEQUENCE + 1), count)
         assert check(state, new) == ACCEPT
         state = advance(state, new, offset, 0)
-        assert check(state, new) == Duplicate(offset, offset + count - 1)
+        assert check(state, new) == DuplicateBatch(offset, offset + count - 1)
         sequence, offset = sequence + count, offset + count
     assert len(state.batches) == min(5, len(counts))

@@ -10,20 +10,22 @@ from pathlib import Path
 import pytest
 
 from penstock.storage import Committer, DamagedStoreError, StorageError, Store, Truncate
-from penstock.storage.blocks import INLINE, Block, Encoded
+from penstock.storage.blocks import INLINE, BlockIndexEntry, EncodedBlock
 from penstock.storage.errors import SegmentGoneError
 from penstock.storage.integrity import check_integrity
 from penstock.storage.segment_files import SegmentFiles
 from tests.storage.support import append, batch, done, error_of, formatted, new_log, new_store, options, settle
+from tests.systems.pages import PAGE
 
-PAGE = 4096
 LARGE = b"v" * 100_000
 """Enough for a segment."""
 
 
-def block(number: int, size: int = 10_000) -> Encoded:
+def block(number: int, size: int = 10_000) -> EncodedBlock:
     heads, payloads = b"heads %d" % number, bytes([number]) * size
-    return Encoded(Block(0, 0, number=number, heads_bytes=len(heads), payload_bytes=size), heads, payloads)
+    return EncodedBlock(
+        BlockIndexEntry(0, 0, number=number, heads_bytes=len(heads), payload_bytes=size), heads, payloads
+    )
 
 
 def test_blocks_are_read_by_number_and_no_file_stays_open(tmp_path: Path) -> None:

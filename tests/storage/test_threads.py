@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.partitions.cleanup.compaction_process import CompactionProcess
+from penstock.node.partitions.cleanup.log_compactor import CompactionProcess
 from penstock.storage import (
     Append,
     CheckpointHighWatermark,
@@ -35,7 +35,7 @@ from penstock.storage import (
     commit,
     env,
 )
-from penstock.storage.compaction_run import Task
+from penstock.storage.compaction import CompactionParameters
 from penstock.storage.errors import OffsetAboveEndError, OffsetBelowStartError
 from penstock.storage.integrity import check_integrity
 from tests.storage.support import batch, key, new_log, new_store, use_small_limits
@@ -45,7 +45,7 @@ LOGS = 4
 COMPACTED = 0
 MAP_BYTES = 256 * 1024
 WAIT_S = 120
-TASK = Task(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
+TASK = CompactionParameters(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
 
 
 @cache

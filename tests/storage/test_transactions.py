@@ -24,7 +24,7 @@ from penstock.storage import (
 )
 from penstock.storage.commit import Committer
 from penstock.storage.integrity import check_integrity
-from penstock.storage.producers import ACCEPT, Refusal, check
+from penstock.storage.producers import ACCEPT, SequenceRefusal, check
 from tests.storage.support import append, batch, done, new_log, new_store, options, settle
 
 
@@ -83,9 +83,9 @@ def test_rule_36_a_marker_fences_its_epoch(store: Store) -> None:
     append(store, log, written(0, 7), written(1, 7, 0, 1), ended(2, 7, committed=True))
     state = log.producer(7)
     assert state == (1, (), 5_000)
-    assert check(state, written(3, 7, 0, 2).header) is Refusal.FENCED
-    assert check(state, written(3, 7, 0, 0).header) is Refusal.FENCED
-    assert check(state, written(3, 7, 1, 1).header) is Refusal.UNKNOWN_PRODUCER
+    assert check(state, written(3, 7, 0, 2).header) is SequenceRefusal.FENCED
+    assert check(state, written(3, 7, 0, 0).header) is SequenceRefusal.FENCED
+    assert check(state, written(3, 7, 1, 1).header) is SequenceRefusal.UNKNOWN_PRODUCER
     assert check(state, written(3, 7, 1, 0).header) == ACCEPT
 
 
@@ -216,4 +216,4 @@ def test_rule_14_a_seed_has_the_fence_below_an_open_transaction(store: Store) ->
     append(store, copy, *log.read(2, 3, 1))
     assert copy.producer(7) == log.producer(7)
     done(store, Truncate(copy, 0, 2))
-    assert check(copy.producer(7), written(2, 7, 0, 0).header) is Refusal.FENCED
+    assert check(copy.producer(7), written(2, 7, 0, 0).header) is SequenceRefusal.FENCED

@@ -20,7 +20,7 @@ from penstock.storage import (
     Store,
     Truncate,
     Write,
-    usual_appends,
+    changes,
 )
 from penstock.storage.layout import LogRow
 from penstock.storage.producers import ProducerBatch, ProducerState
@@ -29,9 +29,7 @@ from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
 from tests.protocol.leaks import check_for_leaks
 from tests.storage.support import as_kafka, batch, commit, key, new_log, new_store, settle
 
-pytestmark = pytest.mark.skipif(
-    usual_appends.prepare_append is usual_appends.decline, reason="pip install --editable ."
-)
+pytestmark = pytest.mark.skipif(changes.prepare_append is changes.decline, reason="pip install --editable .")
 
 
 def drawn_batch(base: int, epoch: int, rng: random.Random) -> LogBatch:
@@ -99,16 +97,16 @@ def history(path: Path, seed: int) -> list[object]:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_both_leave_the_same(tmp_path: Path, seed: int) -> None:
-    compiled, taken = usual_appends.prepare_append, []
+    compiled, taken = changes.prepare_append, []
 
     def counted(*arguments: object) -> object:
         prepared = compiled(*arguments)
         taken.append(prepared is not None)
         return prepared
 
-    with mock.patch.object(usual_appends, "prepare_append", counted):
+    with mock.patch.object(changes, "prepare_append", counted):
         found = history(tmp_path / "compiled", seed)
-    with mock.patch.object(usual_appends, "prepare_append", usual_appends.decline):
+    with mock.patch.object(changes, "prepare_append", changes.decline):
         assert found == history(tmp_path / "python", seed)
     assert min(taken.count(True), taken.count(False)) > 15
 
@@ -120,6 +118,6 @@ def test_nothing_is_kept(next_offset: int) -> None:
     known = ProducerState(0, (ProducerBatch(0, 0, 999, 999),) * 5, 1_000)
     batches = tuple(batch(base, stamp=ProducerStamp(5, 0, 1)) for base in (1_000, next_offset))
     tools = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
-    call = partial(usual_appends.prepare_append, row, 0, batches, {}, {(1_000, 5): known}, tools)
+    call = partial(changes.prepare_append, row, 0, batches, {}, {(1_000, 5): known}, tools)
     assert (call() is not None) == (next_offset == 1_001)
     check_for_leaks(call, row, state, row.key, known, known.batches[0], *batches, batches[0].payload)

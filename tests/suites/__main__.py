@@ -1,4 +1,4 @@
-"""Run the test suites of other projects' Kafka clients and tools against a real cluster.
+"""Run the test suites of other projects' Kafka clients and tools, and applications, against a real cluster.
 
     python -m tests.suites [SUITE ...]
 
@@ -25,6 +25,7 @@ from tests.suites import (
     running,
     sarama,
 )
+from tests.suites.applications import debezium, flink, mirror_maker, quix
 from tests.suites.churn import suite as churn
 from tests.suites.known import Comparison, Known, compare, parse
 from tests.suites.results import Outcome, Result
@@ -39,6 +40,10 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "kafka-go": kafka_go.run,
     "sarama": sarama.run,
     "churn": churn.run,
+    "debezium": debezium.run,
+    "flink": flink.run,
+    "quix-streams": quix.run,
+    "mirror-maker": mirror_maker.run,
 }
 SHOWN_LINES = 15
 """How much is shown of what a failed test said. The logs have everything."""

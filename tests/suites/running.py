@@ -9,9 +9,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
+from benchmarks.peers.kafka import config
+from benchmarks.peers.kafka.brokers import Brokers
+from penstock.chaos.programs.prepare import JVM
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
-from penstock.client.local.plan import NodePlan, make_plan
+from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.suites.results import Result, of_pytest
 
@@ -20,6 +24,7 @@ FOLDER = Path(__file__).parents[2] / "build" / "suites"
 LOCK = Path(__file__).parents[2] / "requirements.lock"
 FETCH_TIMEOUT_S = 600.0
 TEST_TIMEOUT_S = 60
+BROKER_JVM = (*JVM, "-Xmx384m")
 PYTEST_TIMEOUT_S = 1_200.0
 SHOWN_CHARACTERS = 1_000
 """How much is shown of what a failed command said."""
@@ -27,15 +32,6 @@ SHOWN_CHARACTERS = 1_000
 
 class UnavailableError(Exception):
     """The suite cannot be had here; the message says why."""
-
-
-class _Cluster(DevCluster):
-    """A cluster with a setting that the suites expect: Kafka's default."""
-
-    def _write_settings(self, node: NodePlan) -> None:
-        super()._write_settings(node)
-        with (self.node_dir(node.node_id) / "node.toml").open("a") as settings:
-            settings.write("[kafka]\nauto_create_topics = true\n")
 
 
 @contextmanager
@@ -46,30 +42,44 @@ def cluster(
     port: int = 0,
     advertised: Callable[[int], str] = lambda _: "",
     program: Sequence[str] = PENSTOCKD,
+    **settings: Any,
 ) -> Iterator[DevCluster]:
-    """Run a new cluster for Kafka's clients, with a schema registry if asked.
+    """Run a new cluster that creates topics on first use, as Kafka does, with a schema registry if asked.
 
     `port`: that of the first node, which must be free; 0: any. `advertised` returns the address that clients are told
-    for a node; empty: the node's own. `program`: the server. Its files stay until the next one starts, for whoever
-    reads its logs.
+    for a node; empty: the node's own. `program`: the server. `settings` are further fields of ClusterPlan. Its files
+    stay until the next one starts, for whoever reads its logs.
     """
     home = FOLDER / "cluster"
     shutil.rmtree(home, ignore_errors=True)
     ports = free_ports(4 * nodes)
-    plan = make_plan(ports[: 2 * nodes])
+    plan = make_plan(ports[: 2 * nodes], auto_create_topics=True, **settings)
     of_kafka, of_schemas = ports[2 * nodes : 3 * nodes], ports[3 * nodes :]
     with_kafka = [
         replace(node, kafka_port=port, kafka_advertise=advertised(node.node_id))
         for node, port in zip(plan.nodes, [port or of_kafka[0], *of_kafka[1:]], strict=True)
     ]
     plan = replace(plan, nodes=tuple(with_kafka))
-    running = _Cluster.create(home, plan.with_schemas(of_schemas) if schemas else plan, program)
+    running = DevCluster.create(home, plan.with_schemas(of_schemas) if schemas else plan, program)
     try:
         running.start()
         running.wait_serving()
         yield running
     finally:
         running.stop()
+
+
+@contextmanager
+def kafka(folder: Path, settings: Mapping[str, str]) -> Iterator[str]:
+    """Run one broker of Kafka with its files in a folder, and return its address."""
+    nodes = config.make_nodes(folder, free_ports(2))
+    brokers = Brokers(nodes, BROKER_JVM)
+    try:
+        brokers.format(lambda node: {**config.broker_properties(node, nodes, synced=False), **settings})
+        brokers.launch()
+        yield brokers.bootstrap
+    finally:
+        brokers.kill()
 
 
 def run(command: Sequence[str], folder: Path, log: Path, timeout_s: float, environment: Mapping[str, str]) -> None:
@@ -105,13 +115,13 @@ def fetched(command: Sequence[str], folder: Path | None = None) -> str:
     return done.stdout
 
 
-def environment(folder: Path, *packages: str) -> Path:
+def environment(folder: Path, *packages: str, constraints: Path = LOCK) -> Path:
     """Make a virtual environment in a folder, unless it is there, and return its Python. Raises UnavailableError."""
     made = folder / "environment"
     done, python = made / "complete", made / "bin" / "python"
     if not done.exists():
         fetched([sys.executable, "-m", "venv", "--clear", str(made)])
-        fetched([str(python), "-m", "pip", "install", "--quiet", f"--constraint={LOCK}", *packages])
+        fetched([str(python), "-m", "pip", "install", "--quiet", f"--constraint={constraints}", *packages])
         done.touch()
     return python
 

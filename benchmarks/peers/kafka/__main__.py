@@ -19,7 +19,7 @@ from benchmarks.registry import prepare_client
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 TIMEOUT_S = 300.0
 
@@ -41,7 +41,7 @@ def _shrunk(workload: Workload, arguments: argparse.Namespace) -> Workload:
 
 
 def _line(workload: Workload, load: Load) -> str:
-    histogram = Histogram(load.latency)
+    histogram = LatencyHistogram(load.latency)
     percentiles = ", ".join(f"p{percent:g} {histogram.percentile(percent):.2f}" for percent in (50, 99, 99.9, 100))
     latency = f"; ms: {percentiles}" if histogram.count else ""
     rates = f"{load.records / load.seconds:,.0f} records/s, {load.bytes / load.seconds / 1e6:.1f} MB/s"

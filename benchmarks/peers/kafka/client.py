@@ -23,7 +23,7 @@ from benchmarks.peers.kafka.settings import consumer_settings, producer_settings
 from benchmarks.registry import KAFKA_KINDS_IN_GO
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 STALL_TIMEOUT_S = 60.0
 """The run fails if no record is delivered or read for this long."""
@@ -171,7 +171,7 @@ def _series(bootstrap: str, workload: Workload) -> Load:
     sender = _Sender(bootstrap, workload)
     for _ in range(workload.warm_records):
         sender.send(1)
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     watch = Stopwatch()
     for _ in range(workload.records):
         began = time.perf_counter()
@@ -207,7 +207,7 @@ def _parallel(bootstrap: str, workload: Workload) -> Load:
 
 def _rounds(bootstrap: str, workload: Workload) -> Load:
     """Send round after round, each in a transaction or not."""
-    sender, histogram, watch = _RoundSender(bootstrap, workload), Histogram(), Stopwatch()
+    sender, histogram, watch = _RoundSender(bootstrap, workload), LatencyHistogram(), Stopwatch()
     for number in range(0, workload.warm_records + workload.records, workload.per_round):
         if number == workload.warm_records:
             watch.start()

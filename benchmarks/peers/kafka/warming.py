@@ -13,7 +13,7 @@ from benchmarks import warmth
 from benchmarks.peers.kafka.client import KafkaDriver
 from benchmarks.warmth import WarmUp
 from benchmarks.workloads import ACKS_ALL, Workload
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 _SEND = Workload("warm-up", "throughput", 6, 3, ACKS_ALL, 100, records=100_000)
 _READ = replace(_SEND, kind="consume", cold=True)
@@ -35,16 +35,16 @@ def run_in(bootstrap: str) -> None:
 def warm_up(bootstrap: str) -> WarmUp:
     """Run rounds of all kinds of work on TOPICS, which must exist, until the latency is steady."""
     began = time.monotonic()
-    rounds: list[Histogram] = []
+    rounds: list[LatencyHistogram] = []
     while (result := warmth.ended(time.monotonic() - began, rounds)) is None:
         rounds.append(_round(bootstrap))
     os.sync()  # otherwise the disk would still be busy with these records when the first workload begins
     return result
 
 
-def _round(bootstrap: str) -> Histogram:
+def _round(bootstrap: str) -> LatencyHistogram:
     """Return the latencies of the paced work."""
     driver = KafkaDriver()
     for workload in (_SEND, _READ, _TRANSACTIONS):
         driver.drive(bootstrap, workload)
-    return Histogram(driver.drive(bootstrap, _MEASURED_PACE).latency)
+    return LatencyHistogram(driver.drive(bootstrap, _MEASURED_PACE).latency)

@@ -11,7 +11,7 @@ from itertools import takewhile
 from typing import TypeAlias
 
 from penstock.client.errors import BufferFullError
-from penstock.client.producer.identity import ProducerIdentity
+from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -24,46 +24,50 @@ OnSettled: TypeAlias = Callable[[dict[TopicPartition, PenstockError]], None]
 
 
 @dataclass(frozen=True, slots=True)
-class _Entry:
+class _QueuedCommit:
+    """One commit that waits for its result, with its callback and the errors so far."""
+
     offsets: Offsets
     on_settled: OnSettled
-    transaction: ProducerIdentity | None = None
+    transaction: ProducerIdAndEpoch | None = None
     errors: dict[TopicPartition, PenstockError] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class CommitBatch:
+class OffsetCommitBatch:
     """One request. Partitions are removed from `left` as they are settled, while the request is repeated."""
 
     sequence: int
     left: dict[TopicPartition, CommitPoint]
-    entries: list[_Entry]
-    transaction: ProducerIdentity | None = None
+    entries: list[_QueuedCommit]
+    transaction: ProducerIdAndEpoch | None = None
     """The offsets are committed with this transaction. None: at once."""
 
 
-class CommitQueue:
-    """See the module."""
+class OffsetCommitQueue:
+    """The queue of a member's offset commits, which merges them into one request at a time."""
 
     def __init__(self) -> None:
         self._sequence = 0
-        self._waiting: list[_Entry] = []
-        self._batch: CommitBatch | None = None
+        self._waiting: list[_QueuedCommit] = []
+        self._batch: OffsetCommitBatch | None = None
 
     def __bool__(self) -> bool:
         """Whether some commits are not settled yet."""
         return bool(self._waiting) or self._batch is not None
 
-    def add_commit(self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdentity | None = None) -> None:
+    def add_commit(
+        self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
+    ) -> None:
         """Add a commit. Call `check_room` before if the caller does not wait for the result."""
-        self._waiting.append(_Entry(dict(offsets), on_settled, transaction))
+        self._waiting.append(_QueuedCommit(dict(offsets), on_settled, transaction))
 
     def check_room(self) -> None:
         """Raise BufferFullError if too many commits wait already."""
         if len(self._waiting) >= MAX_WAITING:
             raise BufferFullError(Reason.OVERLOADED, f"{MAX_WAITING} commits wait already")
 
-    def take(self) -> CommitBatch | None:
+    def take(self) -> OffsetCommitBatch | None:
         """Return the next request. None if there is nothing to commit, or the last request is not settled yet."""
         if self._batch is not None or not self._waiting:
             return None
@@ -73,7 +77,7 @@ class CommitQueue:
         entries = list(takewhile(lambda entry: entry.transaction == transaction, self._waiting))
         for entry in entries:
             left |= {p: point for p, point in entry.offsets.items() if p not in entry.errors}
-        self._batch = CommitBatch(self._sequence, left, entries, transaction)
+        self._batch = OffsetCommitBatch(self._sequence, left, entries, transaction)
         del self._waiting[: len(entries)]
         return self._batch
 
@@ -105,7 +109,12 @@ class CommitQueue:
         self.settle(dict.fromkeys(gone, why))
 
 
-def _fail(entries: Iterable[_Entry], partition: TopicPartition, error: PenstockError) -> None:
+def _fail(entries: Iterable[_QueuedCommit], partition: TopicPartition, error: PenstockError) -> None:
     for entry in entries:
         if partition in entry.offsets:
             entry.errors.setdefault(partition, error)
+
+
+# Former names, which programs may still import.
+CommitBatch = OffsetCommitBatch
+CommitQueue = OffsetCommitQueue

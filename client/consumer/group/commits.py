@@ -1,16 +1,16 @@
 """Commits offsets at the group's coordinator.
 
-Shell around CommitQueue. It sends one request at a time, and repeats it with the same sequence number until the result
-is known. Partitions that the member has lost meanwhile are left out when it is repeated. Owns one task.
+Shell around OffsetCommitQueue. It sends one request at a time, and repeats it with the same sequence number until the
+result is known. Partitions that the member has lost meanwhile are left out when it is repeated. Owns one task.
 """
 
 import asyncio
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, Protocol
 
-from penstock.client.consumer.group.commit_queue import CommitBatch, CommitQueue, Offsets, OnSettled
-from penstock.client.consumer.group.coordinator import Coordinator
-from penstock.client.consumer.group.holds import Key
+from penstock.client.consumer.group.commit_queue import OffsetCommitBatch, OffsetCommitQueue, Offsets, OnSettled
+from penstock.client.consumer.group.coordinator import CoordinatorFinder
+from penstock.client.consumer.group.member import Key
 from penstock.client.errors import (
     CommitFailedError,
     OutcomeUnknownError,
@@ -21,10 +21,10 @@ from penstock.client.errors import (
     is_unknown,
     with_name,
 )
-from penstock.client.network.connection import Connection
+from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
-from penstock.client.producer.identity import ProducerIdentity
+from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -42,18 +42,18 @@ _GONE = frozenset(
 )
 
 
-class Committer(NamedTuple):
-    """The member that commits, as the coordinator knows it."""
+class MemberGeneration(NamedTuple):
+    """The group, member id and generation under which offsets are committed."""
 
     group: str
     member_id: str
     generation: int
 
 
-class CommitsDependencies(Protocol):
-    """What Commits needs of the group reader."""
+class OffsetCommitterOwner(Protocol):
+    """The group reader, as far as the offset committer needs it."""
 
-    def committer(self) -> Committer:
+    def committer(self) -> MemberGeneration:
         """Return the member as it is now."""
 
     def key_of(self, partition: TopicPartition) -> Key | None:
@@ -63,22 +63,31 @@ class CommitsDependencies(Protocol):
         """Note that these offsets are durable."""
 
 
-class Commits:
-    """See the module. Used from one event loop."""
+class OffsetCommitter:
+    """The sender of a member's offset commits to its coordinator. Used from one event loop."""
 
     def __init__(
-        self, coordinator: Coordinator, session: ClientSession, dependencies: CommitsDependencies, timeout_ms: int
+        self,
+        coordinator: CoordinatorFinder,
+        session: ClientSession,
+        dependencies: OffsetCommitterOwner,
+        timeout_ms: int,
     ) -> None:
         self._coordinator = coordinator
         self.cluster = session.connections.cluster
         self._session = session
         self._dependencies = dependencies
         self._timeout_ms = timeout_ms
-        self._queue = CommitQueue()
+        self.waiting = 0
+        """How many calls of `commit` wait."""
+        self._queue = OffsetCommitQueue()
+        self._sending: OffsetCommitBatch | None = None
         self._closed: PenstockError | None = None
         self._news = asyncio.Event()
 
-    def add_commit(self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdentity | None = None) -> None:
+    def add_commit(
+        self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
+    ) -> None:
         """Commit these after all commits that were added before. `on_settled` is called with the result.
 
         With a `transaction`, only make them a part of it.
@@ -94,7 +103,7 @@ class Commits:
         self._queue.check_room()
 
     async def commit(
-        self, offsets: Offsets, transaction: ProducerIdentity | None = None
+        self, offsets: Offsets, transaction: ProducerIdAndEpoch | None = None
     ) -> dict[TopicPartition, PenstockError]:
         """Commit these, or make them a part of the transaction. Return the partitions that failed, and their errors.
 
@@ -107,7 +116,12 @@ class Commits:
                 done.set_result(errors)
 
         self.add_commit(offsets, settled, transaction)
-        return await done
+        self._session.restarts.resume()
+        self.waiting += 1
+        try:
+            return await done
+        finally:
+            self.waiting -= 1
 
     def drop(self, partitions: Iterable[TopicPartition], why: PenstockError) -> None:
         """Fail the commits of partitions that the member has lost."""
@@ -120,16 +134,17 @@ class Commits:
         self._queue.fail_all(error)
 
     async def run(self) -> None:
-        """Serve until cancelled."""
+        """Serve until cancelled. The next call goes on with the same commit."""
         while True:
-            batch = self._queue.take()
-            if batch is None:
+            self._sending = self._sending or self._queue.take()
+            if self._sending is None:
                 self._news.clear()
                 await self._news.wait()
             else:
-                await self._send(batch)
+                await self._send(self._sending)
+                self._sending = None
 
-    async def _send(self, batch: CommitBatch) -> None:
+    async def _send(self, batch: OffsetCommitBatch) -> None:
         deadline_ms = self._session.clock.monotonic_ms() + self._timeout_ms
         backoff = Backoff(self._session.rng)
         unknown, last = False, None
@@ -144,7 +159,7 @@ class Commits:
                 await self._session.clock.sleep_ms(min(backoff.next_ms(), max(1, left_ms)))
         self._settle(batch, {})
 
-    async def _attempt(self, batch: CommitBatch, timeout_ms: float) -> PenstockError | None:
+    async def _attempt(self, batch: OffsetCommitBatch, timeout_ms: float) -> PenstockError | None:
         """Send the request once. Return an error if some partitions are left for another attempt."""
         request, asked = self._request(batch)
         if not asked:
@@ -165,7 +180,7 @@ class Commits:
         return self._results(batch, asked, [result.error for result in answer.results])
 
     async def _call(
-        self, batch: CommitBatch, request: pb.CommitOffsetsRequest, address: str, timeout_ms: int
+        self, batch: OffsetCommitBatch, request: pb.CommitOffsetsRequest, address: str, timeout_ms: int
     ) -> pb.CommitOffsetsResponse | pb.StageOffsetsResponse:
         once = self._session.caller.once
         if batch.transaction is None:
@@ -181,7 +196,7 @@ class Commits:
         staged.producer_id, staged.producer_epoch = batch.transaction
         return await once(_stage, staged, pb.StageOffsetsResponse, address, timeout_ms, write=True)
 
-    def _request(self, batch: CommitBatch) -> tuple[pb.CommitOffsetsRequest, list[TopicPartition]]:
+    def _request(self, batch: OffsetCommitBatch) -> tuple[pb.CommitOffsetsRequest, list[TopicPartition]]:
         who = self._dependencies.committer()
         request = pb.CommitOffsetsRequest(
             group_id=who.group, member_id=who.member_id, generation=who.generation, sequence=batch.sequence
@@ -204,7 +219,9 @@ class Commits:
             self._settle(batch, {p: why for p in batch.left if p not in asked})
         return request, asked
 
-    def _results(self, batch: CommitBatch, asked: list[TopicPartition], statuses: list[object]) -> PenstockError | None:
+    def _results(
+        self, batch: OffsetCommitBatch, asked: list[TopicPartition], statuses: list[object]
+    ) -> PenstockError | None:
         results: dict[TopicPartition, PenstockError | None] = {}
         again: PenstockError | None = None
         for partition, status in zip(asked, statuses, strict=True):
@@ -216,7 +233,7 @@ class Commits:
         self._settle(batch, results)
         return again
 
-    def _settle(self, batch: CommitBatch, results: Mapping[TopicPartition, PenstockError | None]) -> None:
+    def _settle(self, batch: OffsetCommitBatch, results: Mapping[TopicPartition, PenstockError | None]) -> None:
         good = {p: batch.left[p] for p, error in results.items() if error is None and p in batch.left}
         if good and batch.transaction is None:
             self._dependencies.committed(good)
@@ -254,9 +271,15 @@ def raise_first(errors: Mapping[TopicPartition, PenstockError]) -> None:
         raise error
 
 
-def _commit(connection: Connection) -> object:
+def _commit(connection: BrokerConnection) -> object:
     return connection.groups.CommitOffsets
 
 
-def _stage(connection: Connection) -> object:
+def _stage(connection: BrokerConnection) -> object:
     return connection.groups.StageOffsets
+
+
+# Former names, which programs may still import.
+Commits = OffsetCommitter
+CommitsDependencies = OffsetCommitterOwner
+Committer = MemberGeneration

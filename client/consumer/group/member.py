@@ -14,16 +14,20 @@ A consumer has one of these objects for all its streams and memberships. Invaria
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from enum import Enum
+from typing import NamedTuple, TypeAlias
 
-from penstock.client.consumer.group.holds import Change, Hold, Holds, Key
-from penstock.client.consumer.group.options import ASSIGNORS, GroupConfig, Subscribed
+from penstock.client.consumer.group.options import ASSIGNORS, GroupConfig, TopicSubscription
 from penstock.client.errors import RefusedError, denied_topic, is_retriable, is_unknown, make_error
+from penstock.client.records import CommittedOffset, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 
+Key: TypeAlias = tuple[bytes, int]
+"""Topic id and partition."""
 HEARTBEATS_PER_TIMEOUT = 3
 """How many heartbeats are sent in a session timeout and in a rebalance timeout, at least."""
 JOIN_TIMEOUT_MS = 15_000
@@ -34,7 +38,188 @@ _ENDS_MEMBERSHIP = frozenset({Reason.UNKNOWN_MEMBER, Reason.UNKNOWN_GROUP})
 _CONTINUES = frozenset({Reason.MEMBER_REPLACED})
 
 
-class Phase(Enum):
+class PartitionOwnershipState(Enum):
+    """The state of a partition that a member has."""
+
+    READ = "read"
+    REVOKED = "revoked"
+    """The member must give it up, and has not begun to do so."""
+    SETTLING = "settling"
+    """The member is giving it up. It will be released, whatever the coordinator says meanwhile."""
+
+
+@dataclass(slots=True, eq=False)
+class OwnedPartition:
+    """A member's hold on one partition, from the time when it is granted until it is released or lost."""
+
+    key: Key
+    partition: TopicPartition
+    granted_generation: int
+    committed: CommittedOffset | None
+    """The group's committed offset when the partition was assigned."""
+    is_committing: bool = False
+    """A commit was in flight then, so `committed` must be asked for again."""
+    state: PartitionOwnershipState = PartitionOwnershipState.READ
+    deadline_ms: int = 0
+    """When a revoked partition is lost."""
+
+
+class AssignmentChange(NamedTuple):
+    """Partitions that were assigned, revoked or lost. `why` is given for those that were lost."""
+
+    kind: str
+    """ "assigned", "revoked", "restored" (it was revoked, and is not any more) or "lost"."""
+    holds: tuple[OwnedPartition, ...]
+    why: PenstockError | None = None
+
+
+class OwnedPartitions:
+    """The partitions that a member may read, as its coordinator has told it. Pure.
+
+    A *hold* is one partition, from the time when it is granted until it is released or lost. Invariants: after a
+    partition was released, or lost by a timeout, an assignment that names it counts only if the partition was granted
+    again. A partition that an assignment does not name is lost. A revoked partition is given up by its deadline. No two
+    holds have the same topic name and index: if a topic was deleted and created again, a partition of the new one ends
+    the former's hold.
+    """
+
+    def __init__(self) -> None:
+        self._held: dict[Key, OwnedPartition] = {}
+        self._by_partition: dict[TopicPartition, OwnedPartition] = {}
+        """The same by name."""
+        self._released: dict[Key, int] = {}
+        """Released partitions that the coordinator may still count as the member's, with the generation in which they
+        were granted."""
+
+    def __len__(self) -> int:
+        return len(self._held)
+
+    def __iter__(self) -> Iterator[OwnedPartition]:
+        return iter(list(self._held.values()))
+
+    def has(self, hold: OwnedPartition) -> bool:
+        """Return whether the member still has the partition, and has not lost it and got it again meanwhile."""
+        return self._held.get(hold.key) is hold
+
+    def find(self, partition: TopicPartition) -> OwnedPartition | None:
+        """Return the hold of a partition."""
+        return self._by_partition.get(partition)
+
+    def take(self, assignment: pb.Assignment, deadline_ms: int) -> tuple[list[AssignmentChange], list[Key]]:
+        """Apply an assignment. The partitions that it revokes are to be released by `deadline_ms`.
+
+        Return the changes, and the partitions that must be released again: the member has given them up or lost them,
+        and the coordinator still counts them as its own.
+        """
+        read = {(p.topic_id, p.partition): p for p in assignment.partitions}
+        revoked = {(p.topic_id, p.partition) for p in assignment.revoked}
+        again = [key for key in (*read, *revoked) if self._is_released(key, read.get(key))]
+        lost = self.drop([hold for key, hold in self._held.items() if not self._stays(hold, key, read, revoked)])
+        lost += (replaced := self.drop(self._replaced(read)))
+        gone = dict.fromkeys([*revoked, *(hold.key for hold in replaced)])
+        again += [key for key in gone if key not in self._held and key not in again]
+        # The coordinator knows of all other releases. For a partition lost by a timeout, only later grants count.
+        self._released = {key: self._released.get(key, assignment.generation - 1) for key in again}
+        changes = [AssignmentChange("lost", tuple(lost))] if lost else []
+        changes += self._restore(read)
+        changes += self._revoke(revoked, deadline_ms)
+        fresh = [_hold(p) for key, p in read.items() if key not in self._held and key not in again]
+        self._held |= {hold.key: hold for hold in fresh}
+        self._by_partition |= {hold.partition: hold for hold in fresh}
+        if fresh:
+            changes.append(AssignmentChange("assigned", tuple(fresh)))
+        return changes, again
+
+    def release(self, hold: OwnedPartition) -> bool:
+        """Release a hold. Return False if the member has lost it already."""
+        if not self.has(hold):
+            return False
+        self.drop([hold])
+        self._released[hold.key] = hold.granted_generation
+        return True
+
+    def drop(self, holds: Iterable[OwnedPartition]) -> list[OwnedPartition]:
+        """Remove these. Return them as a list."""
+        gone = list(holds)
+        for hold in gone:
+            del self._held[hold.key]
+            if self._by_partition.get(hold.partition) is hold:
+                del self._by_partition[hold.partition]
+        return gone
+
+    def overdue(self, now_ms: int) -> list[OwnedPartition]:
+        """Return the revoked holds whose deadline has passed."""
+        return [
+            hold
+            for hold in self._held.values()
+            if hold.state is not PartitionOwnershipState.READ and now_ms >= hold.deadline_ms
+        ]
+
+    def next_deadline_ms(self) -> int | None:
+        """Return the earliest deadline of a revoked hold."""
+        return min(
+            (h.deadline_ms for h in self._held.values() if h.state is not PartitionOwnershipState.READ), default=None
+        )
+
+    def clear_released(self) -> None:
+        """Forget all releases, because another membership begins."""
+        self._released.clear()
+
+    def _is_released(self, key: Key, assigned: pb.AssignedPartition | None) -> bool:
+        at = self._released.get(key)
+        return at is not None and (assigned is None or assigned.granted_generation <= at)
+
+    def _replaced(self, read: dict[Key, pb.AssignedPartition]) -> list[OwnedPartition]:
+        """Return the holds of deleted topics whose names and partitions are granted as those of new topics."""
+        named = ((key, self._by_partition.get(TopicPartition(p.topic, p.partition))) for key, p in read.items())
+        return [hold for key, hold in named if hold is not None and hold.key != key]
+
+    @staticmethod
+    def _stays(hold: OwnedPartition, key: Key, read: dict[Key, pb.AssignedPartition], revoked: set[Key]) -> bool:
+        if key in read:
+            return read[key].granted_generation == hold.granted_generation
+        return key in revoked
+
+    def _restore(self, read: dict[Key, pb.AssignedPartition]) -> list[AssignmentChange]:
+        back = [
+            hold for hold in self._held.values() if hold.state is PartitionOwnershipState.REVOKED and hold.key in read
+        ]
+        for hold in back:
+            hold.state = PartitionOwnershipState.READ
+        return [AssignmentChange("restored", tuple(back))] if back else []
+
+    def _revoke(self, revoked: set[Key], deadline_ms: int) -> list[AssignmentChange]:
+        fresh = []
+        for hold in self._held.values():
+            if hold.key not in revoked:
+                continue
+            if hold.state is PartitionOwnershipState.READ:
+                hold.state, hold.deadline_ms = PartitionOwnershipState.REVOKED, deadline_ms
+                fresh.append(hold)
+            hold.deadline_ms = min(hold.deadline_ms, deadline_ms)
+        return [AssignmentChange("revoked", tuple(fresh))] if fresh else []
+
+
+def _hold(assigned: pb.AssignedPartition) -> OwnedPartition:
+    committed = committed_of(assigned.committed) if assigned.HasField("committed") else None
+    partition = TopicPartition(assigned.topic, assigned.partition)
+    key = (assigned.topic_id, assigned.partition)
+    return OwnedPartition(key, partition, assigned.granted_generation, committed, assigned.is_committing)
+
+
+def committed_of(committed: pb.CommittedOffset) -> CommittedOffset:
+    """Convert the message."""
+    return CommittedOffset(
+        committed.offset,
+        committed.leader_epoch if committed.HasField("leader_epoch") else None,
+        committed.metadata,
+        committed.commit_time_ms,
+        committed.member_id,
+        committed.generation,
+    )
+
+
+class MembershipPhase(Enum):
     """The phase of a membership."""
 
     UNSUBSCRIBED = "unsubscribed"
@@ -49,19 +234,19 @@ class Phase(Enum):
     """The consumer was closed, or the member was fenced."""
 
 
-class MemberCore:
-    """See the module. `unique` returns new member ids."""
+class GroupMemberCore:
+    """The state machine of one member of a consumer group. `unique` returns new member ids."""
 
     def __init__(self, config: GroupConfig, unique: Callable[[], str], now_ms: int) -> None:
         self.config = config
         self.member_id = unique()
         self.generation = 0
         """The highest generation received. 0: the next stream begins a new membership."""
-        self.phase = Phase.AWAY if config.subscribed else Phase.UNSUBSCRIBED
+        self.phase = MembershipPhase.AWAY if config.subscribed else MembershipPhase.UNSUBSCRIBED
         self.subscription = config.subscribed
         self._denied: frozenset[str] = frozenset()
         """Subscribed topics that the user may not read. The member joins without them."""
-        self.holds = Holds()
+        self.holds = OwnedPartitions()
         self.polls = 0
         self.waiting = False
         """The application is waiting for records."""
@@ -85,14 +270,14 @@ class MemberCore:
         """When the unacknowledged heartbeats were sent, by sequence number."""
         self._next_heartbeat_ms = 0
         self._requests: list[pb.JoinRequest] = []
-        self._changes: list[Change] = []
+        self._changes: list[AssignmentChange] = []
         self._error: PenstockError | None = None
 
     # -- what the stream calls
 
     def open(self, now_ms: int) -> pb.JoinRequest:
         """Begin a stream. Return its first request."""
-        self.phase = Phase.JOINING
+        self.phase = MembershipPhase.JOINING
         self.wants_new_stream = False
         self._opened_ms = now_ms
         self._sent.clear()
@@ -114,7 +299,7 @@ class MemberCore:
     def received(self, response: pb.JoinResponse, now_ms: int) -> None:
         """Take a message of the coordinator. Messages that no longer count are dropped."""
         self.tick(now_ms)
-        if self.wants_new_stream or self.phase not in (Phase.JOINING, Phase.MEMBER):
+        if self.wants_new_stream or self.phase not in (MembershipPhase.JOINING, MembershipPhase.MEMBER):
             return
         if _generation_of(response) < self.generation:  # it comes from a former coordinator
             self.wants_new_stream = True
@@ -134,10 +319,10 @@ class MemberCore:
         self._requests.clear()
         if not self.wants_stream:
             return
-        self.phase = Phase.AWAY
+        self.phase = MembershipPhase.AWAY
         if isinstance(error, RefusedError):
             self._error = error
-            self.phase = Phase.RESTING
+            self.phase = MembershipPhase.RESTING
             return
         if error is None or is_retriable(error) or is_unknown(error) or error.reason in _CONTINUES:
             return
@@ -149,14 +334,14 @@ class MemberCore:
         if error.reason in _ENDS_MEMBERSHIP:
             return
         self._error = error
-        self.phase = Phase.RESTING
+        self.phase = MembershipPhase.RESTING
         if error.reason is Reason.INSTANCE_FENCED:
             self.fail(error)
         self.tick(now_ms)
 
     def fail(self, error: PenstockError) -> None:
         """End for good: this consumer can never be a member again."""
-        self.phase = Phase.ENDED
+        self.phase = MembershipPhase.ENDED
         self.fatal = self._error = error
 
     def start_afresh(self, why: PenstockError) -> None:
@@ -164,7 +349,7 @@ class MemberCore:
         self._lose_all(make_error(Reason.UNKNOWN_MEMBER, why.message))
         self._begin_anew()
         self.first_generation = 0  # all topics there are newer than this member, so none is read from its end
-        self.wants_new_stream = self.phase in (Phase.JOINING, Phase.MEMBER)
+        self.wants_new_stream = self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER)
 
     def acknowledged(self, sent_ms: int) -> None:
         """Note that a heartbeat sent at this time was acknowledged, on the stream or outside of it."""
@@ -178,7 +363,7 @@ class MemberCore:
     @property
     def wants_stream(self) -> bool:
         """Whether a stream should be open."""
-        return self.phase in (Phase.AWAY, Phase.JOINING, Phase.MEMBER)
+        return self.phase in (MembershipPhase.AWAY, MembershipPhase.JOINING, MembershipPhase.MEMBER)
 
     # -- what the reader calls
 
@@ -186,19 +371,19 @@ class MemberCore:
         """Note that the application asks for records."""
         self.tick(now_ms)
         self._note_poll(now_ms)
-        if self.phase is Phase.RESTING:
-            self.phase = Phase.AWAY
+        if self.phase is MembershipPhase.RESTING:
+            self.phase = MembershipPhase.AWAY
 
-    def subscribe(self, subscription: Subscribed) -> None:
+    def subscribe(self, subscription: TopicSubscription) -> None:
         """Read other topics from now on."""
         self.subscription = subscription
         self._denied = frozenset()
         self.first_generation = None
-        if self.phase in (Phase.UNSUBSCRIBED, Phase.RESTING):
-            self.phase = Phase.AWAY
-        elif self.phase is Phase.MEMBER:
+        if self.phase in (MembershipPhase.UNSUBSCRIBED, MembershipPhase.RESTING):
+            self.phase = MembershipPhase.AWAY
+        elif self.phase is MembershipPhase.MEMBER:
             self._requests.append(pb.JoinRequest(subscribe=_subscription(subscription)))
-        elif self.phase is Phase.JOINING:
+        elif self.phase is MembershipPhase.JOINING:
             self.wants_new_stream = True
 
     def waited(self, now_ms: int) -> None:
@@ -207,7 +392,7 @@ class MemberCore:
         self._note_poll(now_ms)
         self.waiting = False
 
-    def release(self, holds: Iterable[Hold]) -> list[Hold]:
+    def release(self, holds: Iterable[OwnedPartition]) -> list[OwnedPartition]:
         """Release revoked partitions. Return those that the member had not lost before."""
         released = [hold for hold in holds if self.holds.release(hold)]
         if released:
@@ -219,22 +404,22 @@ class MemberCore:
 
         The held partitions are dropped without a change for `take_changes`.
         """
-        told = self.phase in (Phase.JOINING, Phase.MEMBER) and not self.wants_new_stream
+        told = self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER) and not self.wants_new_stream
         if told:
             self._requests.append(pb.JoinRequest(leave=pb.LeaveGroup(reason=reason, returning=returning)))
-        self.phase = Phase.ENDED
+        self.phase = MembershipPhase.ENDED
         self.holds.drop(self.holds)
         return told
 
     def tick(self, now_ms: int) -> None:
         """Do what is due now: send heartbeats, and lose partitions whose time is over."""
-        if self.phase in (Phase.UNSUBSCRIBED, Phase.ENDED):
+        if self.phase in (MembershipPhase.UNSUBSCRIBED, MembershipPhase.ENDED):
             return
         self._check_session(now_ms)
         self._check_polls(now_ms)
         self._check_deadlines(now_ms)
         self._check_stall(now_ms)
-        if self.phase is Phase.MEMBER and now_ms >= self._next_heartbeat_ms:
+        if self.phase is MembershipPhase.MEMBER and now_ms >= self._next_heartbeat_ms:
             self._heartbeat(now_ms)
 
     def due_ms(self) -> int | None:
@@ -243,15 +428,15 @@ class MemberCore:
         deadline_ms = self.holds.next_deadline_ms()
         if deadline_ms is not None:
             times.append(deadline_ms)
-        if self.phase is Phase.MEMBER:
+        if self.phase is MembershipPhase.MEMBER:
             times.append(self._next_heartbeat_ms)
-        if self.phase in (Phase.JOINING, Phase.MEMBER) and not self.wants_new_stream:
+        if self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER) and not self.wants_new_stream:
             times.append(self._stall_ms)
         if not self.waiting and self.wants_stream:
             times.append(self._asked_ms + self.config.max_poll_interval_ms)
         return min(times, default=None)
 
-    def take_changes(self) -> list[Change]:
+    def take_changes(self) -> list[AssignmentChange]:
         """Return the changes of the holds, in order. Each is returned once."""
         changes, self._changes = self._changes, []
         return changes
@@ -296,7 +481,7 @@ class MemberCore:
         return goes_on
 
     def _joined(self, joined: pb.MemberJoined, now_ms: int) -> None:
-        self.phase = Phase.MEMBER
+        self.phase = MembershipPhase.MEMBER
         self.generation = max(self.generation, joined.generation)
         self._session_timeout_ms = joined.session_timeout.ToMilliseconds() or self.config.session_timeout_ms
         self._rebalance_timeout_ms = joined.rebalance_timeout.ToMilliseconds() or self.config.rebalance_timeout_ms
@@ -342,10 +527,10 @@ class MemberCore:
         if self.holds and silent_ms >= self._session_timeout_ms:
             text = f"the coordinator has not answered for {silent_ms} ms (session_timeout_ms)"
             self._lose_all(make_error(Reason.UNKNOWN_MEMBER, text))
-            self.wants_new_stream = self.phase in (Phase.JOINING, Phase.MEMBER)
+            self.wants_new_stream = self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER)
 
     def _check_polls(self, now_ms: int) -> None:
-        if self.waiting or self.phase not in (Phase.AWAY, Phase.JOINING, Phase.MEMBER):
+        if self.waiting or self.phase not in (MembershipPhase.AWAY, MembershipPhase.JOINING, MembershipPhase.MEMBER):
             return
         idle_ms = now_ms - self._asked_ms
         if idle_ms < self.config.max_poll_interval_ms:
@@ -354,7 +539,7 @@ class MemberCore:
         self._lose_all(make_error(Reason.UNKNOWN_MEMBER, text))
         self._requests.append(pb.JoinRequest(leave=pb.LeaveGroup(reason=text)))
         self._begin_anew()
-        self.phase = Phase.RESTING
+        self.phase = MembershipPhase.RESTING
 
     def _check_deadlines(self, now_ms: int) -> None:
         overdue = self.holds.overdue(now_ms)
@@ -363,17 +548,17 @@ class MemberCore:
         for hold in overdue:
             self.holds.release(hold)
         text = f"the member did not give it up in time (rebalance_timeout_ms is {self.config.rebalance_timeout_ms})"
-        self._changes.append(Change("lost", tuple(overdue), make_error(Reason.PARTITION_NOT_OWNED, text)))
+        self._changes.append(AssignmentChange("lost", tuple(overdue), make_error(Reason.PARTITION_NOT_OWNED, text)))
         self._send_release([hold.key for hold in overdue])
 
     def _check_stall(self, now_ms: int) -> None:
-        if self.phase in (Phase.JOINING, Phase.MEMBER) and now_ms >= self._stall_ms:
+        if self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER) and now_ms >= self._stall_ms:
             self.wants_new_stream = True
 
     def _lose_all(self, why: PenstockError) -> None:
         lost = self.holds.drop(self.holds)
         if lost:
-            self._changes.append(Change("lost", tuple(lost), why))
+            self._changes.append(AssignmentChange("lost", tuple(lost), why))
 
     def _begin_anew(self) -> None:
         """End this membership. The next one has another member id."""
@@ -383,7 +568,7 @@ class MemberCore:
         self.holds.clear_released()
 
     def _send_release(self, keys: list[Key]) -> None:
-        if self.phase is not Phase.MEMBER:
+        if self.phase is not MembershipPhase.MEMBER:
             return  # the assignment on the next stream asks for the release again
         release = pb.ReleasePartitions(generation=self.generation)
         for topic_id, partition in keys:
@@ -399,6 +584,11 @@ def _generation_of(response: pb.JoinResponse) -> float:
     return response.assignment.generation if kind == "assignment" else math.inf
 
 
-def _subscription(subscribed: Subscribed, denied: frozenset[str] = frozenset()) -> pb.Subscription:
+def _subscription(subscribed: TopicSubscription, denied: frozenset[str] = frozenset()) -> pb.Subscription:
     topics = [topic for topic in subscribed.topics if topic not in denied]
     return pb.Subscription(topics=topics, pattern=subscribed.pattern)
+
+
+# Former names, which programs may still import.
+MemberCore = GroupMemberCore
+Phase = MembershipPhase

@@ -25,8 +25,8 @@ ASSIGNORS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Subscribed:
-    """What a member subscribes to: topics by name, by a pattern, or both."""
+class TopicSubscription:
+    """The topics that a member subscribes to: by name, by a pattern, or both."""
 
     topics: tuple[str, ...] = ()
     pattern: str = ""
@@ -66,7 +66,7 @@ class GroupConfig:
         _ = self.subscribed  # checks it
 
     @property
-    def subscribed(self) -> Subscribed:
+    def subscribed(self) -> TopicSubscription:
         """The first subscription."""
         return subscribed(self.topics, self.pattern)
 
@@ -79,7 +79,7 @@ class GroupConfig:
             raise InvalidRequestError(reason, f"{name} is {value!r}, not 1 to {MAX_ID} characters")
 
 
-def subscribed(topics: str | Sequence[str], pattern: str | None) -> Subscribed:
+def subscribed(topics: str | Sequence[str], pattern: str | None) -> TopicSubscription:
     """Make a subscription. `topics` may be one name."""
     names = (topics,) if isinstance(topics, str) else tuple(dict.fromkeys(topics))
     if len(names) > MAX_TOPICS:
@@ -87,7 +87,7 @@ def subscribed(topics: str | Sequence[str], pattern: str | None) -> Subscribed:
     for name in names:
         if not name or not isinstance(name, str):
             raise invalid(f"{name!r} is not the name of a topic")
-    return Subscribed(names, pattern or "")
+    return TopicSubscription(names, pattern or "")
 
 
 def split(options: Mapping[str, Any]) -> tuple[dict[str, Any], GroupConfig | None]:
@@ -106,3 +106,7 @@ def split(options: Mapping[str, Any]) -> tuple[dict[str, Any], GroupConfig | Non
     if given:
         raise invalid(f"{', '.join(given)} can be set in a group only: give group=..., or leave that out")
     return plain, None
+
+
+# Former names, which programs may still import.
+Subscribed = TopicSubscription

@@ -13,7 +13,7 @@ from penstock.client.records import CommitPoint, TopicPartition
 
 
 @dataclass(slots=True)
-class _Place:
+class _PartitionPositions:
     """The positions in one partition. Points are replaced as a whole, because another thread may read them."""
 
     position: CommitPoint
@@ -55,17 +55,17 @@ class _Place:
         return self.sought and self.asked.offset != self.settled
 
 
-class Positions:
-    """See the module."""
+class ConsumerPositions:
+    """The offsets up to which each partition of a member is handed out, done and committed."""
 
     def __init__(self) -> None:
-        self._places: dict[TopicPartition, _Place] = {}
+        self._places: dict[TopicPartition, _PartitionPositions] = {}
         self._in_hand: dict[TopicPartition, None] = {}
 
     def add_partition(self, partition: TopicPartition, position: int, *, is_settled: bool = True) -> None:
         """Begin at `position`. Unless it `is_settled`, this offset is committed although nothing was handed out."""
         point = CommitPoint(position)
-        self._places[partition] = _Place(point, point, position if is_settled else None, point)
+        self._places[partition] = _PartitionPositions(point, point, position if is_settled else None, point)
         self._in_hand.pop(partition, None)
 
     def remove(self, partition: TopicPartition) -> None:
@@ -191,7 +191,11 @@ class Positions:
             self._in_hand.pop(partition, None)
         return back
 
-    def _chosen(self, partitions: Iterable[TopicPartition] | None) -> list[tuple[TopicPartition, _Place]]:
+    def _chosen(self, partitions: Iterable[TopicPartition] | None) -> list[tuple[TopicPartition, _PartitionPositions]]:
         if partitions is None:
             return list(self._places.items())
         return [(partition, self._places[partition]) for partition in partitions if partition in self._places]
+
+
+# Former names, which programs may still import.
+Positions = ConsumerPositions

@@ -7,27 +7,37 @@ of a lost partition stops before anything else runs.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
+from typing import Any
 
 from penstock.client.checks import commit_point, invalid
-from penstock.client.consumer.fetcher import Fetcher
+from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.commit_queue import Offsets
-from penstock.client.consumer.group.commits import Commits, Committer, commit_failed, raise_first
-from penstock.client.consumer.group.coordinator import Coordinator
-from penstock.client.consumer.group.holds import HoldState, Key, committed_of
-from penstock.client.consumer.group.member import MemberCore, Phase
-from penstock.client.consumer.group.options import GroupConfig, Subscribed
-from penstock.client.consumer.group.rebalances import Rebalances, RebalancesDependencies, log_failures
-from penstock.client.consumer.group.staged import GroupStagedOffsets
-from penstock.client.consumer.group.starting import Starting, fetch_offsets
-from penstock.client.consumer.group.stream import JoinStream
-from penstock.client.consumer.listener import Drainer, RebalanceListener
-from penstock.client.consumer.options import ConsumerConfig
-from penstock.client.consumer.partitions import partitions_of
+from penstock.client.consumer.group.commits import MemberGeneration, OffsetCommitter, commit_failed, raise_first
+from penstock.client.consumer.group.coordinator import CoordinatorFinder, GroupJoinStream
+from penstock.client.consumer.group.member import (
+    GroupMemberCore,
+    Key,
+    MembershipPhase,
+    PartitionOwnershipState,
+    committed_of,
+)
+from penstock.client.consumer.group.options import GroupConfig, TopicSubscription
+from penstock.client.consumer.group.rebalances import (
+    RebalanceHandler,
+    RebalanceHandlerDependencies,
+    StartPositionResolver,
+    fetch_offsets,
+    log_failures,
+)
+from penstock.client.consumer.group.transaction_offsets import GroupTransactionOffsets
+from penstock.client.consumer.listener import RebalanceListener, RevocationDrainer
+from penstock.client.consumer.options import ConsumerConfig, partitions_of
 from penstock.client.errors import ClientClosedError, InvalidRequestError
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.heartbeat_thread import Beat, Watchdog
+from penstock.client.network.heartbeat_thread import HeartbeatSnapshot, HeartbeatThread
 from penstock.client.network.session import ClientSession
 from penstock.client.records import CommitPoint, CommittedOffset, TopicPartition
 from penstock.client.tasks import end_tasks
@@ -61,8 +71,8 @@ class GroupMembership:
     """The generation in which each partition was granted, also of those that it must give up."""
 
 
-class GroupReader:
-    """See the module. Made inside a running event loop."""
+class ConsumerGroupReader:
+    """The part of a consumer that keeps its membership of a group. Made inside a running event loop."""
 
     def __init__(
         self,
@@ -70,42 +80,50 @@ class GroupReader:
         client: ConsumerConfig,
         dependencies: ClientDependencies,
         session: ClientSession,
-        fetcher: Fetcher,
+        fetcher: ConsumerFetcher,
     ) -> None:
         self.config = group
         self._client = client
         self._session = session
         self._fetcher = fetcher
-        self._core = MemberCore(group, session.unique, session.clock.monotonic_ms())
-        self._coordinator = Coordinator(session, group.group)
-        self._stream = JoinStream(self._core, self._coordinator, session, self)
-        self._commits = Commits(self._coordinator, session, self, client.request_timeout_ms)
-        self._starting = Starting(group, client, session)
-        shared = RebalancesDependencies(self._core, fetcher, self._commits, self._starting)
+        self._core = GroupMemberCore(group, session.unique, session.clock.monotonic_ms())
+        self._coordinator = CoordinatorFinder(session, group.group)
+        self._stream = GroupJoinStream(self._core, self._coordinator, session, self)
+        self._commits = OffsetCommitter(self._coordinator, session, self, client.request_timeout_ms)
+        self._start_positions = StartPositionResolver(group, client, session)
+        shared = RebalanceHandlerDependencies(self._core, fetcher, self._commits, self._start_positions)
         self.positions = shared.positions
         fetcher.on_cut = self.positions.seek  # commit the lower offset, or the next owner skips what is written there
-        self.rebalances = Rebalances(shared, session, self, auto_commit=group.auto_commit)
+        self.rebalances = RebalanceHandler(shared, session, self, auto_commit=group.auto_commit)
         self.rebalances.listener = group.listener
-        self.staged_offsets = GroupStagedOffsets(group.group, self.positions, self._commits, self.rebalances, fetcher)
+        self.staged_offsets = GroupTransactionOffsets(
+            group.group, self.positions, self._commits, self.rebalances, fetcher
+        )
         self._wake = asyncio.Event()
         self._asked_ms = 0
         self._goes_on_until_ms = 0
         """Until when iterating may hand out records without any other check."""
         self._tasks: list[asyncio.Task[None]] = []
-        self._watchdog: Watchdog | None = None
+        self._watchdog: HeartbeatThread | None = None
         if dependencies.watchdog is not None:
             self._watchdog = dependencies.watchdog(session.clock, session.connections.dial_blocking)
         session.connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self) -> None:
         """Begin to join."""
-        works = (self._stream.run(), self._commits.run(), self._tick(), self._commit_regularly())
-        self._tasks = [asyncio.create_task(work) for work in works]
-        for task in self._tasks:
-            task.add_done_callback(self._task_ended)
+        self._session.restarts.are_needed = lambda: self._commits.waiting > 0
+        for work in (self._stream.run, self._commits.run, self._tick, self._commit_regularly):
+            self._run(work)
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._tasks = [*(task for task in self._tasks if not task.done()), asyncio.create_task(work())]
+        self._tasks[-1].add_done_callback(self._task_ended)
+        self._session.restarts.watch(self._tasks[-1], partial(self._run, work))
 
     async def finish(self, *, told: bool) -> None:
         """First half of closing: call the listener unless it was called, and commit."""
+        self._session.restarts.are_needed = lambda: True  # also for leaving
+        self._session.restarts.resume()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._finish(told=told)
@@ -130,6 +148,7 @@ class GroupReader:
                     async with asyncio.timeout(LEAVE_TIMEOUT_S):
                         await self._stream.idle()
         finally:
+            self._session.restarts.close()
             await end_tasks(self._tasks)
             self._commits.close(ClientClosedError(Reason.NOT_SERVING, "the consumer was closed"))
             if self._watchdog is not None:
@@ -141,8 +160,8 @@ class GroupReader:
     def membership(self) -> GroupMembership:
         """The membership as it is now."""
         core = self._core
-        held = tuple(hold.partition for hold in core.holds if hold.state is HoldState.READ)
-        joined = core.phase is Phase.MEMBER
+        held = tuple(hold.partition for hold in core.holds if hold.state is PartitionOwnershipState.READ)
+        joined = core.phase is MembershipPhase.MEMBER
         granted = {hold.partition: hold.granted_generation for hold in core.holds}
         return GroupMembership(
             core.config.group, core.member_id, core.config.instance_id, core.generation, joined, held, granted
@@ -153,17 +172,17 @@ class GroupReader:
         """Topics or a pattern are subscribed."""
         return bool(self._core.subscription)
 
-    async def subscribe(self, subscription: Subscribed, listener: RebalanceListener | None) -> None:
+    async def subscribe(self, subscription: TopicSubscription, listener: RebalanceListener | None) -> None:
         """Read other topics from now on. A `listener` replaces the present one."""
         if not subscription:
             raise InvalidRequestError(Reason.INVALID_SUBSCRIPTION, "neither topics nor a pattern are given")
-        await self._starting.look()
+        await self._start_positions.look()
         if listener is not None:
             self.rebalances.listener = listener
         self._core.subscribe(subscription)
         self.changed()
 
-    def drive(self, drainer: Drainer | None) -> None:
+    def drive(self, drainer: RevocationDrainer | None) -> None:
         """Let a drainer take part in revocations, and commit. None: end that."""
         self.rebalances.drainer = drainer
         self.rebalances.auto_commit = self.config.auto_commit and drainer is None
@@ -258,14 +277,14 @@ class GroupReader:
     # -- what the stream, the commits and the rebalances call
 
     def now_ms(self) -> int:
-        """See JoinStreamDependencies. First tells the core which heartbeats the watchdog has sent meanwhile."""
+        """See GroupJoinStreamOwner. First tells the core which heartbeats the watchdog has sent meanwhile."""
         now_ms = self._session.clock.monotonic_ms()
         if self._watchdog is not None:
             self._core.acknowledged(self._watchdog.acknowledged_ms)
         return now_ms
 
     def changed(self) -> None:
-        """See JoinStreamDependencies. Carries out the core's decisions."""
+        """See GroupJoinStreamOwner. Carries out the core's decisions."""
         for change in self._core.take_changes():
             self.rebalances.apply(change)
         error = self._core.take_error()
@@ -277,20 +296,20 @@ class GroupReader:
         self._wake.set()
 
     async def before_join(self) -> None:
-        """See JoinStreamDependencies."""
-        await self._starting.look()
+        """See GroupJoinStreamOwner."""
+        await self._start_positions.look()
 
-    def committer(self) -> Committer:
-        """See CommitsDependencies."""
-        return Committer(self.config.group, self._core.member_id, self._core.generation)
+    def committer(self) -> MemberGeneration:
+        """See OffsetCommitterOwner."""
+        return MemberGeneration(self.config.group, self._core.member_id, self._core.generation)
 
     def key_of(self, partition: TopicPartition) -> Key | None:
-        """See CommitsDependencies."""
+        """See OffsetCommitterOwner."""
         hold = self._core.holds.find(partition)
         return None if hold is None else hold.key
 
     def committed(self, offsets: Offsets) -> None:
-        """See CommitsDependencies."""
+        """See OffsetCommitterOwner."""
         for partition, point in offsets.items():
             self.positions.committed(partition, point.offset)
 
@@ -303,7 +322,11 @@ class GroupReader:
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         """End the membership after a bug in this client, with a message and an error for the application."""
-        if task.cancelled() or task.exception() is None:
+        if task.cancelled() or isinstance(task.exception(), SystemExit | KeyboardInterrupt):
+            if self._watchdog is not None:  # without its tasks the member must not keep its partitions
+                self._watchdog.alive(HeartbeatSnapshot(0, "", self._core.heartbeat_interval_ms, b""))
+            return
+        if task.exception() is None:
             return
         text = f"a bug in the client ended the membership of group {self.config.group!r}"
         _LOG.critical("%s", text, exc_info=task.exception())
@@ -346,11 +369,13 @@ class GroupReader:
         if self._watchdog is None:
             return
         core = self._core
-        address = self._stream.address if core.phase is Phase.MEMBER else ""
+        address = self._stream.address if core.phase is MembershipPhase.MEMBER else ""
         request = pb.HeartbeatRequest(
             group_id=core.config.group, member_id=core.member_id, generation=core.generation, polls=core.polls
         )
-        self._watchdog.alive(Beat(now_ms, address, core.heartbeat_interval_ms, request.SerializeToString()))
+        self._watchdog.alive(
+            HeartbeatSnapshot(now_ms, address, core.heartbeat_interval_ms, request.SerializeToString())
+        )
 
     async def _commit_regularly(self) -> None:
         while True:
@@ -358,3 +383,7 @@ class GroupReader:
             points = self.positions.asked_past() if self.rebalances.auto_commit else {}
             if points:
                 log_failures(await self._commits.commit(points))
+
+
+# Former names, which programs may still import.
+GroupReader = ConsumerGroupReader

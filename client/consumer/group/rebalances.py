@@ -2,7 +2,7 @@
 
 Reading of lost and revoked partitions stops immediately. Then a revoked partition is settled: the application finishes
 its records, the RebalanceListener is called, offsets are committed, and the partition is released. If process() is
-running, it finishes its records first (see Drainer), and only its own offsets are committed.
+running, it finishes its records first (see RevocationDrainer), and only its own offsets are committed.
 If there is no listener, and the application has no records of the partition, this happens in the background. Otherwise
 the change waits until the application asks for records. The listener hears of each change once. It hears of a loss or a
 revocation only if it heard of the assignment. It hears of a loss before other changes that wait: a commit that it makes
@@ -13,38 +13,169 @@ import asyncio
 import inspect
 import logging
 from collections import deque
-from collections.abc import Coroutine
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Coroutine, Sequence
+from typing import Any, Literal, NamedTuple, Protocol
 
-from penstock.client.consumer.fetcher import Fetcher
-from penstock.client.consumer.group.commits import Commits, names
-from penstock.client.consumer.group.holds import Change, Hold, HoldState
-from penstock.client.consumer.group.member import MemberCore
-from penstock.client.consumer.group.positions import Positions
-from penstock.client.consumer.group.starting import Begin, Starting
-from penstock.client.consumer.listener import Drainer, RebalanceListener
-from penstock.client.errors import is_retriable, is_unknown
-from penstock.client.network.retry import Backoff
+from penstock.client.consumer.fetcher import ConsumerFetcher
+from penstock.client.consumer.group.commits import OffsetCommitter, names
+from penstock.client.consumer.group.member import (
+    AssignmentChange,
+    GroupMemberCore,
+    OwnedPartition,
+    PartitionOwnershipState,
+    committed_of,
+)
+from penstock.client.consumer.group.options import GroupConfig
+from penstock.client.consumer.group.positions import ConsumerPositions
+from penstock.client.consumer.listener import RebalanceListener, RevocationDrainer
+from penstock.client.consumer.options import ConsumerConfig
+from penstock.client.errors import InvalidRequestError, is_retriable, is_unknown
+from penstock.client.network.connection import BrokerConnection
+from penstock.client.network.list_offsets import ask_leaders
+from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
-from penstock.client.records import CommitPoint, TopicPartition
+from penstock.client.records import CommitPoint, Timestamp, TopicPartition
 from penstock.client.tasks import end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.v1 import group_service_pb2 as pb
 
+_LOG = logging.getLogger("penstock.client")
 MAX_REMEMBERED_LOSSES = 10_000
 """How many lost partitions are remembered, so that late commits are known as such."""
 _RELEASED = PenstockError(Reason.PARTITION_NOT_OWNED, "the member gave it up before its records were committed")
-_LOG = logging.getLogger("penstock.client")
 
 
-class RebalancesOwner(Protocol):
-    """What Rebalances needs of the group reader."""
+class StartPosition(NamedTuple):
+    """The first position in a partition."""
+
+    offset: int
+    last_epoch: int | None = None
+    """Leader epoch of the record before it, if it is known."""
+    is_settled: bool = True
+    """False: it must be committed immediately, so that the next owner begins there, too."""
+    error: PenstockError | None = None
+    """Is raised by the next poll. The partition waits for a seek."""
+
+
+class StartPositionResolver:
+    """The lookup of where a member begins to read its partitions: at the committed offset, or else as `start` says.
+
+    With "latest" a partition is read from its end only if the group had committed nothing for the topic when the member
+    joined (or subscribed), and if the partition was granted in the first generation after that. So partitions that are
+    added later are read from their beginning, and members that join together begin in the same way.
+    """
+
+    def __init__(self, group: GroupConfig, client: ConsumerConfig, session: ClientSession) -> None:
+        self._group = group
+        self._client = client
+        self._session = session
+        self._begun: frozenset[bytes] = frozenset()
+        """Ids of topics for which the group had committed offsets before the member joined or subscribed."""
+
+    async def look(self) -> None:
+        """Note for which topics the group has committed offsets. Call this before joining and subscribing."""
+        if self._client.begin == "latest":
+            answer = await fetch_offsets(
+                self._session, pb.FetchOffsetsRequest(group_id=self._group.group), self._client
+            )
+            self._begun = frozenset(offset.topic_id for offset in answer.offsets)
+
+    async def resolve(
+        self, holds: Sequence[OwnedPartition], first_generation: int
+    ) -> dict[OwnedPartition, StartPosition]:
+        """Find the first positions. Partitions whose leader does not answer are left out: try again for them.
+
+        The partitions in the result are in the metadata. Raises PenstockError.
+        """
+        there = await self._known(holds)
+        await self._settle([hold for hold in there if hold.is_committing])
+        begins = {
+            hold: StartPosition(hold.committed.offset, hold.committed.leader_epoch) for hold in there if hold.committed
+        }
+        start = self._client.begin
+        ends: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {}
+        for hold in there:
+            if hold.committed is not None:
+                continue
+            if start == "error":
+                begins[hold] = StartPosition(0, error=self._nothing_committed(hold))
+            else:
+                was_there = hold.granted_generation <= first_generation and hold.key[0] not in self._begun
+                ends[hold.partition] = "earliest" if start == "latest" and not was_there else start
+        answer = await ask_leaders(self._session, ends, self._client.isolation)
+        for hold in there:
+            if hold.partition in answer.found and hold not in begins:
+                is_settled = ends[hold.partition] == "earliest"
+                begins[hold] = StartPosition(answer.found[hold.partition].offset, is_settled=is_settled)
+        found = {hold: begin for hold, begin in begins.items() if self._is_known(hold)}
+        if len(found) < len(holds):
+            why = answer.final or answer.passing or "the leader or the topic is not known"
+            level = logging.DEBUG if answer.final is None else logging.WARNING
+            _LOG.log(level, "the first positions in %d partitions are not known yet: %s", len(holds) - len(found), why)
+            self._session.metadata.refresh_soon()
+        return found
+
+    async def _settle(self, holds: Sequence[OwnedPartition]) -> None:
+        """Learn the committed offsets after the commits that were in flight when these partitions were assigned.
+
+        A member that has lost its partitions by its own clock may get them again while its last transaction is being
+        committed. From the offsets before it, the same records would be read twice.
+        """
+        if not holds:
+            return
+        request = pb.FetchOffsetsRequest(group_id=self._group.group, settled=True)
+        for hold in holds:
+            request.partitions.add(topic_id=hold.key[0], partition=hold.key[1])
+        answer = await fetch_offsets(self._session, request, self._client)
+        settled = {(offset.topic_id, offset.partition): committed_of(offset.committed) for offset in answer.offsets}
+        for hold in holds:
+            hold.committed, hold.is_committing = settled.get(hold.key), False
+
+    def _nothing_committed(self, hold: OwnedPartition) -> PenstockError:
+        topic, partition = hold.partition
+        text = f"group {self._group.group!r} has no committed offset for {topic}-{partition}, and start is 'error'"
+        return InvalidRequestError(Reason.INVALID_ARGUMENT, f"{text}: seek it, or set start to 'earliest' or 'latest'")
+
+    async def _known(self, holds: Sequence[OwnedPartition]) -> list[OwnedPartition]:
+        """Return those that are in the metadata, after a refresh if some are missing."""
+        metadata = self._session.metadata
+        metadata.want(hold.partition.topic for hold in holds)
+        if not all(map(self._is_known, holds)):
+            await metadata.refresh(self._client.request_timeout_ms)
+        return [hold for hold in holds if self._is_known(hold)]
+
+    def _is_known(self, hold: OwnedPartition) -> bool:
+        topic_id, partition = hold.key
+        known = self._session.metadata.catalog.topics.get(hold.partition.topic)
+        return known is not None and known.topic_id == topic_id and partition < len(known.partitions)
+
+
+async def fetch_offsets(
+    session: ClientSession, request: pb.FetchOffsetsRequest, config: ConsumerConfig
+) -> pb.FetchOffsetsResponse:
+    """Ask for committed offsets. A group that does not exist has none."""
+    policy = CallRetryPolicy(config.request_timeout_ms, attempt_timeout_ms=5_000)
+    try:
+        return await session.caller.call(_fetch, request, pb.FetchOffsetsResponse, policy)
+    except PenstockError as error:
+        if error.reason is Reason.UNKNOWN_GROUP:
+            return pb.FetchOffsetsResponse()
+        raise
+
+
+def _fetch(connection: BrokerConnection) -> object:
+    return connection.groups.FetchOffsets
+
+
+class RebalanceHandlerOwner(Protocol):
+    """The group reader, as far as the rebalance handler needs it."""
 
     def changed(self) -> None:
         """The core has changed, or there is a change to tell the application."""
 
 
-class GivenUp(NamedTuple):
+class UncommittedRevocation(NamedTuple):
     """A partition that was given up or lost while records that were handed out were not committed."""
 
     position: int
@@ -52,57 +183,66 @@ class GivenUp(NamedTuple):
     why: PenstockError
 
 
-class _Loss(NamedTuple):
-    """How a hold ended."""
+class _PartitionLoss(NamedTuple):
+    """The cause for which the member no longer has a partition."""
 
     topic_id: bytes
     why: PenstockError
 
 
-class RebalancesDependencies:
-    """What Rebalances works with."""
+class RebalanceHandlerDependencies:
+    """The parts of a group reader that the rebalance handler works with."""
 
-    def __init__(self, core: MemberCore, fetcher: Fetcher, commits: Commits, starting: Starting) -> None:
+    def __init__(
+        self, core: GroupMemberCore, fetcher: ConsumerFetcher, commits: OffsetCommitter, starting: StartPositionResolver
+    ) -> None:
         self.core = core
         self.fetcher = fetcher
         self.commits = commits
         self.starting = starting
-        self.positions = Positions()
+        self.positions = ConsumerPositions()
 
 
-class Rebalances:
-    """See the module. Used from one event loop."""
+class RebalanceHandler:
+    """The part of a member that starts, settles and stops partitions as its assignment changes. Used from one event
+    loop.
+    """
 
     def __init__(
-        self, dependencies: RebalancesDependencies, session: ClientSession, owner: RebalancesOwner, *, auto_commit: bool
+        self,
+        dependencies: RebalanceHandlerDependencies,
+        session: ClientSession,
+        owner: RebalanceHandlerOwner,
+        *,
+        auto_commit: bool,
     ) -> None:
         self.listener: RebalanceListener | None = None
-        self.drainer: Drainer | None = None
+        self.drainer: RevocationDrainer | None = None
         self.auto_commit = auto_commit
-        self._lost: dict[TopicPartition, _Loss] = {}
+        self._lost: dict[TopicPartition, _PartitionLoss] = {}
         """How the member last gave up or lost a partition. It may have got it again."""
         self._lost_since_asked: set[TopicPartition] = set()
         """Those since the application last asked for records."""
         self.lost_uncommitted: dict[TopicPartition, PenstockError] = {}
         """Partitions that were lost before the records handed out last were committed, and why. Emptied when the
         application asks for records."""
-        self.given_up: dict[TopicPartition, GivenUp] = {}
-        """Without automatic commits: those whose records a transaction may still contain. See `staged`."""
+        self.given_up: dict[TopicPartition, UncommittedRevocation] = {}
+        """Without automatic commits: those whose records a transaction may still contain. See `transaction_offsets`."""
         self.version = 0
         """Rises when partitions are lost or revoked."""
         self._dependencies = dependencies
         self._session = session
         self._owner = owner
-        self._for_application: deque[Change] = deque()
-        self._begun: set[Hold] = set()
+        self._for_application: deque[AssignmentChange] = deque()
+        self._begun: set[OwnedPartition] = set()
         """Holds whose position is known."""
-        self._announced: set[Hold] = set()
+        self._announced: set[OwnedPartition] = set()
         """Holds that the application knows of."""
-        self._tasks: dict[asyncio.Task[None], tuple[Hold, ...]] = {}
+        self._tasks: dict[asyncio.Task[None], tuple[OwnedPartition, ...]] = {}
 
     # -- from the core
 
-    def apply(self, change: Change) -> None:
+    def apply(self, change: AssignmentChange) -> None:
         """Carry out a change. Call this in the order of the changes."""
         if change.kind == "assigned":
             for is_committing in (False, True):  # those that must wait for a transaction do not delay the others
@@ -116,7 +256,7 @@ class Rebalances:
         else:
             self._lose(change)
 
-    def _revoke(self, holds: tuple[Hold, ...]) -> None:
+    def _revoke(self, holds: tuple[OwnedPartition, ...]) -> None:
         self.version += 1
         for hold in holds:
             self._dependencies.fetcher.put_aside(hold.partition)
@@ -128,18 +268,18 @@ class Rebalances:
         told = tuple(hold for hold in begun if hold in self._announced and self._must_hear(hold))
         self._settle_soon(tuple(hold for hold in begun if hold not in told))
         if told:
-            self._for_application.append(Change("revoked", told))
+            self._for_application.append(AssignmentChange("revoked", told))
 
-    def _must_hear(self, hold: Hold) -> bool:
+    def _must_hear(self, hold: OwnedPartition) -> bool:
         return self.listener is not None or self._dependencies.positions.is_in_hand(hold.partition)
 
-    def _restore(self, holds: tuple[Hold, ...]) -> None:
+    def _restore(self, holds: tuple[OwnedPartition, ...]) -> None:
         for hold in holds:
             position = self._dependencies.positions.position(hold.partition)
             if position is not None:
                 self._dependencies.fetcher.go_on(hold.partition, position)
 
-    def _lose(self, change: Change) -> None:
+    def _lose(self, change: AssignmentChange) -> None:
         self.version += 1
         partitions = tuple(hold.partition for hold in change.holds)
         why = change.why or PenstockError(Reason.PARTITION_NOT_OWNED, "the member does not have it any more")
@@ -159,16 +299,16 @@ class Rebalances:
             if not any(self._dependencies.core.holds.has(hold) for hold in holds):
                 task.cancel()
 
-    def _forget(self, hold: Hold, why: PenstockError) -> None:
+    def _forget(self, hold: OwnedPartition, why: PenstockError) -> None:
         positions, partition = self._dependencies.positions, hold.partition
         position = positions.position(partition)
         if position is not None and not self.auto_commit and positions.is_uncommitted(partition):
-            self.given_up[partition] = GivenUp(position, why)
+            self.given_up[partition] = UncommittedRevocation(position, why)
         self._begun.discard(hold)
         self._dependencies.fetcher.remove(partition)
         positions.remove(partition)
         self._lost.pop(partition, None)  # the oldest are the first
-        self._lost[partition] = _Loss(hold.key[0], why)
+        self._lost[partition] = _PartitionLoss(hold.key[0], why)
         self._lost_since_asked.add(partition)
         if len(self._lost) > MAX_REMEMBERED_LOSSES:
             del self._lost[next(iter(self._lost))]
@@ -191,7 +331,7 @@ class Rebalances:
 
     # -- beginning
 
-    async def _prepare(self, holds: tuple[Hold, ...]) -> None:
+    async def _prepare(self, holds: tuple[OwnedPartition, ...]) -> None:
         backoff, told = Backoff(self._session.rng), set[str]()
         while left := [hold for hold in holds if self._dependencies.core.holds.has(hold) and hold not in self._begun]:
             try:
@@ -216,7 +356,7 @@ class Rebalances:
             self._owner.changed()
         return set(errors)
 
-    def _begin(self, begins: dict[Hold, Begin]) -> None:
+    def _begin(self, begins: dict[OwnedPartition, StartPosition]) -> None:
         dependencies = self._dependencies
         held = {hold: begin for hold, begin in begins.items() if dependencies.core.holds.has(hold)}
         for hold, begin in held.items():
@@ -229,7 +369,7 @@ class Rebalances:
         if unsettled:
             dependencies.commits.add_commit(unsettled, log_failures)
         if held and self.listener is not None:
-            self._for_application.append(Change("assigned", tuple(held)))
+            self._for_application.append(AssignmentChange("assigned", tuple(held)))
         else:
             self._announced.update(held)
         self._owner.changed()
@@ -244,27 +384,31 @@ class Rebalances:
             for change in iter(self.next_change, None):
                 self._settle_soon(change.holds)
 
-    def next_change(self) -> Change | None:
+    def next_change(self) -> AssignmentChange | None:
         """Return the next change for the application. Then `tell` and `finish` it, or `put_back`."""
         while self._for_application:
             change = self._for_application.popleft()
             holds = change.holds
             if change.kind == "assigned":
-                holds = tuple(h for h in holds if self._dependencies.core.holds.has(h) and h.state is HoldState.READ)
+                holds = tuple(
+                    h for h in holds if self._dependencies.core.holds.has(h) and h.state is PartitionOwnershipState.READ
+                )
                 self._announced.update(holds)
                 for hold in holds:
                     self._lost.pop(hold.partition, None)  # what the application does from now on is of this hold
             elif change.kind == "revoked":
                 holds = tuple(
-                    h for h in holds if self._dependencies.core.holds.has(h) and h.state is not HoldState.READ
+                    h
+                    for h in holds
+                    if self._dependencies.core.holds.has(h) and h.state is not PartitionOwnershipState.READ
                 )
                 for hold in holds:
-                    hold.state = HoldState.SETTLING
+                    hold.state = PartitionOwnershipState.SETTLING
             if holds:
                 return change._replace(holds=holds)
         return None
 
-    def put_back(self, change: Change) -> None:
+    def put_back(self, change: AssignmentChange) -> None:
         """Tell this change again later: the application was interrupted while it was told."""
         self._for_application.appendleft(change)
 
@@ -286,35 +430,35 @@ class Rebalances:
                 raise
             await self.finish(change)
 
-    async def tell(self, change: Change) -> None:
+    async def tell(self, change: AssignmentChange) -> None:
         """Call the listener."""
         waited = call_listener(self.listener, change)
         if waited is not None:
             await waited
 
-    async def finish(self, change: Change) -> None:
+    async def finish(self, change: AssignmentChange) -> None:
         """Complete a change that was told. Cancelling ends only the wait."""
         if change.kind == "revoked":
             await asyncio.wait([self._run(self._settle(change.holds, self.auto_commit), change.holds)])
 
-    def announced(self) -> Change | None:
+    def announced(self) -> AssignmentChange | None:
         """Return a revocation of all partitions that the application has, for closing."""
         holds = tuple(hold for hold in self._dependencies.core.holds if hold in self._announced)
-        return Change("revoked", holds) if holds else None
+        return AssignmentChange("revoked", holds) if holds else None
 
-    def _settle_soon(self, holds: tuple[Hold, ...]) -> None:
+    def _settle_soon(self, holds: tuple[OwnedPartition, ...]) -> None:
         for hold in holds:
-            hold.state = HoldState.SETTLING
+            hold.state = PartitionOwnershipState.SETTLING
         if holds:
             self._run(self._settle(holds, self.auto_commit), holds)
 
-    def _drain_soon(self, holds: tuple[Hold, ...], drainer: Drainer) -> None:
+    def _drain_soon(self, holds: tuple[OwnedPartition, ...], drainer: RevocationDrainer) -> None:
         for hold in holds:
-            hold.state = HoldState.SETTLING
+            hold.state = PartitionOwnershipState.SETTLING
             self._dependencies.positions.withhold(hold.partition)
         self._run(self._drain(holds, drainer), holds)
 
-    async def _drain(self, holds: tuple[Hold, ...], drainer: Drainer) -> None:
+    async def _drain(self, holds: tuple[OwnedPartition, ...], drainer: RevocationDrainer) -> None:
         """Let the drainer finish, commit its offsets, and call the listener before the release."""
         done = await drainer.drain(tuple(hold.partition for hold in holds))
         partitions = [hold.partition for hold in holds if self._dependencies.core.holds.has(hold)]
@@ -325,11 +469,11 @@ class Rebalances:
         log_failures(await self._dependencies.commits.commit(points))
         told = () if self.listener is None else tuple(hold for hold in holds if hold in self._announced)
         if told:
-            self._for_application.append(Change("revoked", told))
+            self._for_application.append(AssignmentChange("revoked", told))
             self._owner.changed()
         self._settle_soon(tuple(hold for hold in holds if hold not in told))
 
-    async def _settle(self, holds: tuple[Hold, ...], auto_commit: bool) -> None:
+    async def _settle(self, holds: tuple[OwnedPartition, ...], auto_commit: bool) -> None:
         """Commit, then release."""
         positions, core = self._dependencies.positions, self._dependencies.core
         partitions = [hold.partition for hold in holds if core.holds.has(hold)]
@@ -344,7 +488,7 @@ class Rebalances:
 
     # -- tasks
 
-    def _run(self, work: Coroutine[Any, Any, None], holds: tuple[Hold, ...]) -> asyncio.Task[None]:
+    def _run(self, work: Coroutine[Any, Any, None], holds: tuple[OwnedPartition, ...]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
         self._tasks[task] = holds
         task.add_done_callback(self._ended)
@@ -360,7 +504,7 @@ class Rebalances:
         await end_tasks(list(self._tasks))
 
 
-def call_listener(listener: RebalanceListener | None, change: Change) -> Any:
+def call_listener(listener: RebalanceListener | None, change: AssignmentChange) -> Any:
     """Call the listener's method. Return what it returned if that must be awaited, else None."""
     if listener is None:
         return None
@@ -376,3 +520,10 @@ def log_failures(errors: dict[TopicPartition, PenstockError]) -> None:
         by_cause.setdefault(str(error), []).append(partition)
     for cause, partitions in by_cause.items():
         _LOG.warning("not committed: %s: %s", names(partitions), cause)
+
+
+# Former names, which programs may still import.
+GivenUp = UncommittedRevocation
+Rebalances = RebalanceHandler
+RebalancesDependencies = RebalanceHandlerDependencies
+RebalancesOwner = RebalanceHandlerOwner

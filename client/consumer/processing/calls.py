@@ -5,14 +5,15 @@ import contextvars
 import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import cast
+from typing import Any, cast
 
 from penstock.client.consumer.processing.options import Handler, Parse
 from penstock.client.errors import UndecodableRecordError
 from penstock.client.records import Record
+from penstock.client.tracing import RecordTracer
 
-_inside: contextvars.ContextVar["HandlerCalls | None"] = contextvars.ContextVar("inside", default=None)
-"""Is set in plain handlers, and in coroutines that the event loop runs for them: the HandlerCalls that called them."""
+_inside: contextvars.ContextVar["HandlerInvoker | None"] = contextvars.ContextVar("inside", default=None)
+"""The HandlerInvoker that called a plain handler. Set there, and in coroutines that the event loop runs for it."""
 
 
 class UnparsableError(Exception):
@@ -25,8 +26,8 @@ def is_asynchronous(handler: Handler) -> bool:
     return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(call)
 
 
-class HandlerCalls:
-    """See the module. Made and used on the event loop."""
+class HandlerInvoker:
+    """The caller of the application's `parse` and handler for each record. Made and used on the event loop."""
 
     def __init__(
         self,
@@ -83,3 +84,22 @@ class HandlerCalls:
             return self._parse(record)
         except Exception as error:
             raise UnparsableError from error
+
+
+class TracingHandlerInvoker(HandlerInvoker):
+    """A handler invoker that makes a span for each attempt: see penstock.client.tracing."""
+
+    def __init__(self, tracing: RecordTracer, group: str, *arguments: Any) -> None:
+        """`arguments` are those of HandlerInvoker."""
+        super().__init__(*arguments)
+        self._tracing = tracing
+        self._group = group
+
+    async def call(self, record: Record) -> None:
+        """See HandlerInvoker."""
+        with self._tracing.processing(record, self._group):
+            await super().call(record)
+
+
+# Former names, which programs may still import.
+HandlerCalls = HandlerInvoker

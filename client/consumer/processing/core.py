@@ -5,32 +5,226 @@ offsets are not beyond a record that is not done. The number of records from the
 limited to `max_in_flight` over all partitions, and to as many again for each partition that was set aside.
 """
 
+from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from heapq import heappop, heappush
 from typing import Literal, NamedTuple
 
-from penstock.client.consumer.processing.lanes import Lanes
-from penstock.client.consumer.processing.progress import Progress, Work
 from penstock.client.records import CommitPoint, Record, TopicPartition
 
 STALL_MS = 2_000
 """A partition is set aside if its commit position has not moved for so long and it uses up its share of the window."""
 
 
-class Limits(NamedTuple):
-    """See `Consumer.process`."""
+class InFlightRecord:
+    """One record, and the state of its handling."""
+
+    __slots__ = ("attempts", "begun_ms", "done", "lane", "progress", "record", "running")
+
+    def __init__(self, record: Record, progress: "CommitPositionTracker", lane: Hashable) -> None:
+        self.record = record
+        self.progress = progress
+        self.lane: Hashable = self if lane is None else lane
+        """Records of one lane are handled one after the other. A record without a lane has one of its own."""
+        self.attempts = 0
+        """How many times the handler was called."""
+        self.begun_ms = 0
+        """When the handler was called last."""
+        self.running = False
+        self.done = False
+
+
+class CommitPositionTracker:
+    """The position up to which a partition may be committed, while its records are handled in any order.
+
+    A partition that comes back, or that was moved by a seek, gets a new one.
+
+    Invariant: all records before `position` are done, so it is safe to commit it. The record at `position` is not done,
+    or was not polled yet. If a record is never done (because it was dropped, failed or lost), the position stays there.
+    """
+
+    def __init__(self, partition: TopicPartition) -> None:
+        self.partition = partition
+        self.is_lost = False
+        """The consumer has lost the partition: nothing is committed any more."""
+        self.is_ending = False
+        """The partition is being given up: no more records are added."""
+        self.is_cut = False
+        """No more handlers are called for the partition."""
+        self.open_works = 0
+        """How many records wait or run. Dropped records do not count."""
+        self.moved_ms = 0
+        """When `position` moved last."""
+        self.last_begun = -1
+        """The highest offset whose handler was called."""
+        self._works: deque[InFlightRecord] = deque()
+        self._point: CommitPoint | None = None
+        self._committed: CommitPoint | None = None
+
+    @property
+    def window(self) -> int:
+        """How many records were polled from `position` on, done or not."""
+        return len(self._works)
+
+    @property
+    def position(self) -> int | None:
+        """The point before which all records are done. None if no record was polled yet."""
+        if self._works:
+            return self._works[0].record.offset
+        return self._point.offset if self._point is not None else None
+
+    def take(self, record: Record, lane: Hashable, now_ms: int) -> InFlightRecord:
+        """Add the next record. Its offset must be higher than that of the last one (see `is_next`)."""
+        if not self._works:
+            self.moved_ms = now_ms
+        work = InFlightRecord(record, self, lane)
+        self._works.append(work)
+        self.open_works += 1
+        return work
+
+    def is_next(self, offset: int) -> bool:
+        """Return whether this offset comes after all records so far. It does not after a seek to an earlier offset."""
+        if self._works:
+            return offset > self._works[-1].record.offset
+        return self._point is None or offset >= self._point.offset
+
+    def finish(self, work: InFlightRecord, now_ms: int) -> None:
+        """Note that the record is done."""
+        work.done = True
+        self.open_works -= 1
+        while self._works and self._works[0].done:
+            record = self._works.popleft().record
+            self._point = CommitPoint(record.offset + 1, record.leader_epoch)
+            self.moved_ms = now_ms
+
+    def give_up(self) -> None:
+        """Note that one record will never be done: it was dropped or has failed."""
+        self.open_works -= 1
+
+    @property
+    def to_commit(self) -> CommitPoint | None:
+        """The offset to commit, or None if it is committed already."""
+        return None if self._point == self._committed else self._point
+
+    def committed(self, point: CommitPoint) -> None:
+        """Note that this offset is durable."""
+        self._committed = point
+
+
+class _KeyQueue:
+    """The present record of a lane, and those after it."""
+
+    __slots__ = ("behind", "head")
+
+    def __init__(self, head: InFlightRecord) -> None:
+        self.head = head
+        self.behind: deque[InFlightRecord] = deque()
+
+
+class KeyOrderedQueues:
+    """The records that wait for a handler, in one queue for each key.
+
+    Such a queue is a *lane*. Records of one lane are handled one after the other, in the order in which they were
+    added. The next one begins when the present one has ended, including the waits between its attempts. Lanes take
+    turns.
+    """
+
+    def __init__(self) -> None:
+        self._lanes: dict[Hashable, _KeyQueue] = {}
+        self._ready: OrderedDict[InFlightRecord, None] = OrderedDict()
+        self._postponed: dict[InFlightRecord, int] = {}
+        self._due: list[tuple[int, int, InFlightRecord]] = []
+        """Heap of times. The count avoids that works are compared. Entries not in `_postponed` are obsolete."""
+        self._count = 0
+
+    def add_work(self, work: InFlightRecord) -> None:
+        """Add a record at the end of its lane."""
+        lane = self._lanes.get(work.lane)
+        if lane is None:
+            self._lanes[work.lane] = _KeyQueue(work)
+            self._ready[work] = None
+        else:
+            lane.behind.append(work)
+
+    def take(self, now_ms: int) -> InFlightRecord | None:
+        """Return the record to handle now, or None. Then call `finish` or `postpone` for it."""
+        self._wake(now_ms)
+        if not self._ready:
+            return None
+        work, _ = self._ready.popitem(last=False)
+        work.running = True
+        return work
+
+    def finish(self, work: InFlightRecord) -> None:
+        """End a record, done or not. The next one of its lane may begin."""
+        work.running = False
+        self._advance(work.lane)
+
+    def postpone(self, work: InFlightRecord, due_ms: int) -> None:
+        """Handle the record again at `due_ms`. Its lane waits until then."""
+        work.running = False
+        self._count += 1
+        self._postponed[work] = due_ms
+        heappush(self._due, (due_ms, self._count, work))
+
+    def drop(self, unwanted: Callable[[InFlightRecord], bool]) -> list[InFlightRecord]:
+        """Remove the `unwanted` records that are not running. Return them."""
+        dropped: list[InFlightRecord] = []
+        for key, lane in list(self._lanes.items()):
+            dropped += [work for work in lane.behind if unwanted(work)]
+            lane.behind = deque(work for work in lane.behind if not unwanted(work))
+            if not lane.head.running and unwanted(lane.head):
+                dropped.append(lane.head)
+                self._ready.pop(lane.head, None)
+                self._postponed.pop(lane.head, None)
+                self._advance(key)
+        return dropped
+
+    @property
+    def next_due_ms(self) -> int | None:
+        """When the next postponed record is due."""
+        while self._due and self._due[0][2] not in self._postponed:
+            heappop(self._due)
+        return self._due[0][0] if self._due else None
+
+    @property
+    def has_ready(self) -> bool:
+        """Whether a record can be handled now."""
+        return bool(self._ready)
+
+    def _advance(self, key: Hashable) -> None:
+        lane = self._lanes[key]
+        if lane.behind:
+            lane.head = lane.behind.popleft()
+            self._ready[lane.head] = None
+        else:
+            del self._lanes[key]
+
+    def _wake(self, now_ms: int) -> None:
+        """Put postponed records that are due at the front: they have waited longest."""
+        while (due := self.next_due_ms) is not None and due <= now_ms:
+            work = heappop(self._due)[2]
+            del self._postponed[work]
+            self._ready[work] = None
+            self._ready.move_to_end(work, last=False)
+
+
+class ProcessingLimits(NamedTuple):
+    """The settings of `Consumer.process` that limit how many records are under way."""
 
     max_in_flight: int
     keyless: Literal["partition", "any"]
 
 
-class ProcessingCore:
-    """See the module."""
+class RecordScheduler:
+    """The state machine of process(): which record is handled next, and what may be committed."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: ProcessingLimits) -> None:
         self._limits = limits
-        self._lanes = Lanes()
-        self._progress: dict[TopicPartition, Progress] = {}
-        self._running: dict[Work, None] = {}
+        self._lanes = KeyOrderedQueues()
+        self._progress: dict[TopicPartition, CommitPositionTracker] = {}
+        self._running: dict[InFlightRecord, None] = {}
         self._aside: dict[TopicPartition, None] = {}
         """Paused partitions. So many of their records wait for one record that other partitions would get no room."""
 
@@ -43,11 +237,11 @@ class ProcessingCore:
             progress = self._progress.get(partition)
             if progress is None or not progress.is_next(record.offset):
                 self.lose([partition])  # the application went back by a seek: these records come again
-                progress = self._progress[partition] = Progress(partition)
+                progress = self._progress[partition] = CommitPositionTracker(partition)
             if not progress.is_ending:
                 self._lanes.add_work(progress.take(record, self._lane(record), now_ms))
 
-    def next(self, now_ms: int) -> Work | None:
+    def next(self, now_ms: int) -> InFlightRecord | None:
         """Return the next record to handle, or None."""
         work = self._lanes.take(now_ms)
         if work is not None:
@@ -57,12 +251,12 @@ class ProcessingCore:
             self._running[work] = None
         return work
 
-    def finish(self, work: Work, now_ms: int) -> None:
+    def finish(self, work: InFlightRecord, now_ms: int) -> None:
         """Note that a record is done: processed, skipped or written to the dead-letter topic."""
         self._end(work)
         work.progress.finish(work, now_ms)
 
-    def postpone(self, work: Work, due_ms: int) -> None:
+    def postpone(self, work: InFlightRecord, due_ms: int) -> None:
         """Handle the record again at `due_ms`, unless its partition was cut."""
         del self._running[work]
         if work.progress.is_cut:
@@ -71,13 +265,13 @@ class ProcessingCore:
         else:
             self._lanes.postpone(work, due_ms)
 
-    def give_up(self, work: Work) -> None:
+    def give_up(self, work: InFlightRecord) -> None:
         """Stop working on a record that is still under way. No offset beyond it will be committed."""
         if work in self._running:
             self._end(work)
             work.progress.give_up()
 
-    def _end(self, work: Work) -> None:
+    def _end(self, work: InFlightRecord) -> None:
         del self._running[work]
         self._lanes.finish(work)
 
@@ -97,7 +291,7 @@ class ProcessingCore:
         return self._lanes.next_due_ms
 
     @property
-    def running(self) -> Sequence[Work]:
+    def running(self) -> Sequence[InFlightRecord]:
         """The records whose handlers are running."""
         return list(self._running)
 
@@ -145,7 +339,7 @@ class ProcessingCore:
 
     # -- giving partitions up
 
-    def drain(self, partitions: Iterable[TopicPartition]) -> list[Progress]:
+    def drain(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
         """Handle only the records of these partitions that lie before one whose handler was called. Drop the others."""
         drained = self._of(partitions)
         for progress in drained:
@@ -153,7 +347,7 @@ class ProcessingCore:
         self._drop(lambda work: work.progress.is_ending and work.record.offset > work.progress.last_begun)
         return drained
 
-    def cut(self, partitions: Iterable[TopicPartition]) -> list[Progress]:
+    def cut(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
         """Handle no more records of these partitions."""
         ended = self._of(partitions)
         for progress in ended:
@@ -165,7 +359,7 @@ class ProcessingCore:
         """Return whether no record of these partitions is running or waiting."""
         return not any(progress.open_works for progress in self._of(partitions))
 
-    def lose(self, partitions: Sequence[TopicPartition]) -> list[Work]:
+    def lose(self, partitions: Sequence[TopicPartition]) -> list[InFlightRecord]:
         """Forget these partitions: the consumer has lost them. Return their records whose handlers are running."""
         lost = self.cut(partitions)
         for progress in lost:
@@ -174,11 +368,11 @@ class ProcessingCore:
             self._aside.pop(progress.partition, None)
         return [work for work in self._running if work.progress in lost]
 
-    def _drop(self, unwanted: Callable[[Work], bool]) -> None:
+    def _drop(self, unwanted: Callable[[InFlightRecord], bool]) -> None:
         for work in self._lanes.drop(unwanted):
             work.progress.give_up()
 
-    def _of(self, partitions: Iterable[TopicPartition]) -> list[Progress]:
+    def _of(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
         return [self._progress[partition] for partition in partitions if partition in self._progress]
 
     @property
@@ -204,3 +398,45 @@ class ProcessingCore:
         """Return the offset of the first record in each partition that is not done: reading continues there."""
         found = {partition: progress.position for partition, progress in self._progress.items()}
         return {partition: position for partition, position in found.items() if position is not None}
+
+
+class ProcessingStatistics(NamedTuple):
+    """Counts since process() began."""
+
+    processed: int
+    """Records whose handler has returned."""
+    failed: int
+    """How many times a handler or `parse` has raised."""
+    retried: int
+    """How many times a handler was called again, or will be."""
+    skipped: int
+    dead_lettered: int
+    lost: int
+    """Records whose handler was running when their partition was lost. The next owner handles them again."""
+    running: int
+    """Handlers that are running now."""
+    in_flight: int
+    """Records that were polled and are at or after the commit position of their partition."""
+
+
+@dataclass(slots=True)
+class ProcessingCounters:
+    """The counts of a run, while they change."""
+
+    processed: int = 0
+    failed: int = 0
+    retried: int = 0
+    skipped: int = 0
+    dead_lettered: int = 0
+    lost: int = 0
+
+    def snapshot(self, running: int, in_flight: int) -> ProcessingStatistics:
+        """Return the counts as they are now."""
+        return ProcessingStatistics(
+            self.processed, self.failed, self.retried, self.skipped, self.dead_lettered, self.lost, running, in_flight
+        )
+
+
+# Former names, which programs may still import.
+Limits = ProcessingLimits
+ProcessingCore = RecordScheduler

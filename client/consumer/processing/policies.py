@@ -5,12 +5,13 @@ fails.
 """
 
 import inspect
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
 from penstock.client.errors import InvalidRequestError
-from penstock.client.records import Record
+from penstock.client.records import Headers, Record
 from penstock.protocol.errors import PortableError
 from penstock.protocol.reasons import Reason
 
@@ -47,12 +48,18 @@ class HandlerError(PortableError):
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """process() ends with HandlerError. Records that are done are committed. The failed one comes again next time."""
+    """The failure policy that ends process() with HandlerError.
+
+    Records that are done are committed. The failed one comes again next time.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """The record counts as done. The failure is logged and counted, and `on_skip` is called on the event loop."""
+    """The failure policy that counts the record as done.
+
+    The failure is logged and counted, and `on_skip` is called on the event loop.
+    """
 
     on_skip: Callable[[Failure], None] | None = None
 
@@ -64,7 +71,9 @@ class Skip:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """The record is written to another topic, with the cause in its headers. It counts as done when that is durable.
+    """The failure policy that writes the record to another topic, with the cause in its headers.
+
+    The record counts as done when that is durable.
 
     `topic` must exist. `producer` is an open Producer with acks "all": an asyncio one for the asyncio consumer, a
     blocking one for the blocking consumer. None: process() makes its own. If the record cannot be written, process()
@@ -80,7 +89,9 @@ End: TypeAlias = Stop | Skip | DeadLetter
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """The handler is called up to `attempts` times in total, with waits that double. After that `then` follows.
+    """The failure policy that calls the handler up to `attempts` times in total, with waits that double.
+
+    After that `then` follows.
 
     Records of the same key wait meanwhile. Other records, heartbeats and polling go on. There is no second attempt for
     a record that cannot be parsed.
@@ -104,13 +115,13 @@ class Retry:
 Policy: TypeAlias = Stop | Skip | DeadLetter | Retry
 
 
-class Again(NamedTuple):
-    """Call the handler again after a wait."""
+class RetryDecision(NamedTuple):
+    """The decision to call the handler again after a wait."""
 
     delay_ms: int
 
 
-def decide(policy: Policy, failure: Failure, chance: float) -> Again | End:
+def decide(policy: Policy, failure: Failure, chance: float) -> RetryDecision | End:
     """Decide what to do. `chance` in [0, 1) varies the wait. SystemExit and KeyboardInterrupt always stop."""
     if isinstance(failure.error, (SystemExit, KeyboardInterrupt)):
         return Stop()
@@ -119,7 +130,7 @@ def decide(policy: Policy, failure: Failure, chance: float) -> Again | End:
     if failure.stage == "parse" or failure.attempts >= policy.attempts:
         return policy.then
     bound = min(policy.max_backoff_ms, policy.backoff_ms << min(failure.attempts - 1, 30))
-    return Again(round(bound * (0.5 + chance / 2)))
+    return RetryDecision(round(bound * (0.5 + chance / 2)))
 
 
 def end_of(policy: Policy) -> End:
@@ -129,3 +140,54 @@ def end_of(policy: Policy) -> End:
 
 def _invalid(message: str) -> InvalidRequestError:
     return InvalidRequestError(Reason.INVALID_ARGUMENT, message)
+
+
+# ---- The headers of a dead letter: where the record came from, and why it failed.
+#
+# They are added after the record's own headers. A record that is read from a dead-letter topic and fails again has
+# them twice. The last ones belong to the last failure.
+
+PREFIX = "penstock.dead-letter."
+MAX_MESSAGE_BYTES = 1024
+MAX_STACK_BYTES = 4096
+
+
+def headers_of(failure: Failure, group: str) -> Headers:
+    """Return all headers of the dead letter. Numbers are written in decimal, text in UTF-8."""
+    record = failure.record
+    told = {
+        "topic": record.topic,
+        "partition": str(record.partition),
+        "offset": str(record.offset),
+        "timestamp-ms": str(record.timestamp_ms),
+        "group": group,
+        "stage": failure.stage,
+        "attempts": str(failure.attempts),
+        "exception": _name(failure.error),
+        "message": _first(str(failure.error), MAX_MESSAGE_BYTES),
+        "stack": _last("".join(traceback.format_exception(failure.error)), MAX_STACK_BYTES),
+    }
+    return [*record.headers, *((PREFIX + name, _encode(text)) for name, text in told.items())]
+
+
+def _name(error: BaseException) -> str:
+    kind = type(error)
+    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _encode(text: str) -> bytes:
+    return text.encode(errors="backslashreplace")  # a message may contain lone surrogates
+
+
+def _first(text: str, size: int) -> str:
+    """Return the beginning of the text, at most `size` bytes."""
+    return _encode(text)[:size].decode(errors="ignore")
+
+
+def _last(text: str, size: int) -> str:
+    """Return the end of the text, at most `size` bytes: there the stack names the cause."""
+    return _encode(text)[-size:].decode(errors="ignore")
+
+
+# Former names, which programs may still import.
+Again = RetryDecision

@@ -1,28 +1,36 @@
 """Runs process() for a consumer, one run at a time, and ends it when the consumer closes."""
 
-from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 
 from penstock.client.checks import invalid
-from penstock.client.consumer.processing.calls import HandlerCalls
-from penstock.client.consumer.processing.dead_letters import DeadLetters
-from penstock.client.consumer.processing.failing import Failures
+from penstock.client.consumer.group.options import GroupConfig
+from penstock.client.consumer.listener import RevocationDrainer
+from penstock.client.consumer.processing.calls import HandlerInvoker, TracingHandlerInvoker
+from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
+from penstock.client.consumer.processing.failures import DeadLetterWriter, FailurePolicyExecutor, producer_beside
 from penstock.client.consumer.processing.options import Handler, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, end_of
-from penstock.client.consumer.processing.run import Processing
-from penstock.client.consumer.processing.source import Source
-from penstock.client.consumer.processing.statistics import Counters, ProcessingStatistics
-from penstock.client.consumer.processing.traced_calls import TracedCalls
+from penstock.client.consumer.processing.run import ProcessingLoop, RecordSource
+from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
+from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.producer import Producer
-from penstock.client.records import Record
-from penstock.client.tracing import Tracing
+from penstock.client.records import CommitPoint, Record, TopicPartition
+from penstock.client.tracing import RecordTracer
 from penstock.protocol.reasons import Reason
 
+Poll: TypeAlias = Callable[[int, float], Awaitable[list[Record]]]
+"""The consumer's own: an application may have extended it."""
+Commit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint]], Awaitable[None]]
+"""The consumer's own, too."""
+END_TIMEOUT_MS = 60_000
+"""How long ending process() may take without a group, where there is no rebalance timeout."""
 
-class ProcessorDependencies(NamedTuple):
-    """What process() needs of a consumer, besides records."""
+
+class RecordProcessorDependencies(NamedTuple):
+    """The services that process() needs of a consumer, besides records."""
 
     dependencies: Callable[[], ClientDependencies]
     make_producer: Callable[[], Producer]
@@ -33,18 +41,18 @@ class ProcessorDependencies(NamedTuple):
     """Returns the id of a topic if it is known now."""
     decode: Callable[[], Callable[[Record], Awaitable[Record | None]] | None] = lambda: None
     """Returns what makes objects of records, for a consumer with schemas."""
-    tracing: Callable[[], Tracing | None] = lambda: None
+    tracing: Callable[[], RecordTracer | None] = lambda: None
     """Returns what makes spans, if the program has configured it."""
 
 
-class Processor:
-    """See the module."""
+class RecordProcessor:
+    """The part of a consumer that starts and ends the runs of process()."""
 
-    def __init__(self, source: Source, dependencies: ProcessorDependencies) -> None:
+    def __init__(self, source: RecordSource, dependencies: RecordProcessorDependencies) -> None:
         self._source = source
         self._dependencies = dependencies
-        self._run: Processing | None = None
-        self._last = Counters().snapshot(0, 0)
+        self._run: ProcessingLoop | None = None
+        self._last = ProcessingCounters().snapshot(0, 0)
         self._topic_ids: dict[str, bytes] = {}
 
     @property
@@ -65,9 +73,9 @@ class Processor:
             raise invalid(f"the handler is a {type(handler).__name__}, which cannot be called")
         letters = self._letters(config)
         dependencies = self._dependencies.dependencies()
-        failures = Failures(config.on_failure, letters, dependencies.rng)
+        failures = FailurePolicyExecutor(config.on_failure, letters, dependencies.rng)
         calls = self._calls(handler, config)
-        run = self._run = Processing(self._source, config, calls, failures, dependencies.clock)
+        run = self._run = ProcessingLoop(self._source, config, calls, failures, dependencies.clock)
         try:
             if letters is not None:
                 await self._dependencies.check_topic(letters.topic)
@@ -108,14 +116,104 @@ class Processor:
             run.stop()
             await run.finished.wait()
 
-    def _calls(self, handler: Handler, config: ProcessConfig) -> HandlerCalls:
+    def _calls(self, handler: Handler, config: ProcessConfig) -> HandlerInvoker:
         arguments = (handler, config.parse, config.concurrency, self._dependencies.decode())
         tracing = self._dependencies.tracing() if config.tracing else None
-        return HandlerCalls(*arguments) if tracing is None else TracedCalls(tracing, self._source.group, *arguments)
+        return (
+            HandlerInvoker(*arguments)
+            if tracing is None
+            else TracingHandlerInvoker(tracing, self._source.group, *arguments)
+        )
 
-    def _letters(self, config: ProcessConfig) -> DeadLetters | None:
+    def _letters(self, config: ProcessConfig) -> DeadLetterWriter | None:
         letter = end_of(config.on_failure)
         if not isinstance(letter, DeadLetter):
             return None
         dependencies = self._dependencies
-        return DeadLetters(letter, self._source.group, dependencies.make_producer, dependencies.dependencies())
+        return DeadLetterWriter(letter, self._source.group, dependencies.make_producer, dependencies.dependencies())
+
+
+class ConsumerRecordSource:
+    """A consumer as the RecordSource of process(). Partitions that the application has paused stay paused."""
+
+    def __init__(
+        self, reading: Callable[[], ConsumerRuntime], poll: Poll, commit: Commit, group: GroupConfig | None
+    ) -> None:
+        """`reading` returns what the consumer reads with now. It raises ClientClosedError before `open`."""
+        self._runtime = reading
+        self._poll = poll
+        self._commit = commit
+        self._paused: set[TopicPartition] = set()
+        """Paused by process()."""
+        self.group = "" if group is None else group.group
+        self.rebalance_timeout_ms = END_TIMEOUT_MS if group is None else group.rebalance_timeout_ms
+        self.max_poll_interval_ms = 0 if group is None else group.max_poll_interval_ms
+
+    async def poll(self, max_records: int, timeout_s: float) -> list[Record]:
+        """See RecordSource."""
+        return await self._poll(max_records, timeout_s)
+
+    async def commit(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
+        """See RecordSource."""
+        if self.group:
+            await self._commit(points)
+
+    def move(self, partition: TopicPartition, offset: int) -> None:
+        """See RecordSource."""
+        self.resume(partition)
+        if partition in self.assignment():
+            self._runtime().move(partition, offset)
+
+    def assignment(self) -> Sequence[TopicPartition]:
+        """See RecordSource."""
+        return self._runtime().assignment()
+
+    def pause(self, partition: TopicPartition) -> None:
+        """See RecordSource."""
+        if partition in self.assignment() and partition not in self._runtime().paused():
+            self._runtime().pause([partition])
+            self._paused.add(partition)
+
+    def resume(self, partition: TopicPartition) -> None:
+        """See RecordSource."""
+        if partition in self._paused:
+            self._paused.remove(partition)
+            if partition in self.assignment():
+                self._runtime().resume([partition])
+
+    def drive(self, drainer: RevocationDrainer | None) -> None:
+        """See RecordSource."""
+        self._runtime().drive(drainer)
+
+
+def processor_of(
+    reading: Callable[[], ConsumerRuntime], poll: Poll, commit: Commit, group: GroupConfig | None
+) -> RecordProcessor:
+    """Make the RecordProcessor of a consumer. Arguments: see ConsumerRecordSource."""
+
+    def make_producer() -> Producer:
+        settings = reading().settings
+        return producer_beside(settings.bootstrap, settings.config, reading().dependencies)
+
+    async def check_topic(name: str) -> CachedTopicMetadata:
+        return await reading().topic(name)
+
+    def topic_id(name: str) -> bytes | None:
+        return reading().topic_id(name)
+
+    def decode() -> Callable[[Record], Awaitable[Record | None]] | None:
+        decoding = reading().decoding
+        return None if decoding is None else decoding.decoded
+
+    def tracing() -> RecordTracer | None:
+        return RecordTracer.configured(reading().settings.bootstrap, reading().session.connections.client_id)
+
+    dependencies = RecordProcessorDependencies(
+        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing
+    )
+    return RecordProcessor(ConsumerRecordSource(reading, poll, commit, group), dependencies)
+
+
+# Former names, which programs may still import.
+Processor = RecordProcessor
+ProcessorDependencies = RecordProcessorDependencies

@@ -11,18 +11,24 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol
 
 from penstock.client.clock import Clock
-from penstock.client.consumer.processing.calls import HandlerCalls
-from penstock.client.consumer.processing.core import Limits, ProcessingCore
-from penstock.client.consumer.processing.failing import Failures
+from penstock.client.consumer.listener import RevocationDrainer
+from penstock.client.consumer.processing.calls import HandlerInvoker
+from penstock.client.consumer.processing.core import (
+    CommitPositionTracker,
+    InFlightRecord,
+    ProcessingCounters,
+    ProcessingLimits,
+    ProcessingStatistics,
+    RecordScheduler,
+)
+from penstock.client.consumer.processing.failures import FailurePolicyExecutor
 from penstock.client.consumer.processing.options import ProcessConfig
-from penstock.client.consumer.processing.policies import Again, HandlerError
-from penstock.client.consumer.processing.progress import Progress, Work
-from penstock.client.consumer.processing.source import Source
-from penstock.client.consumer.processing.statistics import Counters, ProcessingStatistics
+from penstock.client.consumer.processing.policies import HandlerError, RetryDecision
 from penstock.client.errors import CommitFailedError
-from penstock.client.records import CommitPoint, TopicPartition
+from penstock.client.records import CommitPoint, Record, TopicPartition
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.protocol.errors import PenstockError
 
@@ -34,25 +40,70 @@ TURN_MS = 10
 _LOG = logging.getLogger("penstock.client")
 
 
-class Processing:
-    """One run of process(), on one event loop. It is the consumer's Drainer meanwhile."""
+class RecordSource(Protocol):
+    """The methods of a consumer that process() uses."""
+
+    @property
+    def group(self) -> str:
+        """The name of the group. Empty: there is none, and nothing is committed."""
+
+    @property
+    def rebalance_timeout_ms(self) -> int:
+        """How long a partition may take to be given up."""
+
+    @property
+    def max_poll_interval_ms(self) -> int:
+        """How long a handler may take."""
+
+    async def poll(self, max_records: int, timeout_s: float) -> list[Record]:
+        """Return records. With `max_records` 0 only tell the group that the application is alive.
+
+        Raises errors of partitions.
+        """
+
+    async def commit(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
+        """Commit these offsets. Return when they are durable. Raises PenstockError."""
+
+    def move(self, partition: TopicPartition, offset: int) -> None:
+        """Read from `offset` on, if the partition is assigned. Records from there on count as not given out."""
+
+    def assignment(self) -> Sequence[TopicPartition]:
+        """Return the partitions that are being read."""
+
+    def pause(self, partition: TopicPartition) -> None:
+        """Give out no records of this partition until `resume`. Does nothing if it is not assigned."""
+
+    def resume(self, partition: TopicPartition) -> None:
+        """End a pause that `pause` began."""
+
+    def drive(self, drainer: RevocationDrainer | None) -> None:
+        """Let this drainer finish records before partitions are given up. None: end that."""
+
+
+class ProcessingLoop:
+    """One run of process(), on one event loop. It is the consumer's RevocationDrainer meanwhile."""
 
     def __init__(
-        self, source: Source, config: ProcessConfig, calls: HandlerCalls, failures: Failures, clock: Clock
+        self,
+        source: RecordSource,
+        config: ProcessConfig,
+        calls: HandlerInvoker,
+        failures: FailurePolicyExecutor,
+        clock: Clock,
     ) -> None:
         self._source = source
         self._config = config
         self._calls = calls
         self._failures = failures
         self._clock = clock
-        self.counters = Counters()
+        self.counters = ProcessingCounters()
         failures.counters = self.counters
-        self._core = ProcessingCore(Limits(config.max_in_flight, config.keyless))
-        self._workers: dict[Work, asyncio.Task[None]] = {}
+        self._core = RecordScheduler(ProcessingLimits(config.max_in_flight, config.keyless))
+        self._workers: dict[InFlightRecord, asyncio.Task[None]] = {}
         self._idle: deque[asyncio.Future[None]] = deque()
-        self._interrupted: dict[Work, None] = {}
+        self._interrupted: dict[InFlightRecord, None] = {}
         """Works whose handlers this run has cancelled."""
-        self._settling: dict[Work, None] = {}
+        self._settling: dict[InFlightRecord, None] = {}
         """Works whose handlers have failed, while the failure policy is carried out."""
         self._watchers: list[asyncio.Future[None]] = []
         self._ended = asyncio.Event()
@@ -64,7 +115,7 @@ class Processing:
         self._turn_ms = 0
         """When a worker last gave other tasks a turn; see `_take_turns`."""
         self.finished = asyncio.Event()
-        """Is set by the Processor after the run has ended."""
+        """Is set by the RecordProcessor after the run has ended."""
 
     @property
     def statistics(self) -> ProcessingStatistics:
@@ -169,7 +220,7 @@ class Processing:
             if self._turn_ms == former_ms:  # the first worker of this turn of the loop
                 self._turn_ms = self._clock.monotonic_ms()
 
-    async def _next(self) -> Work | None:
+    async def _next(self) -> InFlightRecord | None:
         """Wait for the next record to handle. None: there will be none."""
         while not self._is_cut:
             now_ms = self._clock.monotonic_ms()
@@ -201,7 +252,7 @@ class Processing:
                 turn.set_result(None)
                 count -= 1
 
-    async def _handle(self, work: Work, task: "asyncio.Task[None]") -> None:
+    async def _handle(self, work: InFlightRecord, task: "asyncio.Task[None]") -> None:
         try:
             await self._attempt(work)
         except asyncio.CancelledError:
@@ -213,7 +264,7 @@ class Processing:
                 del self._interrupted[work]
                 task.uncancel()
 
-    async def _attempt(self, work: Work) -> None:
+    async def _attempt(self, work: InFlightRecord) -> None:
         """Call the handler, and carry out the policy if it fails. `_handle` gives up what is then still under way."""
         error = await self._call(work)
         if error is None:
@@ -229,14 +280,14 @@ class Processing:
             outcome = await self._failures.settle(work.record, work.attempts, error)
         finally:
             del self._settling[work]
-        if isinstance(outcome, Again):
+        if isinstance(outcome, RetryDecision):
             self._core.postpone(work, self._clock.monotonic_ms() + outcome.delay_ms)  # `_next` returns it again
         elif outcome is None:
             self._core.finish(work, self._clock.monotonic_ms())
         else:
             self._fail(outcome)
 
-    async def _call(self, work: Work) -> BaseException | None:
+    async def _call(self, work: InFlightRecord) -> BaseException | None:
         """Call the handler. Return its exception, or None."""
         try:
             await self._calls.call(work.record)
@@ -255,17 +306,20 @@ class Processing:
         self._is_cut = True
         self._ended.set()
 
-    # -- the consumer's Drainer
+    # -- the consumer's RevocationDrainer
 
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, CommitPoint]:
-        """See Drainer. Also handles records that lie before one whose handler was called, for half the time allowed."""
+        """See RevocationDrainer.
+
+        Also handles records that lie before one whose handler was called, for half the time allowed.
+        """
         ending = self._core.drain(partitions)
         await self._drained(ending)
         points = self._core.to_commit(_left(ending))
         self._core.lose(_left(ending))
         return points
 
-    async def _drained(self, ending: Sequence[Progress]) -> None:
+    async def _drained(self, ending: Sequence[CommitPositionTracker]) -> None:
         def is_drained() -> bool:
             return self._core.is_drained(_left(ending))
 
@@ -274,14 +328,14 @@ class Processing:
         await self._until(is_drained, None)
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
-        """See Drainer."""
+        """See RevocationDrainer."""
         running = self._core.lose(partitions)
         self.counters.lost += len(running)
         if self._config.cancel_lost:
             self._interrupt(running)
         self._notify()
 
-    def _interrupt(self, works: Sequence[Work]) -> None:
+    def _interrupt(self, works: Sequence[InFlightRecord]) -> None:
         """Cancel asynchronous handlers and policies that are being carried out. Plain handlers cannot be cancelled."""
         for work in works:
             if (self._calls.is_async or work in self._settling) and work not in self._interrupted:
@@ -372,6 +426,10 @@ class Processing:
                 watcher.set_result(None)
 
 
-def _left(ending: Sequence[Progress]) -> list[TopicPartition]:
+def _left(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:
     """Return the partitions that were not lost meanwhile. Those that were may have come back, and go on then."""
     return [progress.partition for progress in ending if not progress.is_lost]
+
+
+# Former names, which programs may still import.
+Processing = ProcessingLoop

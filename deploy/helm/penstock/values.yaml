@@ -62,4 +62,6 @@ tolerations: []
 podAnnotations: {}
 env: [] # more environment variables
 
+# Listen on the pods' IPv6 addresses too. Needs an image of version 0.10.0 or later.
+ipv6: false
 clusterDomain: cluster.local

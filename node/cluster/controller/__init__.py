@@ -1,13 +1,12 @@
 """The controller: fences nodes, elects leaders, places replicas. Also the client that reaches it from any node.
 
-Pure: `core` decides about nodes and leaders, `leaders` finds the partitions that need another leader, `topics` plans
-what users ask for, `voter_changes` and `voter_admission` decide who votes. Shells: `shell` runs the core while this
-node leads consensus (a `ControllerTerm`), `voter_keeper` changes the voters, `requests` answers requests, `service`
-offers them on the peer listener, `client` finds the current controller from any node.
+Pure: `core` decides about nodes and leaders, with `heartbeats`, `election` and `reassignments`. `topics`, `placement`
+and `registrations` plan what users and nodes ask for. `voter_changes` decides who votes; `event_log` words the log.
+Shells: `shell` runs the core and answers calls while this node leads consensus, `voter_reconciler` changes the voters,
+`calls` carries calls from any node to the current controller.
 """
 
-from penstock.node.cluster.controller.client import ControllerClient
-from penstock.node.cluster.controller.requests import Controller
-from penstock.node.cluster.controller.service import ControllerService
+from penstock.node.cluster.controller.calls import ControllerClient, controller_service
+from penstock.node.cluster.controller.shell import Controller
 
-__all__ = ["Controller", "ControllerClient", "ControllerService"]
+__all__ = ["Controller", "ControllerClient", "controller_service"]

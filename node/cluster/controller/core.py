@@ -11,11 +11,10 @@ from typing import TypeVar
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.leaders import ELECTIONS_PER_COMMAND, LeaderWatch
-from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentWatch
-from penstock.node.cluster.controller.registrations import FormerStarts
-from penstock.node.cluster.controller.reports import HeartbeatReports
-from penstock.node.cluster.controller.sessions import NodeSession, SessionTable
+from penstock.node.cluster.controller.election import ELECTIONS_PER_COMMAND, PendingElectionTracker
+from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
+from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentTracker
+from penstock.node.cluster.controller.registrations import FormerIncarnationIds
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL
@@ -29,8 +28,8 @@ Item = TypeVar("Item")
 
 
 @dataclass(frozen=True, slots=True)
-class Timing:
-    """The controller's times; see node.settings.config.Limits."""
+class ControllerTimeouts:
+    """The controller's timeouts and intervals; see node.settings.config.NodeLimits."""
 
     session_timeout_ms: int
     heartbeat_interval_ms: int
@@ -38,7 +37,7 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class ControllerDecision:
     """Commands to submit, in order, and nodes to probe: does their address refuse connections?"""
 
     commands: list[pb.MetadataCommand] = field(default_factory=list)
@@ -46,17 +45,22 @@ class Decision:
 
 
 class ControllerCore:
-    """Takes events and returns decisions. `image` is always the latest one that this node has applied."""
+    """The controller's decisions about nodes and leaders in one term.
 
-    def __init__(self, cluster_id: str, cluster_uuid: str, timing: Timing, image: MetadataImage, now_ms: int) -> None:
+    Takes events and returns decisions. `image` is always the latest one that this node has applied.
+    """
+
+    def __init__(
+        self, cluster_id: str, cluster_uuid: str, timing: ControllerTimeouts, image: MetadataImage, now_ms: int
+    ) -> None:
         """`cluster_uuid`: what the cluster gets if it has none."""
         self._cluster_id = cluster_id
         self._cluster_uuid = cluster_uuid
-        self._sessions = SessionTable(timing.session_timeout_ms, timing.heartbeat_interval_ms)
-        self._leaders = LeaderWatch(timing.preferred_leader_delay_ms)
-        self._reassignments = ReassignmentWatch()
+        self._sessions = NodeSessionTable(timing.session_timeout_ms, timing.heartbeat_interval_ms)
+        self._leaders = PendingElectionTracker(timing.preferred_leader_delay_ms)
+        self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
-        self.former_starts = FormerStarts()
+        self.former_starts = FormerIncarnationIds()
         self._stopping: dict[int, int] = {}
         """The node_epoch of nodes that want to stop."""
         self._probing: dict[int, NodeSession] = {}
@@ -66,24 +70,24 @@ class ControllerCore:
         """The registration that each session belongs to. Silence of an earlier registration does not count."""
         self._follow_nodes(image, now_ms)
 
-    def decide(self, image: MetadataImage, now_ms: int) -> Decision:
+    def decide(self, image: MetadataImage, now_ms: int) -> ControllerDecision:
         """Return what to do now. Nodes that registered with an earlier controller get a new session here."""
         if image.feature_level == 0:
             genesis = pb.Genesis(
                 cluster_id=self._cluster_id, cluster_uuid=self._cluster_uuid, feature_level=SUPPORTED_LEVEL
             )
-            return Decision([pb.MetadataCommand(genesis=genesis)])
+            return ControllerDecision([pb.MetadataCommand(genesis=genesis)])
         self._follow_nodes(image, now_ms)
         self._leaders.update(image, now_ms)
         self._reassignments.update(image)
         fences = [self._fence(node) for node in self._overdue(image, now_ms)]
         if fences:  # elections wait for the image that has them: a node may register just before it is fenced
-            return Decision(fences)
+            return ControllerDecision(fences)
         store_state_commands = self._reports.store_state_commands(image)
         if store_state_commands:
-            return Decision(store_state_commands)
+            return ControllerDecision(store_state_commands)
         commands = self._drains(image) + self._changes(now_ms) + self._identification(image)
-        return Decision(commands, self._probes(image, now_ms))
+        return ControllerDecision(commands, self._probes(image, now_ms))
 
     def trouble(self, node_id: int, now_ms: int) -> str:
         """Say why a node has to be fenced."""
@@ -112,12 +116,16 @@ class ControllerCore:
         self._sessions.heard(request.node_id, now_ms)
         self._reports.heard(request, now_ms)
         answer = _answer(image, controller.HEARTBEAT_STATUS_OK)
-        answer.wall_time_ms, answer.clocks_disagree = self._reports.cluster_time(image, now_ms)
+        answer.wall_time_ms, answer.clocks_disagree, answer.median_high_ms = self.cluster_time(image, now_ms)
         if request.draining:
             self._stopping[node.node_id] = node.node_epoch
             self._leaders.update(image, now_ms)
             answer.leaderships = self._leaders.movable_from(node.node_id) if node.draining else 1
         return answer
+
+    def cluster_time(self, image: MetadataImage, now_ms: int) -> ClusterWallTime:
+        """Return what the nodes' clocks say at this monotonic time."""
+        return self._reports.cluster_time(image, now_ms)
 
     def has_store_changes(self, image: MetadataImage) -> bool:
         """Return whether a heartbeat reported something that needs a decision at once."""
@@ -133,9 +141,10 @@ class ControllerCore:
             text = f"node id {node_id} is in use by a live node at {known.peer_address}: give this node its own id"
             raise PenstockError(Reason.NOT_SERVING, text, {"node_id": str(registration.node_id)})
 
-    def on_registered(self, image: MetadataImage, node_id: int, now_ms: int) -> None:
-        """A registration that this controller received was applied."""
+    def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
+        """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""
         self._follow_nodes(image, now_ms)
+        self._reports.heard_clock(node_id, image.nodes[node_id].node_epoch, wall_ms, now_ms)
         self._sessions.heard(node_id, now_ms)
         self._stopping.pop(node_id, None)
 

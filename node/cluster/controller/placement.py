@@ -6,20 +6,22 @@ of this topic, then of the cluster. Ties are broken so that the second replicas 
 different nodes: if the leader fails, its partitions get different new leaders. The last criterion is a rotation that
 starts at `seed`, so that small topics do not all start at the same node.
 
-If there are fewer live nodes than replicas, each partition has one on every live node, and the others on nodes that are
-down. Those catch up when they are back, and then lead what they would lead if they had been there.
+Invariant: no two replicas of a partition are on one machine. If there are fewer live machines than replicas, each
+partition has one on every live machine, and the others on machines that are down. Those catch up when they are back,
+and then lead what they would lead if they had been there.
 """
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import is_full
 
 
 class TooFewNodesError(ValueError):
-    """More replicas are requested than there are nodes, or no node is live."""
+    """More replicas are requested than there are nodes on different machines, or no node is live."""
 
     def __init__(self, replication_factor: int, nodes: int) -> None:
         super().__init__(f"replication factor {replication_factor} is greater than the number of nodes, {nodes}")
@@ -28,8 +30,8 @@ class TooFewNodesError(ValueError):
 
 
 @dataclass
-class Load:
-    """How many partitions each node leads (as the preferred leader) and holds."""
+class ReplicaCountsByNode:
+    """The numbers of partitions that each node leads (as the preferred leader) and holds."""
 
     leaders: Counter[int] = field(default_factory=Counter)
     replicas: Counter[int] = field(default_factory=Counter)
@@ -49,22 +51,22 @@ class Load:
         for info in topic.partitions:
             self.add_replicas(info.replicas, count)
 
-    def copy(self) -> "Load":
+    def copy(self) -> "ReplicaCountsByNode":
         """Return a load that can be changed by itself."""
-        return Load(self.leaders.copy(), self.replicas.copy(), self.successors.copy())
+        return ReplicaCountsByNode(self.leaders.copy(), self.replicas.copy(), self.successors.copy())
 
 
-class LoadMemo:
-    """Remembers the load of the topics that it was asked about last, and counts only those again that differ.
+class ReplicaCountCache:
+    """A cache of the load of the topics that it was asked about last. Only those that differ are counted again.
 
     So creating a topic costs the same however many there are. Images share what a command did not change.
     """
 
     def __init__(self) -> None:
         self._topics: Mapping[bytes, TopicInfo] = {}
-        self._load = Load()
+        self._load = ReplicaCountsByNode()
 
-    def load_of(self, topics: Mapping[bytes, TopicInfo]) -> Load:
+    def load_of(self, topics: Mapping[bytes, TopicInfo]) -> ReplicaCountsByNode:
         """Return the load from the partitions of these topics. The caller may change it."""
         former, self._topics = self._topics, topics
         if topics is not former:
@@ -77,7 +79,7 @@ class LoadMemo:
         return self._load.copy()
 
 
-_memo = LoadMemo()
+_memo = ReplicaCountCache()
 
 
 def candidates(image: MetadataImage) -> dict[int, str]:
@@ -90,13 +92,16 @@ def candidates(image: MetadataImage) -> dict[int, str]:
 
 
 @dataclass
-class _Placer:
+class _ReplicaPlacer:
+    """The placement of one topic's new partitions, one after another."""
+
     racks: Mapping[int, str]
     absent: Mapping[int, str]
     """Nodes for the replicas that do not fit on those of `racks`, with their racks."""
     seed: int
-    topic: Load
-    cluster: Load
+    topic: ReplicaCountsByNode
+    cluster: ReplicaCountsByNode
+    topology: ClusterTopology
 
     def place(self, index: int, replication_factor: int) -> tuple[int, ...]:
         order = self._nodes(index, replication_factor)
@@ -106,20 +111,20 @@ class _Placer:
         chosen = [leader]
         while len(chosen) < replication_factor:
             used = Counter(self._rack(node) for node in chosen)
-            free = [node for node in order if node not in chosen]
+            free = self.topology.on_other_machines(order, chosen)
             chosen.append(min(free, key=lambda node: self._cost(leader, node, used)))
         self.topic.add_replicas(chosen)
         self.cluster.add_replicas(chosen)
         return tuple(chosen)
 
     def _nodes(self, index: int, replication_factor: int) -> list[int]:
-        """Return the nodes to choose from: all live ones, or exactly as many as needed if some must be absent."""
+        """Return the nodes to choose from: all live ones, and an absent one for each machine that is lacking."""
         nodes = _rotated(list(self.racks), self.seed + index)
         free = _rotated(list(self.absent), self.seed + index)
-        while len(nodes) < replication_factor:
-            used = Counter(self._rack(node) for node in nodes)
+        while self.topology.machine_count(nodes) < replication_factor:
+            used = Counter({self.topology.machines.get(node, node): self._rack(node) for node in nodes}.values())
+            free = self.topology.on_other_machines(free, nodes)
             nodes.append(min(free, key=lambda node: (used[self._rack(node)], self.topic.replicas[node])))
-            free.remove(nodes[-1])
         return nodes
 
     def _rack(self, node: int) -> str:
@@ -145,16 +150,16 @@ def place(
     what does not fit on the live ones. `present`: the topic that gets more partitions; its existing ones count in the
     balance.
     """
-    racks = candidates(image)
+    racks, topology = candidates(image), ClusterTopology.of(image.nodes.values())
     roomy = {node_id: rack for node_id, rack in racks.items() if not is_full(image.nodes, node_id)}
-    if replication_factor <= len(roomy):
+    if replication_factor <= topology.machine_count(roomy):
         racks = roomy
-    if not racks or not 0 < replication_factor <= len(image.nodes):
+    if not racks or not 0 < replication_factor <= topology.machine_count(image.nodes):
         raise TooFewNodesError(replication_factor, len(image.nodes) if racks else 0)
     absent = {node_id: image.nodes[node_id].rack for node_id in sorted(image.nodes) if node_id not in racks}
     known = len(present.partitions) if present is not None else 0
-    topic = Load()
+    topic = ReplicaCountsByNode()
     if present is not None:
         topic.add_topic(present)
-    placer = _Placer(racks, absent, seed, topic, _memo.load_of(image.topics))
+    placer = _ReplicaPlacer(racks, absent, seed, topic, _memo.load_of(image.topics), topology)
     return [placer.place(known + index, replication_factor) for index in range(partitions)]

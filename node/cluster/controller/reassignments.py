@@ -33,7 +33,7 @@ def reassignment(image: MetadataImage, asked: controller.PartitionTarget) -> pb.
     )
 
 
-class ReassignmentWatch:
+class ReassignmentTracker:
     """The reassignments that can be completed, based on the image last given to `update`."""
 
     def __init__(self) -> None:

@@ -1,22 +1,28 @@
-"""Creates the command for a node's registration, unless the request is late (rule 27). Pure.
-
-A request names the registration that it follows. So a request of a former process, or a second copy of one, cannot
-undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none. Of
-these, a request is late if the start id of its process was seen as a former one.
-"""
+"""Plans the commands by which nodes join the cluster or its voters, and leave them. Pure."""
 
 from collections import deque
 from collections.abc import Collection
+from dataclasses import replace
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.command import MACHINE_LEVEL, SUPPORTED_LEVEL, all_support, encode
 from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.state import apply
+
+# ---- Creates the command for a node's registration, unless the request is late (rule 27).
+#
+# A request names the registration that it follows. So a request of a former process, or a second copy of one, cannot
+# undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
+# Of these, a request is late if the start id of its process was seen as a former one.
 
 REMEMBERED_STARTS = 100
 """For each node."""
 
 
-class FormerStarts:
+class FormerIncarnationIds:
     """The start ids of processes that have ended, because a later process of the same node has named them."""
 
     def __init__(self) -> None:
@@ -33,7 +39,7 @@ class FormerStarts:
         return bool(registration.start_ids) and registration.start_ids[-1] in self._ids.get(registration.node_id, ())
 
 
-class OvertakenError(Exception):
+class StaleRegistrationError(Exception):
     """The node has another present registration than the request names. `node_epoch`: that registration; 0: none."""
 
     def __init__(self, node_epoch: int) -> None:
@@ -42,9 +48,9 @@ class OvertakenError(Exception):
 
 
 def registration_command(
-    image: MetadataImage, request: controller.RegisterRequest, voters: Collection[int], former: FormerStarts
+    image: MetadataImage, request: controller.RegisterRequest, voters: Collection[int], former: FormerIncarnationIds
 ) -> pb.MetadataCommand:
-    """Return the command, valid for the node's present registration. Raises OvertakenError.
+    """Return the command, valid for the node's present registration. Raises StaleRegistrationError.
 
     `voters`: those of the Raft configuration.
     """
@@ -52,7 +58,7 @@ def registration_command(
     known = image.nodes.get(registration.node_id)
     present = 0 if known is None else known.node_epoch
     if not follows(request, present) or former.are_of(registration):
-        raise OvertakenError(present)
+        raise StaleRegistrationError(present)
     command = pb.RegisterNode(
         registration=registration,
         previous_node_epoch=present,
@@ -61,6 +67,46 @@ def registration_command(
     return pb.MetadataCommand(register_node=command)
 
 
+def needs_machine_level(image: MetadataImage, registration: pb.Registration) -> bool:
+    """Whether a node of this cluster names its machine, and all nodes support the feature level that keeps it."""
+    is_member = registration.cluster_id == image.cluster_id
+    return is_member and bool(registration.machine) and all_support(image, MACHINE_LEVEL)
+
+
 def follows(request: controller.RegisterRequest, present: int) -> bool:
     """Whether the request was sent with the node's present registration in mind. Older versions do not say it."""
     return not request.HasField("previous_node_epoch") or request.previous_node_epoch == present
+
+
+# ---- Plans how nodes leave the cluster and its voters, or become voters, on request of operators.
+
+
+def retirement(image: MetadataImage, request: controller.RetireNodeRequest) -> pb.MetadataCommand:
+    """Return the command, valid for the node's present registration. Raises INVALID_ARGUMENT for an unknown node."""
+    node = image.nodes.get(request.node_id)
+    if node is None:
+        text = f"no node {request.node_id} is registered, only {sorted(image.nodes)}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    if request.unregister:
+        removal = pb.RemoveNode(node_id=node.node_id, node_epoch=node.node_epoch)
+        return pb.MetadataCommand(remove_node=removal)
+    return pb.MetadataCommand(drain_node=pb.DrainNode(node_id=node.node_id, node_epoch=node.node_epoch))
+
+
+def voter_change(request: controller.ChangeVotersRequest) -> pb.MetadataCommand:
+    """Return the command that makes a node a voter, or an observer."""
+    return pb.MetadataCommand(change_voters=pb.ChangeVoters(node_id=request.node_id, voter=request.voter))
+
+
+def check_retired(result: pb.MetadataResult) -> None:
+    """Raise an error if the metadata has refused the command."""
+    if result.refusal == pb.REFUSAL_STALE:
+        raise PenstockError(Reason.OVERLOADED, f"{result.detail}; try again")
+    if result.refusal != pb.REFUSAL_UNSPECIFIED:
+        raise PenstockError(Reason.INVALID_ARGUMENT, result.detail)
+
+
+def rehearse(image: MetadataImage, command: pb.MetadataCommand) -> None:
+    """Raise the error that the command would have, without a change. The level may still be below the command's."""
+    raised = replace(image, feature_level=SUPPORTED_LEVEL)
+    check_retired(apply(raised, image.version + 1, encode(command)).result)

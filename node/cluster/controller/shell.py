@@ -1,45 +1,162 @@
-"""The controller of this node: runs the core while this node leads consensus.
+"""The controller of this node: while this node leads consensus, it runs the core and answers the calls of all nodes.
 
 Each term begins with a barrier, so that all decisions are based on an image with everything that was committed before.
-It ends with the leadership. One loop submits the core's decisions. Requests submit their own commands at the same time;
-compare-and-set prevents conflicts. Loop thread only.
+It ends with the leadership. One loop submits the core's decisions. Calls submit their own commands at the same time;
+compare-and-set prevents conflicts. A call is planned on the latest image. If another command was applied first, the
+plan is made again, a limited number of times. Loop thread only.
 """
 
 import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeVar
 
+from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.controller_term import TICK_S, ControllerTerm
-from penstock.node.cluster.controller.core import ControllerCore, Timing
-from penstock.node.cluster.controller.news import news
-from penstock.node.cluster.controller.voter_keeper import Configuration, VoterKeeper
-from penstock.node.process.clock import monotonic_ms, occasion
-from penstock.node.settings.config import Limits
+from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
+from penstock.node.cluster.controller.election import preferred_election, resignation
+from penstock.node.cluster.controller.event_log import event_lines
+from penstock.node.cluster.controller.reassignments import reassignment
+from penstock.node.cluster.controller.registrations import (
+    StaleRegistrationError,
+    check_retired,
+    needs_machine_level,
+    registration_command,
+    retirement,
+    voter_change,
+)
+from penstock.node.cluster.controller.topics import (
+    NewTopicRandomValues,
+    TopicChangePlan,
+    plan_add,
+    plan_alter,
+    plan_create,
+    plan_delete,
+    plan_internal,
+)
+from penstock.node.cluster.controller.voter_reconciler import RaftMembershipClient, VoterReconciler
+from penstock.node.network.api_messages import topic_message
+from penstock.node.process.clock import monotonic_ms, wait_with_timeout
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.cluster import Applied
+from penstock.raft.cluster import AppliedRaftEntry
 from penstock.raft.cluster_uuid import completed
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
-from penstock.raft.metadata.command import decode_result, encode
+from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata.command import (
+    ACCESS_LEVEL,
+    GROUP_LEVEL,
+    MACHINE_LEVEL,
+    REASSIGNMENT_LEVEL,
+    REMOVAL_LEVEL,
+    SCHEMA_LEVEL,
+    SUPPORTED_LEVEL,
+    VOTERS_LEVEL,
+    check_level,
+    decode_result,
+    encode,
+    group_commands,
+    level_of,
+    oversize_refusal,
+)
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2
+from penstock.v1 import topic_service_pb2 as v1
 
-_log = logging.getLogger(__name__)
+_term_log = logging.getLogger("penstock.node.cluster.controller.controller_term")
+_log = logging.getLogger("penstock.node.cluster.controller.shell")
+_requests_log = logging.getLogger("penstock.node.cluster.controller.requests")
 
+
+TICK_S = 0.05
+"""Time between two decisions while something is due or late."""
+PROOF_S = 0.2
+"""Interval at which the event loop proves that it runs. Shorter pauses go unnoticed, and do no harm."""
 COMMAND_TIMEOUT_S = 5.0
 """For the controller's own commands and barriers."""
 VOTERS_INTERVAL_S = 1.0
 FAULT_PAUSE_S = 1.0
 """Wait after an internal error of the controller."""
+MAX_CHANGES = 10_000
+"""Partition changes in one request."""
+MAX_GROUP_CHANGES = 10_000
+"""Group changes in one request."""
+MAX_PRODUCER_IDS = 100_000
+"""Producer ids in one block."""
+ATTEMPTS = 10
+"""Plans made for one request before it fails as OVERLOADED."""
+TOPIC_ID_BYTES = 16
+Planned = TypeVar("Planned")
+_OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE}
+_OVERTAKEN_CREATION = _OVERTAKEN | {metadata.REFUSAL_TOPIC_EXISTS}
+"""For internal topics: if another request created the topic first, plan again and return that topic."""
+_REASONS = {
+    metadata.REFUSAL_UNSUPPORTED: Reason.UNSUPPORTED,
+    metadata.REFUSAL_FOREIGN_CLUSTER: Reason.INVALID_ARGUMENT,
+    metadata.REFUSAL_UNKNOWN_TOPIC: Reason.UNKNOWN_TOPIC,
+    metadata.REFUSAL_TOPIC_EXISTS: Reason.TOPIC_EXISTS,
+    metadata.REFUSAL_REQUEST_REUSED: Reason.INVALID_ARGUMENT,
+    metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT,
+}
 
 
-class Consensus(Configuration, Protocol):
+class ControllerTerm:
+    """This node's time as the controller in one Raft term: its core, its tasks, and pauses of the event loop.
+
+    All of it ends with the leadership. `loop_ms`: the event loop's time.
+    """
+
+    def __init__(self, number: int, loop_ms: Callable[[], int]) -> None:
+        self.number = number
+        self.core: ControllerCore | None = None
+        """None before the controller is ready, and after the term."""
+        self.wake = asyncio.Event()
+        self.tasks: dict[asyncio.Task[None], None] = {}
+        self._loop_ms = loop_ms
+        self._ticked_ms = loop_ms()
+        self._pause_ms = 0
+
+    def spawn(self, work: Coroutine[None, None, None]) -> None:
+        """Run a task that is cancelled when the term ends."""
+        task = asyncio.get_running_loop().create_task(work)
+        self.tasks[task] = None
+        task.add_done_callback(self._done)
+
+    def end(self) -> None:
+        """Cancel all tasks."""
+        self.core = None
+        for task in list(self.tasks):
+            task.cancel()
+
+    async def tick(self) -> None:
+        """Prove regularly that the event loop runs."""
+        while True:
+            await asyncio.sleep(PROOF_S)
+            self._look()
+
+    def take_pause_ms(self) -> int:
+        """Return how long the event loop was blocked since the last call."""
+        self._look()
+        pause_ms, self._pause_ms = self._pause_ms, 0
+        return pause_ms
+
+    def _look(self) -> None:
+        now_ms = self._loop_ms()
+        self._pause_ms += max(0, now_ms - self._ticked_ms - int(PROOF_S * 1000))
+        self._ticked_ms = now_ms
+
+    def _done(self, task: "asyncio.Task[None]") -> None:
+        self.tasks.pop(task, None)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            _term_log.error("a task of the controller failed", exc_info=error)
+
+
+class ControllerRaftClient(RaftMembershipClient, Protocol):
     """The methods of RaftNode that the controller uses."""
 
     on_leadership: list[Callable[[int | None, int], None]]
@@ -74,13 +191,13 @@ class Consensus(Configuration, Protocol):
         """Peer addresses of the voters."""
         ...
 
-    async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> Applied:
+    async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> AppliedRaftEntry:
         """Replicate and apply a command, if this node leads in this term. Raises SubmitRefused, OutcomeUnknown."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class AppliedMetadataCommand:
     """A command that was processed, its result (which may be a refusal by `apply`), and the image that includes it."""
 
     index: int
@@ -88,14 +205,18 @@ class Outcome:
     image: MetadataImage
 
 
-class ControllerShell:
-    """Lifecycle and decisions; `requests.Controller` adds the requests of other nodes."""
+class Controller:
+    """The cluster's controller. Every node has one, and that of the Raft leader is active.
+
+    It has a handler for each call in the table of `calls.ControllerClient`. Handlers raise PenstockError;
+    NO_CONTROLLER means that nothing was done, and another node should be asked.
+    """
 
     def __init__(
         self,
-        raft: Consensus,
-        view: View,
-        limits: Limits,
+        raft: ControllerRaftClient,
+        view: MetadataCache,
+        limits: NodeLimits,
         refuses: Callable[[int], Awaitable[bool]],
         rng: random.Random | None = None,
         clock: Callable[[], int] = monotonic_ms,
@@ -106,9 +227,11 @@ class ControllerShell:
         self.limits = limits
         self.rng = rng or random.SystemRandom()
         self.clock = clock
-        self._timing = Timing(limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms)
+        self._timing = ControllerTimeouts(
+            limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms
+        )
         self._refuses = refuses
-        self._voters = VoterKeeper(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
+        self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self._term: ControllerTerm | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
 
@@ -149,7 +272,7 @@ class ControllerShell:
             raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just being founded; try again")
         return term.core
 
-    async def submit(self, command: metadata.MetadataCommand, timeout_s: float) -> Outcome:
+    async def submit(self, command: metadata.MetadataCommand, timeout_s: float) -> AppliedMetadataCommand:
         """Submit a command. Raises NO_CONTROLLER if it was certainly not applied, OUTCOME_UNKNOWN if it may be.
 
         It is valid only in this term: the next controller may have done the opposite already (rule 44).
@@ -164,7 +287,7 @@ class ControllerShell:
         except OutcomeUnknown as error:
             raise PenstockError(Reason.OUTCOME_UNKNOWN, str(error)) from error
         result = decode_result(applied.result)
-        for line in news(command, result, before):
+        for line in event_lines(command, result, before):
             _log.log(line.level, "%s", line.text)
         try:
             image = await self.view.wait_for(applied.index, timeout_s)
@@ -172,7 +295,7 @@ class ControllerShell:
             raise PenstockError(
                 Reason.OUTCOME_UNKNOWN, "the command was applied, but this node's metadata did not show it in time"
             ) from error
-        return Outcome(applied.index, result, image)
+        return AppliedMetadataCommand(applied.index, result, image)
 
     async def catch_up(self, timeout_s: float) -> None:
         """Return when the image has all that was committed before this call. Raises NO_CONTROLLER.
@@ -192,7 +315,7 @@ class ControllerShell:
         if term is not None and term.core is not None and term.core.start_probe(node_id):
             term.spawn(self._probe(term, node_id))
 
-    # ---- inside
+    # ---- the term, and the core's decisions
 
     def _on_leadership(self, leader: int | None, term: int) -> None:
         del leader
@@ -246,7 +369,7 @@ class ControllerShell:
         if decision.commands and await self._submit_all(decision.commands, troubles):
             return  # the image has changed: decide again at once
         rest_ms = 0 if decision.commands else core.rest_ms(self.clock())
-        await occasion(term.wake, max(TICK_S, rest_ms / 1000))
+        await wait_with_timeout(term.wake, max(TICK_S, rest_ms / 1000))
 
     def _loop_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1000)
@@ -302,6 +425,376 @@ class ControllerShell:
             except (SubmitRefused, OutcomeUnknown, PenstockError) as error:
                 _log.info("a change of the voters is delayed: %s", error)
             await asyncio.sleep(VOTERS_INTERVAL_S)
+
+    # ---- calls: nodes
+
+    async def register(self, request: pb.RegisterRequest, timeout_s: float) -> pb.RegisterResponse:
+        """Give a node its node_epoch. A request that is late has no effect, and is told the present registration."""
+        registration = request.registration
+        self.active_core().former_starts.note(registration)
+        if needs_machine_level(self.view.image, registration):
+            await self._reach_level(MACHINE_LEVEL, timeout_s)
+
+        def plan(image: MetadataImage) -> metadata.MetadataCommand:
+            core = self.active_core()
+            core.check_registration(image, registration, self.clock())
+            return registration_command(image, request, self.raft.voters, core.former_starts)
+
+        try:
+            outcome = await self._submit_planned(plan, timeout_s)
+        except StaleRegistrationError as overtaken:
+            return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)
+        core = self.active_core()
+        core.on_registered(outcome.image, registration.node_id, self.clock(), request.wall_time_ms)
+        self.wake()
+        answer = pb.RegisterResponse(node_epoch=outcome.index, kept_places=outcome.result.kept_places)
+        answer.wall_time_ms, answer.clocks_disagree, answer.median_high_ms = core.cluster_time(
+            outcome.image, self.clock()
+        )
+        answer.clocks_pending = not answer.wall_time_ms and len(outcome.image.nodes) > 1
+        return answer
+
+    async def heartbeat(self, request: pb.HeartbeatRequest, timeout_s: float) -> pb.HeartbeatResponse:
+        """Record that a node is alive."""
+        del timeout_s
+        core, image = self.active_core(), self.view.image
+        answer = core.on_heartbeat(image, request, self.clock())
+        if request.draining or core.has_store_changes(image):
+            self.wake()
+        return answer
+
+    async def leave(self, request: pb.LeaveRequest, timeout_s: float) -> pb.LeaveResponse:
+        """Fence a node that no longer serves, unless it has registered again since."""
+        self.active_core()
+        fence = metadata.FenceNode(node_id=request.node_id, node_epoch=request.node_epoch)
+        outcome = await self.submit(metadata.MetadataCommand(fence_node=fence), timeout_s)
+        if not outcome.result.refusal:
+            _requests_log.info("node %d has stopped in an orderly way", request.node_id)
+        return pb.LeaveResponse()
+
+    async def retire_node(self, request: pb.RetireNodeRequest, timeout_s: float) -> pb.RetireNodeResponse:
+        """Take the leaderships of a node that is to leave, or forget one that has left. Raises INVALID_ARGUMENT."""
+        self.active_core()
+        if request.unregister:
+            await self._reach_level(REMOVAL_LEVEL, timeout_s)
+        command = await self._planned(lambda image: retirement(image, request), timeout_s)
+        outcome = await self.submit(command, timeout_s)
+        check_retired(outcome.result)
+        return pb.RetireNodeResponse(metadata_version=outcome.index)
+
+    async def change_voters(self, request: pb.ChangeVotersRequest, timeout_s: float) -> pb.ChangeVotersResponse:
+        """Begin to make a node a voter, or an observer. It continues after the answer. Raises INVALID_ARGUMENT.
+
+        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        self.active_core()
+        await self._reach_level(VOTERS_LEVEL, timeout_s)
+        outcome = await self.submit(voter_change(request), timeout_s)
+        check_retired(outcome.result)
+        return pb.ChangeVotersResponse(metadata_version=outcome.index)
+
+    async def report_unreachable(
+        self, request: pb.ReportUnreachableRequest, timeout_s: float
+    ) -> pb.ReportUnreachableResponse:
+        """Probe a node. It is fenced if its address refuses connections."""
+        del timeout_s
+        self.active_core()
+        self.probe(request.node_id)
+        return pb.ReportUnreachableResponse()
+
+    # ---- calls: partitions, producers
+
+    async def alter_partitions(
+        self, request: pb.AlterPartitionsRequest, timeout_s: float
+    ) -> pb.AlterPartitionsResponse:
+        """Change ISRs and leaders on request of partition leaders. Each change has its own result."""
+        self.active_core()
+        if len(request.changes) + len(request.resignations) > MAX_CHANGES:
+            counts = f"{len(request.changes)} changes and {len(request.resignations)} resignations"
+            text = f"the request has {counts}, the limit is {MAX_CHANGES}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        response = pb.AlterPartitionsResponse()
+        if request.changes:
+            alter = metadata.AlterIsr(changes=request.changes)
+            outcome = await self.submit(metadata.MetadataCommand(alter_isr=alter), timeout_s)
+            raise_refusal(outcome)
+            response.changes.extend(outcome.result.changes)
+        if request.resignations:
+            response.resignations.extend(await self._resign(request, timeout_s))
+        response.metadata_version = self.view.image.version
+        return response
+
+    async def _resign(self, request: pb.AlterPartitionsRequest, timeout_s: float) -> list[metadata.ChangeResult]:
+        return await self._elect(lambda image: [resignation(image, asked) for asked in request.resignations], timeout_s)
+
+    async def elect_preferred_leaders(
+        self, request: pb.ElectPreferredLeadersRequest, timeout_s: float
+    ) -> pb.ElectPreferredLeadersResponse:
+        """Make preferred leaders lead, if they are in sync. Each partition has its own result."""
+        self.active_core()
+        if len(request.partitions) > MAX_CHANGES:
+            text = f"the request has {len(request.partitions)} partitions, the limit is {MAX_CHANGES}: split it"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        changes = await self._elect(
+            lambda image: [preferred_election(image, asked) for asked in request.partitions], timeout_s
+        )
+        return pb.ElectPreferredLeadersResponse(changes=changes, metadata_version=self.view.image.version)
+
+    async def _elect(
+        self, plan: Callable[[MetadataImage], list[metadata.Election | metadata.ChangeResult]], timeout_s: float
+    ) -> list[metadata.ChangeResult]:
+        """Hold elections. Plan again what was overtaken."""
+        results: list[metadata.ChangeResult] = []
+        for _ in range(ATTEMPTS):
+            planned = plan(self.view.image)
+            elections = [plan for plan in planned if isinstance(plan, metadata.Election)]
+            elect = metadata.ElectLeaders(elections=elections)
+            outcome = await self.submit(metadata.MetadataCommand(elect_leaders=elect), timeout_s)
+            raise_refusal(outcome)
+            answers = iter(outcome.result.changes)
+            results = [plan if isinstance(plan, metadata.ChangeResult) else next(answers) for plan in planned]
+            if not any(result.refusal == metadata.REFUSAL_STALE for result in results):
+                break
+        return results
+
+    async def reassign_partitions(
+        self, request: pb.ReassignPartitionsRequest, timeout_s: float
+    ) -> pb.ReassignPartitionsResponse:
+        """Start, change or cancel reassignments. Each has its own result. They continue after the answer.
+
+        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        self.active_core()
+        if len(request.targets) > MAX_CHANGES:
+            text = f"the request has {len(request.targets)} reassignments, the limit is {MAX_CHANGES}: split it"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        await self._reach_level(REASSIGNMENT_LEVEL, timeout_s)
+        waiting = list(range(len(request.targets)))
+        results: dict[int, metadata.ChangeResult] = {}
+        for _ in range(ATTEMPTS):
+            planned = [reassignment(self.view.image, request.targets[place]) for place in waiting]
+            command = metadata.ReassignPartitions(reassignments=planned)
+            outcome = await self.submit(metadata.MetadataCommand(reassign_partitions=command), timeout_s)
+            raise_refusal(outcome)
+            results.update(zip(waiting, outcome.result.changes, strict=True))
+            waiting = [place for place in waiting if results[place].refusal == metadata.REFUSAL_STALE]
+            if not waiting:
+                break
+        changes = [results[place] for place in range(len(request.targets))]
+        return pb.ReassignPartitionsResponse(changes=changes, metadata_version=self.view.image.version)
+
+    async def require_level(self, request: pb.RequireLevelRequest, timeout_s: float) -> pb.RequireLevelResponse:
+        """Raise the feature level on request of a node, which is about to write what needs it."""
+        self.active_core()
+        if request.feature_level > SUPPORTED_LEVEL:
+            text = f"this controller supports feature level {SUPPORTED_LEVEL}, not {request.feature_level}: upgrade it"
+            raise PenstockError(Reason.UNSUPPORTED, text)
+        await self._reach_level(request.feature_level, timeout_s)
+        return pb.RequireLevelResponse(metadata_version=self.view.image.version)
+
+    async def allocate_producer_ids(
+        self, request: pb.AllocateProducerIdsRequest, timeout_s: float
+    ) -> pb.AllocateProducerIdsResponse:
+        """Allocate a block of producer ids. No id is ever allocated twice."""
+        self.active_core()
+        if not 0 < request.count <= MAX_PRODUCER_IDS:
+            text = (
+                f"cannot allocate {request.count} producer ids at once; the count must be from 1 to {MAX_PRODUCER_IDS}"
+            )
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        allocate = metadata.AllocateProducerIds(count=request.count)
+        outcome = await self.submit(metadata.MetadataCommand(allocate_producer_ids=allocate), timeout_s)
+        raise_refusal(outcome)
+        return pb.AllocateProducerIdsResponse(first_producer_id=outcome.result.first_producer_id, count=request.count)
+
+    # ---- calls: groups, schemas, access
+
+    async def alter_groups(self, request: pb.AlterGroupsRequest, timeout_s: float) -> pb.AlterGroupsResponse:
+        """Change groups on request of their coordinators. Each change has its own result and is tried once.
+
+        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        self.active_core()
+        if len(request.changes) > MAX_GROUP_CHANGES:
+            text = f"the request has {len(request.changes)} changes of groups, the limit is {MAX_GROUP_CHANGES}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        await self._reach_level(GROUP_LEVEL, timeout_s)
+        results = [oversize_refusal(change, MAX_COMMAND_BYTES) for change in request.changes]
+        fitting = [change for change, refusal in zip(request.changes, results, strict=True) if refusal is None]
+        applied: list[metadata.ChangeResult] = []
+        for command in group_commands(fitting, MAX_COMMAND_BYTES):
+            outcome = await self.submit(metadata.MetadataCommand(alter_groups=command), timeout_s)
+            raise_refusal(outcome)
+            applied += outcome.result.changes
+        answers = iter(applied)
+        changes = [next(answers) if refusal is None else refusal for refusal in results]
+        return pb.AlterGroupsResponse(changes=changes, metadata_version=self.view.image.version)
+
+    async def alter_schemas(self, request: pb.AlterSchemasRequest, timeout_s: float) -> pb.AlterSchemasResponse:
+        """Change the schema registry on request of the node that has checked the change. It is tried once.
+
+        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        self.active_core()
+        change = request.WhichOneof("change")
+        if change == "register":
+            command = metadata.MetadataCommand(register_schema=request.register)
+        elif change == "delete":
+            command = metadata.MetadataCommand(delete_schemas=request.delete)
+        elif change == "configure":
+            command = metadata.MetadataCommand(configure_schemas=request.configure)
+        else:
+            raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
+        await self._reach_level(SCHEMA_LEVEL, timeout_s)
+        outcome = await self.submit(command, timeout_s)
+        return pb.AlterSchemasResponse(result=outcome.result, metadata_version=outcome.index)
+
+    async def alter_access(self, request: pb.AlterAccessRequest, timeout_s: float) -> pb.AlterAccessResponse:
+        """Change users, ACLs or quotas on request of the node that has checked who may do so.
+
+        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        self.active_core()
+        if request.WhichOneof("change") == "users":
+            command = metadata.MetadataCommand(alter_users=request.users)
+        elif request.WhichOneof("change") == "acls":
+            command = metadata.MetadataCommand(alter_acls=request.acls)
+        elif request.WhichOneof("change") == "quotas":
+            command = metadata.MetadataCommand(alter_quotas=request.quotas)
+        else:
+            raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
+        await self._reach_level(ACCESS_LEVEL, timeout_s)
+        outcome = await self.submit(command, timeout_s)
+        return pb.AlterAccessResponse(result=outcome.result, metadata_version=outcome.index)
+
+    # ---- calls: topics
+
+    async def ensure_internal_topic(
+        self, request: pb.EnsureInternalTopicRequest, timeout_s: float
+    ) -> pb.EnsureInternalTopicResponse:
+        """Return an internal topic; create it if it does not exist."""
+        self.active_core()
+        seed = NewTopicRandomValues(self.rng.randbytes(TOPIC_ID_BYTES), self.rng.getrandbits(32))
+        topic, version = await self._change_topic(
+            lambda image: plan_internal(image, request.name, self.limits, seed, self.raft.voters),
+            timeout_s,
+            overtaken=_OVERTAKEN_CREATION,
+        )
+        return pb.EnsureInternalTopicResponse(topic_id=topic.topic_id, metadata_version=version)
+
+    async def create_topic(self, request: pb.CreateTopicRequest, timeout_s: float) -> pb.CreateTopicResponse:
+        """Create a topic. A repeated request_id returns the topic that the first call created."""
+        topic_id, seed = self.rng.randbytes(TOPIC_ID_BYTES), self.rng.getrandbits(32)
+        topic, version = await self._change_topic(
+            lambda image: plan_create(image, request.request, topic_id, seed), timeout_s, request.request.validate_only
+        )
+        return pb.CreateTopicResponse(response=v1.CreateTopicResponse(topic=topic, metadata_version=version))
+
+    async def alter_topic(self, request: pb.AlterTopicRequest, timeout_s: float) -> pb.AlterTopicResponse:
+        """Change settings of a topic."""
+        topic, version = await self._change_topic(
+            lambda image: plan_alter(image, request.request), timeout_s, request.request.validate_only
+        )
+        return pb.AlterTopicResponse(response=v1.AlterTopicResponse(topic=topic, metadata_version=version))
+
+    async def add_partitions(self, request: pb.AddPartitionsRequest, timeout_s: float) -> pb.AddPartitionsResponse:
+        """Add partitions to a topic."""
+        seed = self.rng.getrandbits(32)
+        topic, version = await self._change_topic(
+            lambda image: plan_add(image, request.request, seed), timeout_s, request.request.validate_only
+        )
+        return pb.AddPartitionsResponse(response=v1.AddPartitionsResponse(topic=topic, metadata_version=version))
+
+    async def delete_topic(self, request: pb.DeleteTopicRequest, timeout_s: float) -> pb.DeleteTopicResponse:
+        """Delete a topic."""
+        topic, version = await self._change_topic(
+            lambda image: plan_delete(image, request.request), timeout_s, request.request.validate_only
+        )
+        response = v1.DeleteTopicResponse(topic_id=topic.topic_id, metadata_version=version)
+        return pb.DeleteTopicResponse(response=response)
+
+    # ---- planning and submitting for a call
+
+    async def _change_topic(
+        self,
+        plan: Callable[[MetadataImage], TopicChangePlan],
+        timeout_s: float,
+        validate_only: bool = False,
+        overtaken: Collection[int] = _OVERTAKEN,
+    ) -> tuple[v1.Topic, int]:
+        """Plan and submit a change. Return the topic and the metadata version.
+
+        If the change is only validated, or the topic is deleted, the topic is returned as planned.
+        """
+        self.active_core()
+        for _ in range(ATTEMPTS):
+            planned = await self._planned(plan, timeout_s, lambda planned: planned.command is None or validate_only)
+            image = self.view.image
+            if planned.command is None:
+                return topic_message(planned.topic), image.version
+            level = level_of(planned.command)
+            if validate_only:
+                check_level(image, level)
+                return topic_message(planned.topic), image.version
+            await self._reach_level(level, timeout_s)
+            outcome = await self.submit(planned.command, timeout_s)
+            if outcome.result.refusal in overtaken:
+                continue
+            raise_refusal(outcome)
+            topic = outcome.image.topics.get(outcome.result.topic_id, planned.topic)
+            return topic_message(topic), outcome.index
+        raise _busy()
+
+    async def _submit_planned(
+        self, plan: Callable[[MetadataImage], metadata.MetadataCommand], timeout_s: float
+    ) -> AppliedMetadataCommand:
+        self.active_core()
+        for _ in range(ATTEMPTS):
+            outcome = await self.submit(await self._planned(plan, timeout_s), timeout_s)
+            if outcome.result.refusal not in _OVERTAKEN:
+                raise_refusal(outcome)
+                return outcome
+        raise _busy()
+
+    async def _planned(
+        self,
+        plan: Callable[[MetadataImage], Planned],
+        timeout_s: float,
+        is_answer: Callable[[Planned], bool] = lambda _: False,
+    ) -> Planned:
+        """Return a plan to submit, or one that is the answer itself, or raise the plan's refusal.
+
+        What is submitted fails if there is another controller by now. Answers and refusals come from the image alone,
+        so they are planned once more, on one that is certainly the latest.
+        """
+        with contextlib.suppress(PenstockError):
+            planned = plan(self.view.image)
+            if not is_answer(planned):
+                return planned
+        await self.catch_up(timeout_s)
+        return plan(self.view.image)
+
+    async def _reach_level(self, level: int, timeout_s: float) -> None:
+        """Raise the cluster's feature level if it is lower. Raises UNSUPPORTED if a node does not know the level."""
+        if self.view.image.feature_level >= level:
+            return
+        command = metadata.RaiseFeatureLevel(feature_level=level)
+        outcome = await self.submit(metadata.MetadataCommand(raise_feature_level=command), timeout_s)
+        if outcome.result.refusal != metadata.REFUSAL_STALE:  # STALE: another request has raised it
+            raise_refusal(outcome)
+
+
+def raise_refusal(outcome: AppliedMetadataCommand) -> None:
+    """Raise what callers get if `apply` has refused a command."""
+    refusal = outcome.result.refusal
+    if refusal != metadata.REFUSAL_UNSPECIFIED:
+        raise PenstockError(_REASONS.get(refusal, Reason.INTERNAL), outcome.result.detail)
+
+
+def _busy() -> PenstockError:
+    return PenstockError(
+        Reason.OVERLOADED, f"the metadata changed {ATTEMPTS} times while this request was processed; try again"
+    )
 
 
 def _log_decision(command: metadata.MetadataCommand, troubles: Mapping[int, str]) -> None:

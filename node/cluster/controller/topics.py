@@ -1,24 +1,34 @@
-"""Checks users' changes of topics and turns them into commands. Pure: topic ids and placement seeds are given.
+"""Checks changes of topics and turns them into commands. Pure: topic ids and placement seeds are given.
 
 Owns all error messages about invalid topic changes. A plan that passes here may still be refused by `apply` if another
 command came first. Then a new plan is made on the newer image.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import initial_isr
 from penstock.node.cluster.controller.placement import TooFewNodesError, candidates, place
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_problem
 from penstock.protocol.reasons import Reason
+from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import topic_config
-from penstock.raft.metadata.command import EXPLICIT_LEVEL
-from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
+from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, TRANSACTION_LEVEL
+from penstock.raft.metadata.image import (
+    OFFSETS_TOPIC,
+    TRANSACTIONS_TOPIC,
+    MetadataImage,
+    PartitionInfo,
+    TopicConfig,
+    TopicInfo,
+)
 from penstock.raft.metadata.isr import is_full, is_live
 from penstock.raft.metadata.records import config_record
+from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 
 DEFAULT_REPLICATION_FACTOR = 3
@@ -26,7 +36,7 @@ MAX_REQUEST_ID = 255
 TOPIC_ID_BYTES = 16
 
 
-class Plan(NamedTuple):
+class TopicChangePlan(NamedTuple):
     """A command, and the topic as it will be. No command: nothing has to change."""
 
     command: pb.MetadataCommand | None
@@ -36,12 +46,12 @@ class Plan(NamedTuple):
 # ---- create
 
 
-def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int) -> Plan:
+def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int) -> TopicChangePlan:
     """Plan a new topic, or return the one that the same request_id created. Raises PenstockError."""
     _check_name(request.name)
     earlier = _made_earlier(image, request)
     if earlier is not None:
-        return Plan(None, earlier)
+        return TopicChangePlan(None, earlier)
     if request.name in image.topic_ids:
         text = f"a topic named {request.name!r} already exists"
         raise PenstockError(Reason.TOPIC_EXISTS, text, {"topic": request.name})
@@ -58,7 +68,7 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
         request_id=request.request_id,
     )
     topic = TopicInfo(topic_id, request.name, config, preview(image, placements, 0))
-    return Plan(pb.MetadataCommand(create_topic=command), topic)
+    return TopicChangePlan(pb.MetadataCommand(create_topic=command), topic)
 
 
 def _check_name(name: str) -> None:
@@ -87,8 +97,21 @@ def _made_earlier(image: MetadataImage, request: v1.CreateTopicRequest) -> Topic
 def _placed(image: MetadataImage, request: v1.CreateTopicRequest, seed: int) -> list[tuple[int, ...]]:
     partitions = request.partitions or 1
     _check_partitions(partitions)
-    factor = request.replication_factor or max(1, min(DEFAULT_REPLICATION_FACTOR, len(image.nodes)))
-    return place_on(image, partitions, factor, seed)
+    return place_on(image, partitions, request.replication_factor or default_factor(image), seed)
+
+
+def default_factor(image: MetadataImage) -> int:
+    """Return the replication factor of a new topic that names none."""
+    return max(1, min(DEFAULT_REPLICATION_FACTOR, _machine_count(image)))
+
+
+def _machine_count(image: MetadataImage) -> int:
+    return ClusterTopology.of(image.nodes.values()).machine_count(image.nodes)
+
+
+def factor_of(topic: TopicInfo) -> int:
+    """Return the smallest number of replicas, whether a running reassignment is completed or cancelled."""
+    return min(min(len(info.settled), len(info.original)) for info in topic.partitions)
 
 
 def place_on(
@@ -100,6 +123,11 @@ def place_on(
     except TooFewNodesError as error:
         live, known = len(candidates(image)), len(image.nodes)
         text = str(error) if live else f"none of the {known} nodes is live, so no partition can be created"
+        if live and (machines := _machine_count(image)) < known:
+            text = (
+                f"replication factor {factor} is greater than the number of machines, {machines}, and replicas never "
+                "share one: lower it, or add a machine"
+            )
         details = {"replication_factor": str(factor), "live_nodes": str(live)}
         raise PenstockError(Reason.INVALID_REPLICATION_FACTOR, text, details) from error
 
@@ -107,8 +135,11 @@ def place_on(
 def _check_live(image: MetadataImage, min_insync_replicas: int) -> None:
     """Refuse new partitions that would refuse every append. Replicas on nodes that are down follow later."""
     live, known = len(candidates(image)), len(image.nodes)
-    if live < min_insync_replicas:
-        text = f"min_insync_replicas is {min_insync_replicas}, but only {live} of {known} nodes are up: start another"
+    machines = ClusterTopology.of(image.nodes.values()).machine_count(candidates(image))
+    if machines < min_insync_replicas:
+        total = _machine_count(image)
+        up = f"{machines} of {total} {'nodes' if total == known else 'machines'}"
+        text = f"min_insync_replicas is {min_insync_replicas}, but only {up} are up: start another"
         details = {"min_insync_replicas": str(min_insync_replicas), "live_nodes": str(live)}
         raise PenstockError(Reason.INVALID_REPLICATION_FACTOR, text, details)
 
@@ -141,6 +172,9 @@ def _check_assignment(image: MetadataImage, index: int, replicas: tuple[int, ...
     if unknown:
         text = f"assignment of partition {index}: there are no nodes {unknown}; the nodes are {sorted(image.nodes)}"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    if shared := ClusterTopology.of([image.nodes[node_id] for node_id in replicas]).shared_machines_text(replicas):
+        text = f"assignment of partition {index}: {shared}: name one node of each machine at most"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
     if not any(is_live(image.nodes, node_id) for node_id in replicas):
         text = f"assignment of partition {index}: all of its nodes {list(replicas)} are down"
         raise PenstockError(Reason.INVALID_REPLICATION_FACTOR, text)
@@ -165,7 +199,7 @@ def _invalid_config(error: topic_config.InvalidConfigError) -> PenstockError:
 def placement(image: MetadataImage, replicas: Sequence[int], min_insync_replicas: int) -> pb.PartitionPlacement:
     """Return a new partition on these nodes. The live ones are in sync; at least one must be live.
 
-    Nodes with a full store are left out, unless too few remain: see `reports.full_members`.
+    Nodes with a full store are left out, unless too few remain: see `heartbeats.full_members`.
     """
     live = [node_id for node_id in replicas if is_live(image.nodes, node_id)]
     leader = min(live, key=lambda node_id: (is_full(image.nodes, node_id), image.nodes[node_id].draining))
@@ -195,27 +229,25 @@ def preview(image: MetadataImage, placements: Sequence[pb.PartitionPlacement], f
 # ---- alter, add partitions, delete
 
 
-def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> Plan:
+def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChangePlan:
     """Plan a change of settings; no command if they are already so. Raises PenstockError."""
     topic = _named(image, request.name)
     _refuse_internal(topic)
-    # the smallest number of replicas, whether a running reassignment is completed or cancelled
-    replication_factor = min(min(len(info.settled), len(info.original)) for info in topic.partitions)
     try:
-        altered = topic_config.altered(topic.config, request.config, request.reset, replication_factor)
+        altered = topic_config.altered(topic.config, request.config, request.reset, factor_of(topic))
     except topic_config.InvalidConfigError as error:
         raise _invalid_config(error) from error
     config = _storable(image, altered)
     if config == topic.config:
-        return Plan(None, topic)
+        return TopicChangePlan(None, topic)
     command = pb.AlterTopicConfig(
         topic_id=topic.topic_id, config=config_record(config), config_epoch=topic.config_epoch
     )
     planned = TopicInfo(topic.topic_id, topic.name, config, topic.partitions, topic.internal, topic.config_epoch)
-    return Plan(pb.MetadataCommand(alter_topic_config=command), planned)
+    return TopicChangePlan(pb.MetadataCommand(alter_topic_config=command), planned)
 
 
-def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) -> Plan:
+def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) -> TopicChangePlan:
     """Plan additional partitions. Raises PenstockError."""
     topic = _named(image, request.name)
     _refuse_internal(topic)
@@ -227,23 +259,41 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
         raise PenstockError(Reason.INVALID_ARGUMENT, text, {"partitions": str(present)})
     _check_partitions(request.partitions)
     factor = len(topic.partitions[0].settled)
-    added = place_on(image, request.partitions - present, factor, seed, topic)
-    _check_live(image, topic.config.min_insync_replicas)
+    if request.assignments:
+        added = _assigned_further(image, request, present, factor)
+    else:
+        added = place_on(image, request.partitions - present, factor, seed, topic)
+        _check_live(image, topic.config.min_insync_replicas)
     placements = [placement(image, replicas, topic.config.min_insync_replicas) for replicas in added]
     command = pb.AddPartitions(topic_id=topic.topic_id, present_partitions=present, partitions=placements)
     partitions = topic.partitions + preview(image, placements, present)
     larger = TopicInfo(topic.topic_id, topic.name, topic.config, partitions, topic.internal, topic.config_epoch)
-    return Plan(pb.MetadataCommand(add_partitions=command), larger)
+    return TopicChangePlan(pb.MetadataCommand(add_partitions=command), larger)
 
 
-def plan_delete(image: MetadataImage, request: v1.DeleteTopicRequest) -> Plan:
+def _assigned_further(
+    image: MetadataImage, request: v1.AddPartitionsRequest, present: int, factor: int
+) -> list[tuple[int, ...]]:
+    assigned = [tuple(assignment.replicas) for assignment in request.assignments]
+    if len(assigned) != request.partitions - present:
+        text = f"{request.partitions - present} partitions are to be added, but {len(assigned)} are assigned"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    for index, replicas in enumerate(assigned, start=present):
+        _check_assignment(image, index, replicas)
+        if len(replicas) != factor:
+            text = f"partition {index} has {len(replicas)} replicas, partition 0 has {factor}"
+            raise PenstockError(Reason.INVALID_REPLICATION_FACTOR, text)
+    return assigned
+
+
+def plan_delete(image: MetadataImage, request: v1.DeleteTopicRequest) -> TopicChangePlan:
     """Plan the deletion of a topic, by name or by id. Raises PenstockError."""
     kind = request.WhichOneof("topic")
     if kind is None:
         raise PenstockError(Reason.INVALID_ARGUMENT, "the topic is missing: set name or topic_id")
     topic = _named(image, request.name) if kind == "name" else _identified(image, request.topic_id)
     _refuse_internal(topic)
-    return Plan(pb.MetadataCommand(delete_topic=pb.DeleteTopic(topic_id=topic.topic_id)), topic)
+    return TopicChangePlan(pb.MetadataCommand(delete_topic=pb.DeleteTopic(topic_id=topic.topic_id)), topic)
 
 
 def _named(image: MetadataImage, name: str) -> TopicInfo:
@@ -267,3 +317,93 @@ def _identified(image: MetadataImage, topic_id: bytes) -> TopicInfo:
 def _refuse_internal(topic: TopicInfo) -> None:
     if topic.internal:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {topic.name!r} is internal: it cannot be changed")
+
+
+# ---- Internal topics and their settings. They are created when they are first needed. Random values are given.
+#
+# Invariant: the number of partitions never changes, because it determines which partition holds a record.
+
+INTERNAL_REPLICATION_FACTOR = 3
+"""Lower if the cluster has fewer machines."""
+
+_OFFSETS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
+_OFFSETS.min_compaction_lag.FromSeconds(600)  # `group history` shows every commit of this time
+_TRANSACTIONS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
+
+
+class _InternalTopicSpec(NamedTuple):
+    """The settings, partition count and feature level with which an internal topic is created."""
+
+    settings: v1.TopicConfig
+    """min_insync_replicas is the default for the number of replicas."""
+    partitions: Callable[[NodeLimits], int]
+    level: int
+    """The feature level that its records need."""
+
+
+_INTERNAL_TOPICS: Mapping[str, _InternalTopicSpec] = {
+    OFFSETS_TOPIC: _InternalTopicSpec(_OFFSETS, lambda limits: limits.offsets_topic_partitions, GROUP_LEVEL),
+    TRANSACTIONS_TOPIC: _InternalTopicSpec(
+        _TRANSACTIONS, lambda limits: limits.transactions_topic_partitions, TRANSACTION_LEVEL
+    ),
+}
+
+
+class NewTopicRandomValues(NamedTuple):
+    """The values that the caller draws at random for a new topic."""
+
+    topic_id: bytes
+    placement: int
+
+
+def plan_internal(
+    image: MetadataImage, name: str, limits: NodeLimits, seed: NewTopicRandomValues, voters: Collection[int]
+) -> TopicChangePlan:
+    """Plan an internal topic, or return the existing one. `voters`: of consensus, registered or not.
+
+    Raises INVALID_ARGUMENT, and LEADER_NOT_AVAILABLE until the required nodes have registered.
+    """
+    kind = _INTERNAL_TOPICS.get(name)
+    if kind is None:
+        text = (
+            f"no internal topic is named {name[:300]!r}; the internal topics are {', '.join(sorted(_INTERNAL_TOPICS))}"
+        )
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    present = image.topic_ids.get(name)
+    if present is not None:
+        return TopicChangePlan(None, image.topics[present])
+    _check_nodes(image, name, voters)
+    factor = min(INTERNAL_REPLICATION_FACTOR, _machine_count(image))
+    assigned = place_on(image, kind.partitions(limits), factor, seed.placement)
+    config = topic_config.initial(kind.settings, len(assigned[0]))
+    return _creation(image, TopicInfo(seed.topic_id, name, config, (), internal=True), assigned, kind.level)
+
+
+def _check_nodes(image: MetadataImage, name: str, voters: Collection[int]) -> None:
+    """Raise LEADER_NOT_AVAILABLE until all voters have registered once.
+
+    Created earlier, the topic would have too few replicas forever.
+    """
+    missing = [str(node_id) for node_id in sorted(voters) if node_id not in image.nodes]
+    if missing and _machine_count(image) < INTERNAL_REPLICATION_FACTOR:
+        nodes = f"node {missing[0]} has" if len(missing) == 1 else f"nodes {', '.join(missing)} have"
+        text = f"topic {name} cannot be created before {nodes} registered once: start all voters"
+        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+    if not candidates(image):
+        raise PenstockError(
+            Reason.LEADER_NOT_AVAILABLE,
+            f"topic {name} cannot be created: no live node can lead it; start a node and try again",
+        )
+
+
+def _creation(image: MetadataImage, topic: TopicInfo, assigned: list[tuple[int, ...]], level: int) -> TopicChangePlan:
+    placements = [placement(image, replicas, topic.config.min_insync_replicas) for replicas in assigned]
+    command = pb.CreateTopic(
+        topic_id=topic.topic_id,
+        name=topic.name,
+        config=config_record(topic.config),
+        partitions=placements,
+        internal=True,
+    )
+    made = TopicInfo(topic.topic_id, topic.name, topic.config, preview(image, placements, 0), internal=True)
+    return TopicChangePlan(pb.MetadataCommand(create_topic=command, feature_level=level), made)

@@ -1,27 +1,93 @@
-"""Carries out what operators want of voters: the next change of the Raft configuration, or its record. Pure.
+"""Decides the next step in a change of Raft's voters. Pure; `voter_reconciler` takes the steps.
 
-The wish is part of the metadata, so it continues under the next controller. Each step is decided from the configuration
-in force: a step that was taken by a former controller is not taken again. The metadata record a node as removed only
-after the configuration without it is committed, because from then on its disk may be wiped.
+There are two causes: a voter came back with a new journal, or an operator adds or removes one.
 """
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.voter_admission import AddVoter, RecordVoter, RemoveVoter, next_step
-from penstock.raft.metadata.image import MetadataImage, VoterChange
+from penstock.raft.metadata.image import MetadataImage, NodeInfo, PendingVoterChange
 from penstock.raft.metadata.isr import is_live
 
+# ---- Replaces the journal of a voter that came back with a new one (rule 27).
+#
+# The voter is removed from the Raft configuration and added again with the new journal. Until then it casts no vote.
+# Each step begins only while all other voters are alive, because a smaller configuration must not lose its majority.
+
 
 @dataclass(frozen=True, slots=True)
-class HandOver:
-    """Let another voter lead: a leader cannot remove itself. Its successor continues."""
+class RemoveVoter:
+    """The step that removes the node from the Raft configuration."""
+
+    node_id: int
 
 
 @dataclass(frozen=True, slots=True)
-class RecordObserver:
-    """The Raft configuration does not have the node any more; only the record in the metadata is missing."""
+class AddVoter:
+    """The step that adds the node to the Raft configuration with its new journal, then records that in the metadata."""
+
+    node_id: int
+    address: str
+    journal_id: bytes
+
+    def command(self) -> pb.MetadataCommand:
+        """Return the command that records it."""
+        return _note(self.node_id, self.journal_id)
+
+
+@dataclass(frozen=True, slots=True)
+class RecordVoterAdded:
+    """The step that records in the metadata a new journal which the Raft configuration already has."""
+
+    node_id: int
+    journal_id: bytes
+
+    def command(self) -> pb.MetadataCommand:
+        """Return the command that records it. The change must be committed: the configuration may be ahead."""
+        return _note(self.node_id, self.journal_id)
+
+
+AdmissionStep = RemoveVoter | AddVoter | RecordVoterAdded
+
+
+def next_admission_step(image: MetadataImage, voters: Mapping[int, bytes]) -> AdmissionStep | None:
+    """Return the next step, or None. `voters`: the journal ids of the voters in the Raft configuration."""
+    for node_id in sorted(image.nodes):
+        node = image.nodes[node_id]
+        if node.fenced or not node.voter or node.may_vote:
+            continue
+        if node.journal_id and voters.get(node_id) == node.journal_id:
+            return RecordVoterAdded(node_id, node.journal_id)
+        if not all(is_live(image.nodes, other) for other in voters if other != node_id):
+            return None
+        return RemoveVoter(node_id) if node_id in voters else _add(node)
+    return None
+
+
+def _add(node: NodeInfo) -> AddVoter:
+    return AddVoter(node.node_id, str(node.peer_address), node.journal_id)
+
+
+def _note(node_id: int, journal_id: bytes) -> pb.MetadataCommand:
+    return pb.MetadataCommand(admit_voter=pb.AdmitVoter(node_id=node_id, voter=True, journal_id=journal_id))
+
+
+# ---- Carries out what operators want of voters: the next change of the Raft configuration, or its record.
+#
+# The wish is part of the metadata, so it continues under the next controller. Each step is decided from the
+# configuration in force: a step that was taken by a former controller is not taken again. The metadata record a node
+# as removed only after the configuration without it is committed, because from then on its disk may be wiped.
+
+
+@dataclass(frozen=True, slots=True)
+class TransferRaftLeadership:
+    """The step that lets another voter lead, since a leader cannot remove itself. Its successor continues."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordVoterRemoved:
+    """The step that records in the metadata that the Raft configuration does not have the node any more."""
 
     node_id: int
 
@@ -30,7 +96,7 @@ class RecordObserver:
         return pb.MetadataCommand(admit_voter=pb.AdmitVoter(node_id=self.node_id, voter=False))
 
 
-ChangeStep = AddVoter | RemoveVoter | RecordVoter | RecordObserver | HandOver
+ChangeStep = AddVoter | RemoveVoter | RecordVoterAdded | RecordVoterRemoved | TransferRaftLeadership
 
 
 def next_change(image: MetadataImage, voters: Mapping[int, bytes], leader: int | None) -> ChangeStep | None:
@@ -38,24 +104,24 @@ def next_change(image: MetadataImage, voters: Mapping[int, bytes], leader: int |
 
     A voter that came back with a new journal comes first, unless the wish is about that voter.
     """
-    wish, admission = image.voter_change, next_step(image, voters)
+    wish, admission = image.voter_change, next_admission_step(image, voters)
     if admission is not None and (wish is None or wish.node_id != admission.node_id):
         return admission
     return _overtaken(image, voters) if wish is None else _step(image, wish, voters, leader)
 
 
 def _step(
-    image: MetadataImage, wish: VoterChange, voters: Mapping[int, bytes], leader: int | None
+    image: MetadataImage, wish: PendingVoterChange, voters: Mapping[int, bytes], leader: int | None
 ) -> ChangeStep | None:
     node = image.nodes[wish.node_id]
     if not wish.voter:
         if node.node_id not in voters:
-            return RecordObserver(node.node_id)
+            return RecordVoterRemoved(node.node_id)
         if not _has_majority(image, voters.keys() - {node.node_id}):
             return None
-        return HandOver() if node.node_id == leader else RemoveVoter(node.node_id)
+        return TransferRaftLeadership() if node.node_id == leader else RemoveVoter(node.node_id)
     if node.node_id in voters:
-        return RecordVoter(node.node_id, voters[node.node_id])
+        return RecordVoterAdded(node.node_id, voters[node.node_id])
     if node.fenced or not _has_majority(image, voters.keys()):
         return None
     return AddVoter(node.node_id, str(node.peer_address), node.journal_id)
@@ -67,9 +133,9 @@ def _has_majority(image: MetadataImage, voters: Collection[int]) -> bool:
     return 2 * len(ready) > len(voters)
 
 
-def _overtaken(image: MetadataImage, voters: Mapping[int, bytes]) -> RecordObserver | None:
+def _overtaken(image: MetadataImage, voters: Mapping[int, bytes]) -> RecordVoterRemoved | None:
     """Correct the record of a node that registered while it was removed: its registration may say that it votes."""
     for node_id, node in sorted(image.nodes.items()):
         if node.voter and node.may_vote and node_id not in voters:
-            return RecordObserver(node_id)
+            return RecordVoterRemoved(node_id)
     return None

@@ -1,6 +1,5 @@
 """This node's session with the controller: registration, heartbeats, and whether the node may serve."""
 
-from penstock.node.cluster.session.registration import registration
-from penstock.node.cluster.session.shell import Session
+from penstock.node.cluster.session.shell import BrokerLifecycleManager, registration
 
-__all__ = ["Session", "registration"]
+__all__ = ["BrokerLifecycleManager", "registration"]

@@ -6,7 +6,10 @@ it. (A deposed controller may still answer for a moment, but everything that rel
 epochs.)
 
 This node serves only if it is registered, its own metadata shows that registration (rule 26) and does not show it
-fenced, and the controller was heard within the session timeout. Times are monotonic milliseconds (rule 30).
+fenced, and the controller was heard within the session timeout. Times are monotonic milliseconds.
+
+After its start it also waits until it has heard the cluster's time, because its own clock may be behind, and others
+would delete early what it stamps (rule 30). It asks often meanwhile, and not for long: the others may all be down.
 """
 
 from dataclasses import dataclass
@@ -16,42 +19,44 @@ RETRY_MS = 50
 """Wait after an attempt that did not reach the controller."""
 REFUSED_RETRY_MS = 1_000
 """Wait after an attempt that the controller refused."""
+TIME_WAIT_MS = 3_000
+"""How long a node that has started waits for the cluster's time, at most."""
 
 
 @dataclass(frozen=True, slots=True)
-class SendRegister:
-    """Register with the controller. The request names the node's latest registration that is known here (rule 27)."""
+class SendRegistration:
+    """An order to register with the controller, naming the node's latest registration that is known here (rule 27)."""
 
     previous_node_epoch: int
 
 
 @dataclass(frozen=True, slots=True)
-class SendHeartbeat:
-    """Send a heartbeat. `draining`: this node wants to stop, and its leaderships should move."""
+class SendBrokerHeartbeat:
+    """An order to send a heartbeat. `draining`: this node wants to stop, and its leaderships should move."""
 
     node_epoch: int
     draining: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
-    """A registration was answered: start ids before the current one can be forgotten (rule 27)."""
+class RegistrationAccepted:
+    """The notice that a registration was answered: start ids before the current one can be forgotten (rule 27)."""
 
     node_epoch: int
 
 
-Output = SendRegister | SendHeartbeat | Accepted
+Output = SendRegistration | SendBrokerHeartbeat | RegistrationAccepted
 
 
-class InView(NamedTuple):
-    """What this node's metadata says about this node."""
+class RegistrationInMetadata(NamedTuple):
+    """This node's registration, as its own metadata shows it."""
 
     node_epoch: int
     fenced: bool
 
 
-class SessionCore:
-    """Takes events and returns outputs."""
+class BrokerLifecycleCore:
+    """The state machine of this node's registration and heartbeats. Takes events and returns outputs."""
 
     def __init__(self, session_timeout_ms: int, heartbeat_interval_ms: int) -> None:
         self._session_timeout_ms = session_timeout_ms
@@ -72,7 +77,9 @@ class SessionCore:
         self._sent_ms: int | None = None
         self._due_ms: int | None = None
         self._is_urgent = False
-        self._in_view: InView | None = None
+        self._in_view: RegistrationInMetadata | None = None
+        self._time_due_ms: int | None = None
+        """While this node waits for the cluster's time: when it gives up."""
 
     # ---- questions
 
@@ -119,6 +126,7 @@ class SessionCore:
         return (
             self.is_registered
             and not self.left
+            and self._time_due_ms is None
             and self._in_view is not None
             and self._in_view == (self.node_epoch, False)
         )
@@ -134,16 +142,22 @@ class SessionCore:
             return []
         self._sent_ms = now_ms
         if self.node_epoch is None or self._must_register:
-            return [SendRegister(self._latest_node_epoch)]
+            return [SendRegistration(self._latest_node_epoch)]
         self._asked_to_drain = self.draining
-        return [SendHeartbeat(self.node_epoch, self.draining)]
+        return [SendBrokerHeartbeat(self.node_epoch, self.draining)]
 
-    def on_registered(self, node_epoch: int, now_ms: int) -> list[Output]:
-        """The registration was answered."""
+    def on_registered(self, node_epoch: int, now_ms: int, *, clocks_pending: bool = False) -> list[Output]:
+        """The registration was answered. `clocks_pending`: the controller does not know the cluster's time yet."""
+        if clocks_pending and self.node_epoch is None:
+            self._time_due_ms = now_ms + TIME_WAIT_MS
         self._answered(now_ms)
         self.node_epoch = self._latest_node_epoch = node_epoch
         self._must_register = False
-        return [Accepted(node_epoch)]
+        return [RegistrationAccepted(node_epoch)]
+
+    def on_time(self) -> None:
+        """An answer had the cluster's time."""
+        self._time_due_ms = None
 
     def on_overtaken(self, present_node_epoch: int, now_ms: int) -> None:
         """This node was not registered, because it has a later registration than it named: name that one."""
@@ -168,7 +182,7 @@ class SessionCore:
         self._is_urgent = False
         self._due_ms = now_ms + (REFUSED_RETRY_MS if refused else RETRY_MS)
 
-    def on_view(self, in_view: InView | None, now_ms: int) -> None:
+    def on_view(self, in_view: RegistrationInMetadata | None, now_ms: int) -> None:
         """This node's metadata changed."""
         self._in_view = in_view
         if in_view is None:
@@ -199,7 +213,12 @@ class SessionCore:
     def _answered(self, now_ms: int) -> None:
         sent_ms = now_ms if self._sent_ms is None else self._sent_ms
         self._heard_ms, self._sent_ms = sent_ms, None
-        self._due_ms = now_ms if self._is_urgent else sent_ms + self._heartbeat_interval_ms
+        if self._time_due_ms is not None and now_ms >= self._time_due_ms:
+            self._time_due_ms = None
+        interval_ms = self._heartbeat_interval_ms
+        if self._time_due_ms is not None:
+            interval_ms = min(interval_ms, RETRY_MS)
+        self._due_ms = now_ms if self._is_urgent else sent_ms + interval_ms
         self._is_urgent = False
 
     def _register_again(self, now_ms: int) -> None:

@@ -6,24 +6,96 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Protocol
 
+from penstock import __version__
 from penstock.internal.v1 import controller_pb2 as controller
-from penstock.node.cluster.session.core import Accepted, InView, Output, SendHeartbeat, SendRegister, SessionCore
-from penstock.node.cluster.session.registration import RegistrationSource
-from penstock.node.process.clock import monotonic_ms, occasion, wall_ms
-from penstock.node.settings.config import Limits
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.session.core import (
+    BrokerLifecycleCore,
+    Output,
+    RegistrationAccepted,
+    RegistrationInMetadata,
+    SendBrokerHeartbeat,
+    SendRegistration,
+)
+from penstock.node.network.open_listeners import open_listeners
+from penstock.node.process.clock import machine_ms, monotonic_ms, wait_with_timeout
+from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import KAFKA_LEVEL
+from penstock.protocol.versions import NodeVersion
+from penstock.raft.metadata.command import KAFKA_LEVEL, MACHINE_LEVEL, SUPPORTED_LEVEL, all_support
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage import StoreIdentity
 from penstock.v1 import common_pb2
+from penstock.v1 import common_pb2 as common
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.cluster.session.shell")
 
+DURABILITIES = {
+    "commit": common.DURABILITY_COMMIT,
+    "interval": common.DURABILITY_INTERVAL,
+    "os": common.DURABILITY_OS,
+}
+"""v1.Durability by its name in the configuration file."""
+RegistrationSource = Callable[[], pb.Registration]
+"""Returns the current registration; the start ids change over time."""
 _NOT_HEARD = {Reason.NO_CONTROLLER, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED, Reason.INTERNAL}
 
 
-class ControllerLink(Protocol):
+class RaftJournalStatus(Protocol):
+    """This node's Raft journal, as a registration describes it; RaftNode implements this."""
+
+    @property
+    def journal_id(self) -> bytes:
+        """Drawn when the journal was formatted."""
+        ...
+
+    @property
+    def may_vote(self) -> bool:
+        """Whether the node is a founding voter or was admitted later."""
+        ...
+
+
+def registration(
+    config: NodeConfig,
+    identity: StoreIdentity,
+    start_ids: tuple[bytes, ...],
+    journal: RaftJournalStatus,
+    *,
+    clean: bool,
+    commit: str = "",
+) -> pb.Registration:
+    """Return the registration of a node.
+
+    `start_ids`: all since the last answered registration, including that one; the current one comes last (rule 27).
+    `clean`: all appends were durable at the end of each of these starts (rule 9; always true with durability "commit").
+    """
+    return pb.Registration(
+        node_id=config.node_id,
+        cluster_id=identity.cluster_id,
+        store_id=identity.store_id,
+        start_ids=start_ids,
+        client_address=_address(config.client_advertise),
+        peer_address=_address(config.peer_advertise),
+        rack=config.rack,
+        machine=config.machine,
+        durability=DURABILITIES[config.durability],
+        version=NodeVersion(__version__, commit).registered(),
+        supported_level=SUPPORTED_LEVEL,
+        journal_id=journal.journal_id,
+        may_vote=journal.may_vote,
+        clean=clean,
+        kafka_address=None if config.kafka_advertise is None else _address(config.kafka_advertise),
+        open_listeners=open_listeners(config),
+    )
+
+
+def _address(endpoint: Endpoint) -> pb.NodeAddress:
+    return pb.NodeAddress(host=endpoint.host, port=endpoint.port)
+
+
+class LifecycleControllerClient(Protocol):
     """The methods of ControllerClient that a session uses."""
 
     async def register(self, request: controller.RegisterRequest, timeout_s: float) -> controller.RegisterResponse:
@@ -39,8 +111,11 @@ class ControllerLink(Protocol):
         ...
 
 
-class Session:
-    """Start it once the metadata view and the peers' addresses are available. Callbacks run on the loop."""
+class BrokerLifecycleManager:
+    """This node's session with the controller: it registers, sends heartbeats, and says whether the node may serve.
+
+    Start it once the metadata and the peers' addresses are available. Callbacks run on the loop.
+    """
 
     on_change: list[Callable[[int | None, bool], None]]
     """Called with (node_epoch, serving) when either changes."""
@@ -48,15 +123,15 @@ class Session:
     """Called with the current start id of an answered registration: the store may forget earlier ones."""
     store_state: Callable[[], "common_pb2.StoreState.ValueType"]
     """Returns the store's state for heartbeats; see `tell`."""
-    on_cluster_time: list[Callable[[int, int, bool], None]]
-    """Called with (median of the nodes' wall clocks, monotonic ms of that moment, whether no majority is near it)."""
+    on_cluster_time: list[Callable[[int, int, bool, bool], None]]
+    """Called with the arguments of `ClockSkewDetector.on_cluster_time`."""
 
     def __init__(
         self,
         registration: RegistrationSource,
-        controller: ControllerLink,
-        view: View,
-        limits: Limits,
+        controller: LifecycleControllerClient,
+        view: MetadataCache,
+        limits: NodeLimits,
         clock: Callable[[], int] = monotonic_ms,
     ) -> None:
         self.on_change = []
@@ -65,15 +140,18 @@ class Session:
         self._registration = registration
         own = registration()
         self._node_id, self._has_kafka = own.node_id, own.HasField("kafka_address")
+        self._machine = own.machine
+        self._has_warned_of_machine = False
         self._controller = controller
         self._view = view
         self._limits = limits
         self._clock = clock
-        self.wall_clock = wall_ms
+        self.wall_clock = machine_ms
         self.store_state = lambda: common_pb2.STORE_STATE_UNSPECIFIED
-        self._core = SessionCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
+        self._core = BrokerLifecycleCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
         self._announced: tuple[int | None, bool] = (None, False)
         self._told = ""
+        self._has_time = False
         self._changed = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -155,7 +233,7 @@ class Session:
             self._announce()
             wake_ms = self._core.next_wake_ms(now_ms)
             pause_s = None if wake_ms is None else max(0, wake_ms - now_ms) / 1000
-            await occasion(self._changed, pause_s)
+            await wait_with_timeout(self._changed, pause_s)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -164,9 +242,9 @@ class Session:
 
     async def _perform(self, output: Output) -> None:
         try:
-            if isinstance(output, SendRegister):
+            if isinstance(output, SendRegistration):
                 await self._register(output.previous_node_epoch)
-            elif isinstance(output, SendHeartbeat):
+            elif isinstance(output, SendBrokerHeartbeat):
                 await self._heartbeat(output)
         except PenstockError as error:
             self._core.on_failure(self._clock(), refused=self._is_refusal(error))
@@ -185,18 +263,22 @@ class Session:
 
     async def _register(self, previous_node_epoch: int) -> None:
         registration = self._registration()
-        request = controller.RegisterRequest(registration=registration, previous_node_epoch=previous_node_epoch)
+        request = controller.RegisterRequest(
+            registration=registration, previous_node_epoch=previous_node_epoch, wall_time_ms=self.wall_clock()
+        )
+        sent_ms, image = self._clock(), self._view.image
         response = await self._controller.register(request, self._limits.session_timeout_ms / 1000)
         if response.HasField("present_node_epoch"):
             self._core.on_overtaken(response.present_node_epoch, self._clock())
             return
+        self._hear_time(response, sent_ms, image)  # before this node serves, and so before it stamps anything
         places = "" if response.kept_places else " as a new store, without in-sync replicas"
         _log.info("registered with node_epoch %d%s", response.node_epoch, places)
-        for output in self._core.on_registered(response.node_epoch, self._clock()):
-            if isinstance(output, Accepted):
+        for output in self._core.on_registered(response.node_epoch, self._clock(), clocks_pending=not self._has_time):
+            if isinstance(output, RegistrationAccepted):
                 self._call(self.on_accepted, registration.start_ids[-1])
 
-    async def _heartbeat(self, output: SendHeartbeat) -> None:
+    async def _heartbeat(self, output: SendBrokerHeartbeat) -> None:
         request = controller.HeartbeatRequest(
             node_id=self._node_id,
             node_epoch=output.node_epoch,
@@ -204,23 +286,53 @@ class Session:
             store_state=self.store_state(),
             wall_time_ms=self.wall_clock(),
         )
-        sent_ms = self._clock()
+        sent_ms, image = self._clock(), self._view.image
         response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)
-        if response.wall_time_ms:
-            at_ms = (sent_ms + self._clock()) // 2
-            self._call(self.on_cluster_time, response.wall_time_ms, at_ms, response.clocks_disagree)
+        self._hear_time(response, sent_ms, image)
         known = response.status == controller.HEARTBEAT_STATUS_OK
         if not known:
             _log.warning("the controller no longer knows this node's registration: registering again")
         self._core.on_heartbeat(self._clock(), response.leaderships, known=known)
 
+    def _hear_time(
+        self, response: controller.RegisterResponse | controller.HeartbeatResponse, sent_ms: int, image: MetadataImage
+    ) -> None:
+        """`image`: from before the request, so it has no node that the answer did not know of."""
+        now_ms = self._clock()
+        at_ms = (sent_ms + now_ms) // 2
+        is_agreed = bool(response.wall_time_ms) and not response.clocks_disagree
+        cluster_ms = response.wall_time_ms if is_agreed else response.median_high_ms
+        if not cluster_ms and response.wall_time_ms and sum(not node.fenced for node in image.nodes.values()) == 2:
+            # A controller of version 0.9.0 tells only the middle between the two clocks.
+            own_ms = self.wall_clock() - (now_ms - at_ms)
+            cluster_ms = response.wall_time_ms + abs(response.wall_time_ms - own_ms)
+        is_final = bool(cluster_ms and response.wall_time_ms)
+        cluster_ms = cluster_ms or response.wall_time_ms
+        if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than only the own
+            self._call(self.on_cluster_time, cluster_ms, at_ms, not is_agreed, len(image.nodes) < 2)
+        if is_final:
+            self._has_time = True
+            self._core.on_time()
+
     def _on_view(self, _: MetadataImage, image: MetadataImage) -> None:
         node = image.nodes.get(self._node_id)
-        self._core.on_view(None if node is None else InView(node.node_epoch, node.fenced), self._clock())
+        self._core.on_view(
+            None if node is None else RegistrationInMetadata(node.node_epoch, node.fenced), self._clock()
+        )
         if node is not None and node.kafka_address is None and image.feature_level >= KAFKA_LEVEL and self._has_kafka:
             self._core.correct(self._clock())  # the cluster did not keep the address when the node registered
+        if node is not None and self._machine and not node.machine:
+            self._register_machine(image)
         self._changed.set()
         self._announce()
+
+    def _register_machine(self, image: MetadataImage) -> None:
+        """The metadata lacks this node's machine: register again as soon as the cluster can keep it."""
+        if all_support(image, MACHINE_LEVEL):
+            self._core.correct(self._clock())
+        elif self.serving and not self._has_warned_of_machine:
+            self._has_warned_of_machine = True
+            _log.warning("the setting `machine` has no effect until all nodes are upgraded")
 
     def _announce(self) -> None:
         present = (self.node_epoch, self.serving)

@@ -1,12 +1,15 @@
-"""Names what a node has noticed of itself, and says it in words. Pure."""
+"""The health conditions of a node: how each is detected from measures, and how it is put in words. Pure."""
 
 import datetime as dt
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from penstock.node.cluster.clock_trust import ClockTrust
-from penstock.node.cluster.vitals.pace import DiskPace, LoopPace
-from penstock.node.network.tls.files import InUse
+from penstock.node.cluster.clock_trust import ClockSkewDetector
+from penstock.node.cluster.vitals.slowness import EventLoopLagDetector, SlowDiskDetector
+from penstock.node.network.tls.credentials import CertificateStatus
+from penstock.protocol import limits
+from penstock.protocol.count_limits import RELIEF_PERCENT, WARNING_PERCENT, Count, CountLimit
+from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 
 NOTICE = dt.timedelta(days=30)
 """A certificate is warned of for this time before its end,"""
@@ -14,9 +17,10 @@ NOTICE_SHARE = 0.2
 """but for no more than this share of its life: programs renew short ones when a third of it is left."""
 FILES_SHARE = 0.8
 """Of the limit of open files."""
+STILL_REACHED_PERCENT = 98
 
 
-class Condition(NamedTuple):
+class HealthCondition(NamedTuple):
     """Something that is wrong with a node."""
 
     reason: str
@@ -25,47 +29,62 @@ class Condition(NamedTuple):
     """Which one it is about, if any."""
     is_problem: bool = False
     """The cluster is not healthy with it. Otherwise it is a warning."""
+    limit: str = ""
+    """Which count it is about, if any."""
 
 
-def of_pace(node_id: int, loop: LoopPace, disk: DiskPace) -> Iterator[Condition]:
+def of_pace(node_id: int, loop: EventLoopLagDetector, disk: SlowDiskDetector) -> Iterator[HealthCondition]:
     """Yield what is slow."""
     if disk.is_slow:
-        yield Condition("DISK_SLOW", f"the disk of broker {node_id} is slow: {disk.text()}")
+        yield HealthCondition("DISK_SLOW", f"the disk of broker {node_id} is slow: {disk.text()}")
     if loop.is_slow:
-        yield Condition("BROKER_OVERLOADED", f"broker {node_id} is overloaded: {loop.text()}")
+        yield HealthCondition("BROKER_OVERLOADED", f"broker {node_id} is overloaded: {loop.text()}")
 
 
-def of_clock(node_id: int, trust: ClockTrust) -> Iterator[Condition]:
+def of_clock(node_id: int, trust: ClockSkewDetector) -> Iterator[HealthCondition]:
     """Yield what is wrong with the wall clock."""
     if trust.ahead_ms:
         side = "ahead of" if trust.ahead_ms > 0 else "behind"
         text = f"is {_span(dt.timedelta(milliseconds=abs(trust.ahead_ms)))} {side} those of most brokers"
     elif trust.has_jumped:
         text = "has jumped, and is trusted again when it has been right for 10 minutes"
+    elif trust.is_unconfirmed:
+        text = "is confirmed by no majority: the other brokers are down, or their clocks differ"
     else:
         return
-    yield Condition("CLOCK_OFF", f"the clock of broker {node_id} {text}")
+    yield HealthCondition("CLOCK_OFF", f"the clock of broker {node_id} {text}")
 
 
-def of_certificates(node_id: int, files: Iterable[InUse], now: dt.datetime) -> Iterator[Condition]:
+def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.datetime) -> Iterator[HealthCondition]:
     """Yield the certificates that end or have ended, and the new ones that cannot be used."""
     for one in files:
         for path, (begins, ends) in one.validities.items():
             name, day = f"the certificate {path} of broker {node_id}", f"{ends:%Y-%m-%d %H:%M} UTC"
             if ends <= now:
-                yield Condition("CERTIFICATE_ENDED", f"{name} ended on {day}", str(path), is_problem=True)
+                yield HealthCondition("CERTIFICATE_ENDED", f"{name} ended on {day}", str(path), is_problem=True)
             elif ends - now <= min(NOTICE, NOTICE_SHARE * (ends - begins)):
-                yield Condition("CERTIFICATE_ENDS", f"{name} ends in {_span(ends - now)}, on {day}", str(path))
+                yield HealthCondition("CERTIFICATE_ENDS", f"{name} ends in {_span(ends - now)}, on {day}", str(path))
         if one.refusal:
             text = f"broker {node_id} goes on with the certificate that it read before: {one.refusal}"
-            yield Condition("CERTIFICATE_UNUSABLE", text, str(next(iter(one.validities))))
+            yield HealthCondition("CERTIFICATE_UNUSABLE", text, str(next(iter(one.validities))))
 
 
-def of_files(node_id: int, opened: int, limit: int) -> Iterator[Condition]:
+def of_files(node_id: int, opened: int, limit: int) -> Iterator[HealthCondition]:
     """Yield that the process can soon open no more files and connections."""
     if 0 < FILES_SHARE * limit <= opened:
         text = f"broker {node_id} has {opened} files and connections open, and may open {limit}"
-        yield Condition("FILES_RUN_OUT", text)
+        yield HealthCondition("FILES_RUN_OUT", text)
+
+
+def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
+    """Yield that a count is near its limit, or at it. `former`: the reason that it had last, if any.
+
+    Each condition ends at a lower mark than it begins at, so a count that wavers is reported once.
+    """
+    if count.limit.stops_programs and count.reaches(STILL_REACHED_PERCENT if former == "LIMIT_REACHED" else 100):
+        yield HealthCondition("LIMIT_REACHED", str(count), is_problem=True, limit=count.limit.label)
+    elif count.reaches(RELIEF_PERCENT if former else WARNING_PERCENT):
+        yield HealthCondition("LIMIT_NEAR", str(count), limit=count.limit.label)
 
 
 def _span(time: dt.timedelta) -> str:
@@ -74,3 +93,37 @@ def _span(time: dt.timedelta) -> str:
         if seconds >= 1.98 * size:  # not "120 minutes" for a measurement that is a little short
             return f"{round(seconds / size)} {unit}"
     return f"{seconds:.0f} s"
+
+
+# ---- Takes the counts that have a limit: those of the metadata, and the highest where many have the same limit.
+
+
+def highest(limit: CountLimit, most: int, kind: str, counts: Iterable[tuple[int, str]]) -> Count:
+    """Return the highest of the counts of some groups, users or the like, which is their `kind`. Each has a name."""
+    used, name = max(counts, default=(0, ""))
+    return Count(limit, used, most, f"{kind} {name!r}")
+
+
+def of_metadata(image: MetadataImage) -> Iterator[Count]:
+    """Yield the counts that are the same on all nodes."""
+    schemas, users = image.schemas, image.access.users
+    yield Count(CountLimit.GROUPS, len(image.groups), limits.MAX_GROUPS)
+    yield Count(CountLimit.SUBJECTS, len(schemas.subjects), limits.MAX_SCHEMA_SUBJECTS)
+    yield Count(CountLimit.SCHEMA_VERSIONS, schemas.versions, limits.MAX_SCHEMA_VERSIONS)
+    yield Count(CountLimit.SCHEMA_BYTES, schemas.stored_bytes, limits.MAX_SCHEMAS_BYTES)
+    versions = ((len(subject.versions), name) for name, subject in schemas.subjects.items())
+    yield highest(CountLimit.SUBJECT_VERSIONS, limits.MAX_SUBJECT_VERSIONS, "subject", versions)
+    yield Count(CountLimit.USERS, len(users), limits.MAX_USERS)
+    tokens = ((len(user.tokens), name) for name, user in users.items())
+    yield highest(CountLimit.USER_TOKENS, limits.MAX_USER_TOKENS, "user", tokens)
+    yield Count(CountLimit.ACLS, len(image.access.acls), limits.MAX_ACLS)
+    yield Count(CountLimit.QUOTAS, len(image.quotas), limits.MAX_QUOTAS)
+
+
+def of_groups(groups: Sequence[ConsumerGroupMetadata]) -> Iterator[Count]:
+    """Yield the highest counts of what the metadata shows of some groups."""
+    busy = [group for group in groups if group.members]
+    members = ((len(group.members), group.group_id) for group in busy)
+    yield highest(CountLimit.GROUP_MEMBERS, limits.MAX_GROUP_MEMBERS, "group", members)
+    partitions = ((sum(len(one.target) for one in group.members.values()), group.group_id) for group in busy)
+    yield highest(CountLimit.GROUP_PARTITIONS, limits.MAX_GROUP_PARTITIONS, "group", partitions)

@@ -9,51 +9,55 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from penstock.node.cluster.clock_trust import ClockTrust
+from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.vitals import conditions
-from penstock.node.cluster.vitals.conditions import Condition
-from penstock.node.cluster.vitals.pace import DiskPace, LoopPace
-from penstock.node.network.tls.files import CertificateFiles
-from penstock.node.process.clock import busy_ms, wall_ms
+from penstock.node.cluster.vitals.conditions import HealthCondition
+from penstock.node.cluster.vitals.slowness import EventLoopLagDetector, SlowDiskDetector
+from penstock.node.network.tls.credentials import CertificateFiles
+from penstock.node.process.clock import busy_ms, machine_ms
+from penstock.protocol.count_limits import Count
 from penstock.protocol.health_advice import ADVICE
-from penstock.storage.durations import SlowCommits
+from penstock.storage.durations import SlowCommitStats
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.cluster.vitals.shell")
 
 FILES_INTERVAL_MS = 10_000
-"""How often certificates and open files are looked at while nobody asks."""
+"""How often certificates, open files and counts are looked at while nobody asks."""
 
 
 @dataclass(frozen=True, slots=True)
-class VitalsDependencies:
-    """What is measured."""
+class HealthMonitorDependencies:
+    """The sources of the measures."""
 
     node_id: int
-    clock: ClockTrust
-    slow_commits: Callable[[], SlowCommits]
+    clock: ClockSkewDetector
+    slow_commits: Callable[[], SlowCommitStats]
     certificates: Sequence[CertificateFiles]
     open_files: Callable[[], tuple[int, int]]
     """How many the process has, and may have. 0: unknown."""
+    counts: Callable[[], Sequence[Count]] = tuple
+    """At most one of each limit."""
 
 
-class Lasting(NamedTuple):
-    """A condition that holds."""
+class ActiveHealthCondition(NamedTuple):
+    """A condition that holds, and since when."""
 
-    condition: Condition
+    condition: HealthCondition
     since_ms: int
     """By the monotonic clock."""
 
 
-class Vitals:
-    """Created by the broker, which calls `tick`."""
+class NodeHealthMonitor:
+    """The monitor of this node's own health. Created by the broker, which calls `tick`."""
 
-    def __init__(self, dependencies: VitalsDependencies, loop: LoopPace) -> None:
+    def __init__(self, dependencies: HealthMonitorDependencies, loop: EventLoopLagDetector) -> None:
         self._dependencies = dependencies
         self._loop = loop
-        self._disk = DiskPace()
-        self._of_files: list[Condition] = []
-        self._files_due_ms = 0
-        self._lasting: dict[tuple[str, str], Lasting] = {}
+        self._disk = SlowDiskDetector()
+        self._seen_closely: list[HealthCondition] = []
+        """What takes too long to look at in each tick."""
+        self._due_ms = 0
+        self._lasting: dict[tuple[str, str], ActiveHealthCondition] = {}
 
     def tick(self, now_ms: int) -> None:
         """Take the measures."""
@@ -61,32 +65,35 @@ class Vitals:
         if (stall := self._loop.stall()) is not None:
             _log.warning("%s", stall)
         self._disk.observe(now_ms, self._dependencies.slow_commits(), self._loop.frozen_ms)
-        if now_ms >= self._files_due_ms:
-            self._look_at_files(now_ms)
+        if now_ms >= self._due_ms:
+            self._look_closely(now_ms)
         self._follow(now_ms)
 
-    def present(self, now_ms: int) -> list[Lasting]:
+    def present(self, now_ms: int) -> list[ActiveHealthCondition]:
         """Return what holds now. Whoever has just replaced a certificate sees the effect at once."""
-        self._look_at_files(now_ms)
+        self._look_closely(now_ms)
         self._follow(now_ms)
         return list(self._lasting.values())
 
-    def _look_at_files(self, now_ms: int) -> None:
-        parts, now = self._dependencies, dt.datetime.fromtimestamp(wall_ms() / 1000, dt.UTC)
-        self._files_due_ms = now_ms + FILES_INTERVAL_MS
-        self._of_files = [
+    def _look_closely(self, now_ms: int) -> None:
+        parts, now = self._dependencies, dt.datetime.fromtimestamp(machine_ms() / 1000, dt.UTC)
+        self._due_ms = now_ms + FILES_INTERVAL_MS
+        self._seen_closely = [
             *conditions.of_certificates(parts.node_id, [files.in_use() for files in parts.certificates], now),
             *conditions.of_files(parts.node_id, *parts.open_files()),
         ]
+        former = {one.condition.limit: one.condition.reason for one in self._lasting.values()}
+        for count in parts.counts():
+            self._seen_closely += conditions.of_count(count, former.get(count.limit.label, ""))
 
-    def _conditions(self) -> Iterator[Condition]:
+    def _conditions(self) -> Iterator[HealthCondition]:
         parts = self._dependencies
         yield from conditions.of_pace(parts.node_id, self._loop, self._disk)
         yield from conditions.of_clock(parts.node_id, parts.clock)
-        yield from self._of_files
+        yield from self._seen_closely
 
     def _follow(self, now_ms: int) -> None:
-        former, present = self._lasting, {(one.reason, one.file): one for one in self._conditions()}
+        former, present = self._lasting, {(one.reason, one.file or one.limit): one for one in self._conditions()}
         for key, condition in present.items():
             if key not in former:
                 _log.warning("%s: %s. For clients: %s", key[0], condition.message, ADVICE[condition.reason].effect)
@@ -94,6 +101,6 @@ class Vitals:
             if key not in present:
                 _log.info("%s is over after %d s", " of ".join(filter(None, key)), (now_ms - ended.since_ms) // 1000)
         self._lasting = {
-            key: Lasting(condition, former[key].since_ms if key in former else now_ms)
+            key: ActiveHealthCondition(condition, former[key].since_ms if key in former else now_ms)
             for key, condition in present.items()
         }

@@ -1,25 +1,26 @@
 """Finds the coordinator of a group, on this node or by its address. Loop thread only."""
 
-from penstock.node.coordinators.group.coordinator import Coordinator, CoordinatorDependencies
+from penstock.node.coordinators.group.client_assigned.core import ClientAssignedGroupCore
+from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.group.membership.join_request import check_group_id
-from penstock.node.coordinators.group.offsets.request_validation import unknown_group
-from penstock.node.coordinators.internal_log.local_coordinators import Host, Kind
+from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
+from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, CoordinatorKind
 from penstock.node.coordinators.internal_log.local_coordinators import LocalCoordinators as Local
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.raft.metadata.image import OFFSETS_TOPIC, PartitionInfo, TopicInfo, offsets_index
 
-_GROUPS = Kind(OFFSETS_TOPIC, "groups", "offsets_partition")
+_GROUPS = CoordinatorKind(OFFSETS_TOPIC, "groups", "offsets_partition")
 
 
-class LocalCoordinators(Local[Coordinator]):
-    """The coordinators of this node."""
+class LocalGroupCoordinators(Local[GroupCoordinator]):
+    """The group coordinators of this node, found by group id."""
 
-    def __init__(self, host: Host, dependencies: CoordinatorDependencies) -> None:
+    def __init__(self, host: CoordinatorHostNode, dependencies: GroupCoordinatorDependencies) -> None:
         super().__init__(
-            _GROUPS, host, lambda partition, leader_epoch: Coordinator(partition, leader_epoch, dependencies)
+            _GROUPS, host, lambda partition, leader_epoch: GroupCoordinator(partition, leader_epoch, dependencies)
         )
 
-    def find(self, group_id: str) -> Coordinator:
+    def find(self, group_id: str) -> GroupCoordinator:
         """Return the group's coordinator if it is on this node and serves.
 
         Raises INVALID_GROUP_ID, the errors of `at`, and UNKNOWN_GROUP if no group has ever been created.
@@ -28,7 +29,25 @@ class LocalCoordinators(Local[Coordinator]):
         self.check_serving()
         return self.at(*self._locate(group_id))
 
-    async def end_transaction(self, group_id: str, transaction: Transaction, *, committed: bool) -> None:
+    @property
+    def node_id(self) -> int:
+        """Of this node."""
+        return self._host.node_id
+
+    def client_assigned_groups(self) -> dict[str, ClientAssignedGroupCore]:
+        """Return this node's groups that have members which assign the work themselves."""
+        topic = self.topic
+        if topic is None:
+            return {}
+        here = {coordinator.partition.key.partition: coordinator.client_assigned for coordinator in self.all()}
+        found = {}
+        for group in self._host.image().groups_led_by(self.node_id):
+            groups = here.get(offsets_index(group.group_id, len(topic.partitions)))
+            if groups is not None and (core := groups.find(group.group_id)) is not None and core.member_count:
+                found[group.group_id] = core
+        return found
+
+    async def end_transaction(self, group_id: str, transaction: TransactionKey, *, committed: bool) -> None:
         """End a transaction in a group that this node coordinates.
 
         Returns when the committed log shows the end, or shows nothing to end (rule 36). Raises the errors of `find`

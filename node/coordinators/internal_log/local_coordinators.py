@@ -5,50 +5,111 @@ An id belongs to a partition of an internal topic. The partition's leader coordi
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from enum import Enum
+from functools import partial
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from penstock.node.coordinators.internal_log.leaderships import Coordinating, Leaderships, LocalReplicas
+from penstock.node.cluster.controller import ControllerClient
+from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.partitions import Partition
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, TopicInfo
+from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import PartitionKey
 
 RETRY_S = 0.02
+Coordinator = TypeVar("Coordinator", bound=BaseCoordinator)
 
 
-class State(Enum):
-    """States of a coordinator."""
+class LocalReplicaLookup(Protocol):
+    """The lookup of this node's replicas."""
 
-    LOADING = "loading"  # reads its log
-    ACTIVE = "active"
-    CLOSED = "closed"  # the leadership has ended, or nothing more can be appended in it
-
-
-class LocalCoordinator(Coordinating, Protocol):
-    """A coordinator that follows metadata and time."""
-
-    state: State
-
-    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """The metadata changed, but this leadership continues."""
-        ...
-
-    def tick(self, now_ms: int) -> None:
-        """Called every few hundred ms. `now_ms`: monotonic time."""
-        ...
-
-    def fail(self, fault: BaseException) -> None:
-        """It raised something unexpected."""
+    def find(self, key: PartitionKey) -> Partition | None:
+        """Return this node's replica, or None."""
         ...
 
 
-Coordinator = TypeVar("Coordinator", bound=LocalCoordinator)
+class CoordinatorLeadershipWatcher(Generic[Coordinator]):
+    """The watcher that creates and closes a coordinator with each leadership of a partition of an internal topic.
+
+    The leadership is read from the partition itself, not from the metadata: a partition leads only after it has durably
+    recorded the epoch (rule 26). `create` starts the coordinator of a leadership. `reason_to_close` says why one has
+    ended.
+    """
+
+    def __init__(
+        self,
+        topic_name: str,
+        replicas: LocalReplicaLookup,
+        image: Callable[[], MetadataImage],
+        create: Callable[[Partition, int], Coordinator],
+        reason_to_close: Callable[[PartitionKey], PenstockError],
+    ) -> None:
+        self._topic_name = topic_name
+        self._replicas = replicas
+        self._image = image
+        self._create = create
+        self._reason_to_close = reason_to_close
+        self._watched: dict[PartitionKey, tuple[Partition, Callable[[], None]]] = {}
+        self._coordinators: dict[PartitionKey, Coordinator] = {}
+        self._closed = False
+
+    def find(self, key: PartitionKey) -> Coordinator | None:
+        """Return the coordinator of a partition, or None if this node does not lead it."""
+        return self._coordinators.get(key)
+
+    def all(self) -> Iterable[Coordinator]:
+        """Return all coordinators of this node."""
+        return list(self._coordinators.values())
+
+    def refresh(self) -> None:
+        """Check which partitions this node leads. Called when the metadata or the registration changes."""
+        if self._closed:
+            return
+        image = self._image()
+        topic = image.topics.get(image.topic_ids.get(self._topic_name, b""))
+        infos = () if topic is None else topic.partitions
+        keys = [] if topic is None else [PartitionKey(topic.topic_id, info.partition) for info in infos]
+        replicas = {key: replica for key in keys if (replica := self._replicas.find(key)) is not None}
+        for key, (watched, unsubscribe) in list(self._watched.items()):
+            if replicas.get(key) is not watched:
+                unsubscribe()
+                del self._watched[key]
+                self._end(key)
+        for key, replica in replicas.items():
+            if key not in self._watched:
+                self._watched[key] = (replica, replica.on_progress(partial(self._refresh_partition, key, replica)))
+            self._refresh_partition(key, replica)
+
+    def _refresh_partition(self, key: PartitionKey, replica: Partition) -> None:
+        """Create or close the coordinator with the leadership.
+
+        Called on every progress of the partition; usually nothing has changed.
+        """
+        epoch = replica.leader_epoch if replica.is_leader else None
+        coordinator = self._coordinators.get(key)
+        if coordinator is not None and coordinator.leader_epoch != epoch:
+            self._end(key)
+            coordinator = None
+        if coordinator is None and epoch is not None:
+            self._coordinators[key] = self._create(replica, epoch)
+
+    def _end(self, key: PartitionKey) -> None:
+        coordinator = self._coordinators.pop(key, None)
+        if coordinator is not None:
+            coordinator.close(self._reason_to_close(key))
+
+    def close(self) -> None:
+        """The node stops: close all coordinators."""
+        self._closed = True
+        for key, (_, unsubscribe) in self._watched.items():
+            unsubscribe()
+            self._end(key)
+        self._watched.clear()
 
 
-class Kind(NamedTuple):
+class CoordinatorKind(NamedTuple):
     """What is coordinated by the leaders of an internal topic."""
 
     topic: str
@@ -58,12 +119,12 @@ class Kind(NamedTuple):
     """Names the partition's index in the metadata of errors."""
 
 
-class Host(NamedTuple):
+class CoordinatorHostNode(NamedTuple):
     """What coordinators need from their node so that they can be found."""
 
     node_id: int
     image: Callable[[], MetadataImage]
-    replicas: LocalReplicas
+    replicas: LocalReplicaLookup
     check_serving: Callable[[], None]
     """Raises NOT_SERVING."""
     create_topic: Callable[[str, float], Awaitable[None]]
@@ -71,13 +132,17 @@ class Host(NamedTuple):
 
 
 class LocalCoordinators(Generic[Coordinator]):
-    """`create` starts the coordinator of a partition in a leader epoch."""
+    """This node's coordinators of one kind. `create` starts the coordinator of a partition in a leader epoch."""
 
-    def __init__(self, kind: Kind, host: Host, create: Callable[[Partition, int], Coordinator]) -> None:
+    def __init__(
+        self, kind: CoordinatorKind, host: CoordinatorHostNode, create: Callable[[Partition, int], Coordinator]
+    ) -> None:
         self._kind = kind
         self._host = host
         self.check_serving = host.check_serving
-        self._leaderships = Leaderships(kind.topic, host.replicas, host.image, create, self._reason_to_close)
+        self._leaderships = CoordinatorLeadershipWatcher(
+            kind.topic, host.replicas, host.image, create, self._reason_to_close
+        )
 
     # ---- finding a coordinator
 
@@ -106,9 +171,9 @@ class LocalCoordinators(Generic[Coordinator]):
         """
         self.check_serving()
         coordinator = self._leaderships.find(PartitionKey(topic.topic_id, index))
-        if coordinator is None or coordinator.state is State.CLOSED:
+        if coordinator is None or coordinator.state is CoordinatorState.CLOSED:
             raise self._not_here(topic, index)
-        if coordinator.state is State.LOADING:
+        if coordinator.state is CoordinatorState.LOADING:
             text = f"the coordinator of partition {index} of {self._kind.topic} is still reading its log; try again"
             raise PenstockError(Reason.COORDINATOR_LOADING, text)
         return coordinator
@@ -165,3 +230,13 @@ class LocalCoordinators(Generic[Coordinator]):
     def close(self) -> None:
         """The node stops: close all coordinators."""
         self._leaderships.close()
+
+
+async def create_internal_topic(controller: ControllerClient, view: MetadataCache, name: str, timeout_s: float) -> None:
+    """Create an internal topic, and wait until this node's metadata shows it."""
+    response = await controller.ensure_internal_topic(name, timeout_s)
+    try:
+        await view.wait_for(response.metadata_version, timeout_s)
+    except TimeoutError:
+        text = f"topic {name} was just created, but this node's metadata does not show it yet; try again"
+        raise PenstockError(Reason.METADATA_BEHIND, text) from None

@@ -1,5 +1,6 @@
-"""Appends to one partition of an internal topic. One batch is written at a time; what arrives meanwhile goes into the
-next.
+"""The log of a coordinator: appends to one partition of an internal topic, and loads it.
+
+One batch is written at a time; what arrives meanwhile goes into the next.
 
 Owns the order of all writes to the partition in one leadership, and the table that they change. Invariants:
 
@@ -16,15 +17,17 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
-from penstock.node.partitions import AppendRequest, AppendResult, Done
-from penstock.node.partitions.waiters import NEVER_MS
-from penstock.node.process.clock import wall_ms
-from penstock.protocol.batch import NOT_STAMPED, BatchHeader, header_of, seal
+from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition, PartitionReadRequest
+from penstock.node.partitions.requests import NEVER_MS
+from penstock.node.process.clock import wait_with_timeout, wall_ms
+from penstock.protocol.batch import NOT_STAMPED, BatchHeader, header_of, parse, seal
+from penstock.protocol.batch import read as read_records
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import encode_record_set
+from penstock.storage import LogBatch
 from penstock.v1 import common_pb2, record_pb2
 
 BATCH_BYTES = 1024 * 1024
@@ -39,15 +42,15 @@ _LOG_LOST = {Reason.OUTCOME_UNKNOWN, Reason.NOT_LEADER, Reason.STALE_LEADER_EPOC
 Record = TypeVar("Record")
 
 
-class Table(Protocol[Record]):  # type: ignore[misc]  # it only takes records, and is used as invariant
-    """What the log of a partition says."""
+class CoordinatorStateTable(Protocol[Record]):  # type: ignore[misc]  # it only takes records, and is used as invariant
+    """The state that results from replaying the log of a partition."""
 
     def apply(self, record: Record) -> None:
         """Apply the next record of the log."""
         ...
 
 
-class LogWrite(Protocol[Record]):  # type: ignore[misc]  # it only returns records, and is used as invariant
+class CoordinatorLogWrite(Protocol[Record]):  # type: ignore[misc]  # it only returns records, and is used as invariant
     """One write; a batch consists of several."""
 
     starts_batch: bool
@@ -68,11 +71,11 @@ class LogWrite(Protocol[Record]):  # type: ignore[misc]  # it only returns recor
         ...
 
 
-class BatchBuilder(ABC, Generic[Record]):
+class CoordinatorBatchBuilder(ABC, Generic[Record]):
     """A batch that is being built. A subclass may answer questions about the table as it will be after the batch."""
 
     def __init__(self) -> None:
-        self.writes: list[LogWrite[Record]] = []
+        self.writes: list[CoordinatorLogWrite[Record]] = []
         self.records: list[Record] = []
         self.keys: list[bytes | None] = []
         self.values: list[bytes | None] = []
@@ -89,7 +92,7 @@ class BatchBuilder(ABC, Generic[Record]):
         """Return whether another write may be added."""
         return self.size < BATCH_BYTES and len(self.records) < BATCH_RECORDS
 
-    def add_write(self, write: LogWrite[Record]) -> None:
+    def add_write(self, write: CoordinatorLogWrite[Record]) -> None:
         """Add the records of a write."""
         self.writes.append(write)
         for record in write.build(self):
@@ -101,13 +104,16 @@ class BatchBuilder(ABC, Generic[Record]):
             self.on_record(record)
 
 
-class InternalLog(Generic[Record]):
-    """`append` writes to the partition, in this leadership only. `lost` is called once, when appending is over."""
+class CoordinatorLogWriter(Generic[Record]):
+    """The writer of one partition of an internal topic, in one leadership.
+
+    `append` writes to the partition, in this leadership only. `lost` is called once, when appending is over.
+    """
 
     def __init__(
         self,
-        table: Table[Record],
-        new_batch: Callable[[], BatchBuilder[Record]],
+        table: CoordinatorStateTable[Record],
+        new_batch: Callable[[], CoordinatorBatchBuilder[Record]],
         append: Callable[[AppendRequest, Done], None],
         lost: Callable[[PenstockError], None],
     ) -> None:
@@ -115,14 +121,14 @@ class InternalLog(Generic[Record]):
         self._new_batch = new_batch
         self._append = append
         self._lost = lost
-        self._queue: deque[LogWrite[Record]] = deque()
-        self._to_retry: list[LogWrite[Record]] = []
+        self._queue: deque[CoordinatorLogWrite[Record]] = deque()
+        self._to_retry: list[CoordinatorLogWrite[Record]] = []
         """Failed writes that must be written before anything else, in order."""
         self._busy = False
         self._halted = False
         self._closed_by: PenstockError | None = None
 
-    def submit(self, write: LogWrite[Record]) -> None:
+    def submit(self, write: CoordinatorLogWrite[Record]) -> None:
         """Write as soon as possible. Raises OVERLOADED, or the error that closed the log."""
         if self._closed_by is not None:
             raise self._closed_by
@@ -132,14 +138,14 @@ class InternalLog(Generic[Record]):
             )
         self._enqueue(write)
 
-    def submit_internal(self, write: LogWrite[Record]) -> None:
+    def submit_internal(self, write: CoordinatorLogWrite[Record]) -> None:
         """Write something for the coordinator itself. There are few such writes, so no limit applies."""
         if self._closed_by is not None:
             write.on_result(self._closed_by)
         else:
             self._enqueue(write)
 
-    def _enqueue(self, write: LogWrite[Record]) -> None:
+    def _enqueue(self, write: CoordinatorLogWrite[Record]) -> None:
         self._queue.append(write)
         if not self._busy and not self._to_retry:
             self._busy = True
@@ -178,7 +184,7 @@ class InternalLog(Generic[Record]):
         except PenstockError as error:
             self._finished(batch, error)
 
-    def _finished(self, batch: BatchBuilder[Record], outcome: AppendResult | PenstockError) -> None:
+    def _finished(self, batch: CoordinatorBatchBuilder[Record], outcome: AppendResult | PenstockError) -> None:
         error = outcome if isinstance(outcome, PenstockError) else None
         if error is None:
             for record in batch.records:
@@ -192,7 +198,7 @@ class InternalLog(Generic[Record]):
             waiting, self._queue = self._queue, deque()
             self._report(waiting, error)
 
-    def _report(self, done: Iterable[LogWrite[Record]], error: PenstockError | None) -> None:
+    def _report(self, done: Iterable[CoordinatorLogWrite[Record]], error: PenstockError | None) -> None:
         self._to_retry += [write for write in done if write.on_result(error)]
 
     def _continue(self) -> None:
@@ -216,3 +222,61 @@ def append_request(keys: Sequence[bytes | None], values: Sequence[bytes | None],
     batch = seal(record_set, header)
     payload = batch.SerializeToString()
     return AppendRequest(header_of(batch), payload, common_pb2.ACKS_ALL, now_ms, NEVER_MS)
+
+
+# ---- Loading: a new coordinator reads the partition from the log start to the end at election.
+#
+# Only the last value of each key is kept, since most records of a busy log were replaced by later ones. Parsing runs
+# in a thread, in portions, so that the event loop is not blocked.
+
+READ_BYTES = 512 * 1024
+"""Size of one portion: about 10,000 commits of offsets."""
+LOOK_S = 0.2
+"""How often a new leader's log end is checked when no progress is reported."""
+UNCOMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
+
+Latest: TypeAlias = dict[bytes, bytes | None]
+"""The last value of each key; None is a tombstone."""
+
+
+async def load_latest(partition: Partition, leader_epoch: int) -> Latest:
+    """Read all committed records. Raises NOT_LEADER or STALE_LEADER_EPOCH if the leadership ends."""
+    end = await _known_end(partition, leader_epoch)
+    latest: Latest = {}
+    offset = partition.log_start_offset
+    while offset < end:
+        batches = await partition.read(PartitionReadRequest(offset, READ_BYTES, UNCOMMITTED, leader_epoch))
+        if not batches:
+            raise PenstockError(
+                Reason.NOT_LEADER, f"the log of {partition.key} ends before the offset that was its end at election"
+            )
+        await asyncio.to_thread(collect_latest, latest, batches)
+        offset = batches[-1].last_offset + 1
+    return latest
+
+
+async def _known_end(partition: Partition, leader_epoch: int) -> int:
+    """Wait until the log end is known to be committed (rule 12), and return it."""
+    progress = asyncio.Event()
+    unsubscribe = partition.on_progress(progress.set)
+    try:
+        while True:
+            progress.clear()
+            try:
+                return partition.latest(leader_epoch, UNCOMMITTED).offset
+            except PenstockError as error:
+                if error.reason is not Reason.LEADER_NOT_AVAILABLE:
+                    raise
+            await wait_with_timeout(progress, LOOK_S)
+    finally:
+        unsubscribe()
+
+
+def collect_latest(latest: Latest, batches: Sequence[LogBatch]) -> None:
+    """Add the records of these batches, in order."""
+    for batch in batches:
+        if not batch.header.record_count:  # compaction left no record
+            continue
+        _, message = parse(batch.payload)
+        for record in read_records(message):
+            latest[record.key] = record.value if record.HasField("value") else None

@@ -9,36 +9,39 @@ Each event returns actions for the shell, which carries them out in order. Invar
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple
 
-from penstock.node.coordinators.transaction.records import TransactionRecord
+from penstock.node.coordinators.transaction.records import TransactionStateRecord, TransactionStateTable, in_order
 from penstock.node.coordinators.transaction.states import (
-    Abort,
-    Ask,
-    Expire,
-    Finish,
-    Init,
+    AddParticipantEvent,
+    EndTransactionEvent,
+    ExpireTransactionalIdEvent,
+    ForceAbortEvent,
+    InitProducerEvent,
     Request,
-    State,
-    TransactionState,
+    TransactionMetadata,
+    TransactionPhase,
 )
-from penstock.node.coordinators.transaction.table import TransactionTable
-from penstock.node.coordinators.transaction.telling import Tell, Telling
 from penstock.node.coordinators.transaction.transitions import (
     Answer,
-    Change,
+    AnswerNeedingLeadershipProof,
     Step,
-    Transitions,
-    Unsure,
-    Wait,
+    TransactionStateChange,
+    TransactionStateTransitions,
+    TransactionWaitReason,
     ended,
+    still_ending,
     without_waiting,
 )
-from penstock.node.partitions.transaction_ports import Participant, Standing, Transaction
+from penstock.node.partitions.transaction_ports import Participant, TransactionKey, TransactionRegistrationStatus
+from penstock.protocol.count_limits import Count, CountLimit, excess
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
+FIRST_PAUSE_MS = 100
+LONGEST_PAUSE_MS = 1_000
+"""Pause before a participant that could not be reached is told again. It doubles from FIRST_PAUSE_MS on."""
 END_WAIT_MS = 1_000
 """A program is told the decision about its transaction after this time, though not all participants show it."""
 INIT_WAIT_MS = 5_000
@@ -49,37 +52,89 @@ WAITING_REQUESTS = 10_000
 """Requests without an answer; further ones are refused."""
 EXPIRED_AT_ONCE = 50
 """Ids that one check forgets. All coordinators of a node check in the same step of its event loop."""
-
 NOBODY = ""
 """Stands for the owner of producer ids that no transactional id has: it has expired, or has used them up."""
 
 
-class Write(NamedTuple):
-    """Write the record that `build` returns for this id, and report the result to `on_written`."""
+class SendTransactionMarker(NamedTuple):
+    """The action that ends the transaction in this participant."""
+
+    transaction: TransactionKey
+    participant: Participant
+    committed: bool
+
+
+class TransactionMarkerSender:
+    """The sender of a decided transaction's markers: it repeats them until all participants show the end.
+
+    `is_deleted`: whether a participant's topic no longer exists. Nobody waits for such a one (rule 41).
+    """
+
+    def __init__(self, state: TransactionMetadata, is_deleted: Callable[[Participant], bool]) -> None:
+        self._transaction = state.transaction
+        self._committed = state.state is TransactionPhase.COMMITTING
+        self._is_deleted = is_deleted
+        first = in_order(state.participants)
+        self._untold = [(0, participant) for participant in first]
+        """When to tell whom."""
+        self._pauses: dict[Participant, int] = {}
+        """The last pause of participants that answered with an error."""
+        self.missing: dict[Participant, PenstockError | None] = dict.fromkeys(first)
+        """Participants that do not show the end yet, and why."""
+
+    def due(self, now_ms: int) -> list[SendTransactionMarker]:
+        """Return whom to tell now: everybody once, and later again who answered with an error."""
+        for participant in [one for one in self.missing if self._is_deleted(one)]:
+            del self.missing[participant]
+        due = [participant for at_ms, participant in self._untold if at_ms <= now_ms]
+        self._untold = [one for one in self._untold if one[0] > now_ms]
+        return [SendTransactionMarker(self._transaction, one, self._committed) for one in due if one in self.missing]
+
+    def on_answer(
+        self, transaction: TransactionKey, participant: Participant, error: PenstockError | None, now_ms: int
+    ) -> None:
+        """Take the answer of a participant. It may come late, and mean a former transaction."""
+        if transaction != self._transaction or participant not in self.missing:
+            return
+        if error is None:
+            del self.missing[participant]
+        else:
+            self.missing[participant] = error
+            pause_ms = min(2 * self._pauses.get(participant, FIRST_PAUSE_MS // 2), LONGEST_PAUSE_MS)
+            self._pauses[participant] = pause_ms
+            self._untold.append((now_ms + pause_ms, participant))
+
+    def unfinished(self) -> PenstockError:
+        """Return the error for a request that cannot wait longer."""
+        return still_ending(*next(iter(self.missing.items())))
+
+
+class WriteTransactionState(NamedTuple):
+    """The action that writes the record which `build` returns for this id. Its result goes to `on_written`."""
 
     transactional_id: str
 
 
-class DrawProducerId(NamedTuple):
-    """Get a new producer id for this id, and report it to `on_producer_id`."""
+class AllocateProducerId(NamedTuple):
+    """The action that gets a new producer id for this id. Its result goes to `on_producer_id`."""
 
     transactional_id: str
 
 
-class Reply(NamedTuple):
-    """Answer a request."""
+class SendTransactionReply(NamedTuple):
+    """The action that answers a request."""
 
     ticket: object
     answer: Answer
 
 
-Action = Write | DrawProducerId | Tell | Reply
-"""The result of a Tell is reported to `on_ended`."""
+Action = WriteTransactionState | AllocateProducerId | SendTransactionMarker | SendTransactionReply
+"""The result of a SendTransactionMarker is reported to `on_ended`."""
 
 
 @dataclass(slots=True, eq=False)
-class _Waiting:
-    """`ticket` None: the coordinator's own request."""
+class _PendingTransactionRequest:
+    """A request that is not answered yet. `ticket` None: the coordinator's own request."""
 
     request: Request
     ticket: object | None
@@ -89,17 +144,17 @@ class _Waiting:
 
 
 @dataclass(slots=True)
-class _Activity:
-    """What is going on for an id."""
+class _TransactionalIdActivity:
+    """The requests, the write and the markers that are in flight for one id."""
 
     since_ms: int = 0
     """When the transaction was opened, or has ended, as far as this coordinator knows."""
-    opened: Transaction | None = None
+    opened: TransactionKey | None = None
     """The transaction that `since_ms` means."""
-    waiting: list[_Waiting] = field(default_factory=list)
-    telling: Telling | None = None
+    waiting: list[_PendingTransactionRequest] = field(default_factory=list)
+    markers: TransactionMarkerSender | None = None
     """Exists while the transaction is decided and has not ended."""
-    proving: list[_Waiting] = field(default_factory=list)
+    proving: list[_PendingTransactionRequest] = field(default_factory=list)
     """The requests that had come when the present record was built."""
     new_producer_id: int | None = None
     is_writing: bool = False
@@ -108,16 +163,19 @@ class _Activity:
 
     @property
     def is_idle(self) -> bool:
-        return not (self.waiting or self.telling or self.is_writing or self.is_drawing or self.is_end_unwritten)
+        return not (self.waiting or self.markers or self.is_writing or self.is_drawing or self.is_end_unwritten)
 
 
-class TransactionCore:
-    """`is_deleted`: whether the topic of a participant no longer exists. `most_ids`: no more are created."""
+class TransactionCoordinatorCore:
+    """The state machine of a transaction coordinator: takes events and returns actions.
+
+    `is_deleted`: whether the topic of a participant no longer exists. `most_ids`: no more are created.
+    """
 
     def __init__(
         self,
-        table: TransactionTable,
-        transitions: Transitions,
+        table: TransactionStateTable,
+        transitions: TransactionStateTransitions,
         is_deleted: Callable[[Participant], bool],
         most_ids: int,
     ) -> None:
@@ -125,32 +183,35 @@ class TransactionCore:
         self._transitions = transitions
         self._is_deleted = is_deleted
         self._most_ids = most_ids
-        self._active: dict[str, _Activity] = {}
+        self._active: dict[str, _TransactionalIdActivity] = {}
         self._requests = 0
 
     def begin(self, now_ms: int) -> list[Action]:
         """The table was loaded. Timeouts begin anew, and participants are told again."""
-        busy = [name for name, state in self._table if state.state is not State.EMPTY]
-        return [action for name in busy for action in self._go_on(name, _Activity(), now_ms)]
+        busy = [name for name, state in self._table if state.state is not TransactionPhase.EMPTY]
+        return [action for name in busy for action in self._go_on(name, _TransactionalIdActivity(), now_ms)]
 
     # ---- requests
 
     def request(self, transactional_id: str, request: Request, ticket: object, now_ms: int) -> list[Action]:
-        """Take a request. Its ticket gets exactly one Reply, unless the request is withdrawn."""
+        """Take a request. Its ticket gets exactly one SendTransactionReply, unless the request is withdrawn."""
         if self._requests >= WAITING_REQUESTS:
             text = f"{WAITING_REQUESTS} requests are already waiting for this coordinator; try again later"
-            return [Reply(ticket, PenstockError(Reason.OVERLOADED, text))]
-        is_new = isinstance(request, Init) and self._table.get(transactional_id) is None
+            return [SendTransactionReply(ticket, PenstockError(Reason.OVERLOADED, text))]
+        is_new = isinstance(request, InitProducerEvent) and self._table.get(transactional_id) is None
         if is_new and len(self._table) >= self._most_ids:
-            text = f"the coordinator has {self._most_ids} transactional ids already; they expire when they are not used"
-            return [Reply(ticket, PenstockError(Reason.OVERLOADED, text))]
+            return [
+                SendTransactionReply(
+                    ticket, PenstockError(Reason.OVERLOADED, str(self.count("the coordinator of this id")))
+                )
+            ]
         return self._take(transactional_id, request, ticket, now_ms)
 
-    def ask(self, request: Ask, ticket: object, now_ms: int) -> list[Action]:
+    def ask(self, request: AddParticipantEvent, ticket: object, now_ms: int) -> list[Action]:
         """Take the question of a participant."""
         transactional_id = self._table.owner(request.transaction.producer_id)
         if self._requests >= WAITING_REQUESTS:
-            return [Reply(ticket, Standing.UNKNOWN)]
+            return [SendTransactionReply(ticket, TransactionRegistrationStatus.UNKNOWN)]
         return self._take(NOBODY if transactional_id is None else transactional_id, request, ticket, now_ms)
 
     def withdraw(self, transactional_id: str, ticket: object) -> None:
@@ -161,50 +222,52 @@ class TransactionCore:
             self._forget_if_idle(transactional_id, activity)
 
     def _take(self, transactional_id: str, request: Request, ticket: object | None, now_ms: int) -> list[Action]:
-        activity = self._active.setdefault(transactional_id, _Activity())
-        patience_ms = END_WAIT_MS if isinstance(request, Finish | Abort) else INIT_WAIT_MS
-        activity.waiting.append(_Waiting(request, ticket, now_ms + patience_ms))
+        activity = self._active.setdefault(transactional_id, _TransactionalIdActivity())
+        patience_ms = END_WAIT_MS if isinstance(request, EndTransactionEvent | ForceAbortEvent) else INIT_WAIT_MS
+        activity.waiting.append(_PendingTransactionRequest(request, ticket, now_ms + patience_ms))
         self._requests += 1
         return self._advance(transactional_id, activity)
 
-    def _advance(self, transactional_id: str, activity: _Activity) -> list[Action]:
+    def _advance(self, transactional_id: str, activity: _TransactionalIdActivity) -> list[Action]:
         """Answer what the committed state answers. Then write, if a request asks for it."""
         if activity.is_writing:
             return []
         state, actions, still = self._table.get(transactional_id), list[Action](), []
         for one in activity.waiting:
             step = self._decide(state, one, activity)
-            if not isinstance(step, Change | Wait | Unsure):
-                actions += [] if one.ticket is None else [Reply(one.ticket, step)]
+            if not isinstance(step, TransactionStateChange | TransactionWaitReason | AnswerNeedingLeadershipProof):
+                actions += [] if one.ticket is None else [SendTransactionReply(one.ticket, step)]
                 continue
             still.append(one)
-            if isinstance(step, Change | Unsure):
+            if isinstance(step, TransactionStateChange | AnswerNeedingLeadershipProof):
                 activity.is_writing = True
-            elif step is Wait.PRODUCER_ID and not activity.is_drawing:
+            elif step is TransactionWaitReason.PRODUCER_ID and not activity.is_drawing:
                 activity.is_drawing = True
-                actions.append(DrawProducerId(transactional_id))
+                actions.append(AllocateProducerId(transactional_id))
         self._keep(activity, still)
         if activity.is_writing:
-            actions.append(Write(transactional_id))
+            actions.append(WriteTransactionState(transactional_id))
         self._forget_if_idle(transactional_id, activity)
         return actions
 
-    def _decide(self, state: TransactionState | None, one: _Waiting, activity: _Activity) -> Step:
+    def _decide(
+        self, state: TransactionMetadata | None, one: _PendingTransactionRequest, activity: _TransactionalIdActivity
+    ) -> Step:
         step = self._transitions.decide(state, one.request, activity.new_producer_id)
-        return step.answer if isinstance(step, Unsure) and one.is_proven else step
+        return step.answer if isinstance(step, AnswerNeedingLeadershipProof) and one.is_proven else step
 
-    def _keep(self, activity: _Activity, waiting: list[_Waiting]) -> None:
+    def _keep(self, activity: _TransactionalIdActivity, waiting: list[_PendingTransactionRequest]) -> None:
         self._requests += len(waiting) - len(activity.waiting)
         activity.waiting = waiting
 
-    def _forget_if_idle(self, transactional_id: str, activity: _Activity) -> None:
+    def _forget_if_idle(self, transactional_id: str, activity: _TransactionalIdActivity) -> None:
         state = self._table.get(transactional_id)
-        if activity.is_idle and (state is None or state.state is State.EMPTY):
+        if activity.is_idle and (state is None or state.state is TransactionPhase.EMPTY):
             self._active.pop(transactional_id, None)
 
     # ---- records
 
-    def build(self, transactional_id: str, wall_ms: int) -> TransactionRecord | None:
+    def build(self, transactional_id: str, wall_ms: int) -> TransactionStateRecord | None:
         """Return the record to write now, or None if nothing needs one any more.
 
         Registrations that wait are written together.
@@ -213,20 +276,22 @@ class TransactionCore:
         state, is_changed, is_needed = former, False, activity.is_end_unwritten
         activity.proving = activity.waiting[:]
         for one in activity.waiting:
-            if isinstance(one.request, Expire) and len(activity.waiting) > 1:  # the id is in use again
+            if (
+                isinstance(one.request, ExpireTransactionalIdEvent) and len(activity.waiting) > 1
+            ):  # the id is in use again
                 continue
-            if is_changed and not isinstance(one.request, Ask):
+            if is_changed and not isinstance(one.request, AddParticipantEvent):
                 continue
             step = self._decide(state, one, activity)
-            is_needed |= isinstance(step, Change | Unsure)
-            if isinstance(step, Change):
+            is_needed |= isinstance(step, TransactionStateChange | AnswerNeedingLeadershipProof)
+            if isinstance(step, TransactionStateChange):
                 state, is_changed = step.state, True
-                if state is None or state.state is not State.OPEN:
+                if state is None or state.state is not TransactionPhase.OPEN:
                     break
         if not is_needed:
             activity.proving = []
             return None
-        return TransactionRecord(transactional_id, None if state is None else _stamped(former, state, wall_ms))
+        return TransactionStateRecord(transactional_id, None if state is None else _stamped(former, state, wall_ms))
 
     def on_written(self, transactional_id: str, error: PenstockError | None, now_ms: int) -> list[Action]:
         """The record is committed and the table has it, or there was none. With an error it was not written."""
@@ -251,11 +316,17 @@ class TransactionCore:
             activity.new_producer_id = drawn
             return self._advance(transactional_id, activity)
         state, decide = self._table.get(transactional_id), self._transitions.decide
-        stuck = [one for one in activity.waiting if decide(state, one.request, None) is Wait.PRODUCER_ID]
+        stuck = [
+            one for one in activity.waiting if decide(state, one.request, None) is TransactionWaitReason.PRODUCER_ID
+        ]
         return self._fail(transactional_id, activity, drawn, stuck)
 
     def _fail(
-        self, transactional_id: str, activity: _Activity, error: PenstockError, failed: list[_Waiting]
+        self,
+        transactional_id: str,
+        activity: _TransactionalIdActivity,
+        error: PenstockError,
+        failed: list[_PendingTransactionRequest],
     ) -> list[Action]:
         """Refuse these requests. The coordinator's own are made again by `tick`."""
         gone = {id(one) for one in failed}
@@ -263,51 +334,57 @@ class TransactionCore:
         self._forget_if_idle(transactional_id, activity)
         return [_refusal(one, error) for one in failed if one.ticket is not None]
 
-    def _go_on(self, transactional_id: str, activity: _Activity, now_ms: int) -> list[Action]:
+    def _go_on(self, transactional_id: str, activity: _TransactionalIdActivity, now_ms: int) -> list[Action]:
         """A committed state holds from now on."""
         state = self._table.get(transactional_id)
         self._active[transactional_id] = activity
         activity.is_end_unwritten = False
-        if state is not None and state.state is State.OPEN and activity.opened != state.transaction:
+        if state is not None and state.state is TransactionPhase.OPEN and activity.opened != state.transaction:
             activity.opened, activity.since_ms = state.transaction, now_ms
         actions = list[Action]()
         if state is not None and state.is_decided:
-            activity.telling = Telling(state, self._is_deleted)
-            actions = self._tell(transactional_id, activity, activity.telling, now_ms)
+            activity.markers = TransactionMarkerSender(state, self._is_deleted)
+            actions = self._tell(transactional_id, activity, activity.markers, now_ms)
         return actions + self._advance(transactional_id, activity)
 
     # ---- participants
 
-    def _tell(self, transactional_id: str, activity: _Activity, telling: Telling, now_ms: int) -> list[Action]:
-        actions: list[Action] = [*telling.due(now_ms)]
+    def _tell(
+        self, transactional_id: str, activity: _TransactionalIdActivity, markers: TransactionMarkerSender, now_ms: int
+    ) -> list[Action]:
+        actions: list[Action] = [*markers.due(now_ms)]
         state = self._table.get(transactional_id)
-        if telling.missing or state is None:
+        if markers.missing or state is None:
             return actions
         # All show the end. Usually the next record implies that, so it is not written at once.
-        self._table.apply(TransactionRecord(transactional_id, ended(state)))
-        activity.telling, activity.is_end_unwritten, activity.since_ms = None, True, now_ms
+        self._table.apply(TransactionStateRecord(transactional_id, ended(state)))
+        activity.markers, activity.is_end_unwritten, activity.since_ms = None, True, now_ms
         return self._advance(transactional_id, activity)
 
     def on_ended(
-        self, transaction: Transaction, participant: Participant, error: PenstockError | None, now_ms: int
+        self, transaction: TransactionKey, participant: Participant, error: PenstockError | None, now_ms: int
     ) -> list[Action]:
         """A participant shows the end, or could not; then it is told again at the next tick."""
         transactional_id = self._table.owner(transaction.producer_id) or ""
         activity = self._active.get(transactional_id)
-        if activity is None or activity.telling is None:
+        if activity is None or activity.markers is None:
             return []
-        activity.telling.on_answer(transaction, participant, error, now_ms)
-        return [] if activity.telling.missing else self._tell(transactional_id, activity, activity.telling, now_ms)
+        activity.markers.on_answer(transaction, participant, error, now_ms)
+        return [] if activity.markers.missing else self._tell(transactional_id, activity, activity.markers, now_ms)
 
-    def unfinished(self) -> list[TransactionState]:
+    def unfinished(self) -> list[TransactionMetadata]:
         """Return the ids whose transaction is open, or has not ended everywhere."""
         states = [self._table.get(name) for name in self._active]
-        return [state for state in states if state is not None and state.state is not State.EMPTY]
+        return [state for state in states if state is not None and state.state is not TransactionPhase.EMPTY]
+
+    def count(self, holder: str) -> Count:
+        """Return how many ids there are. `holder`: what this coordinator is called."""
+        return Count(CountLimit.TRANSACTIONAL_IDS, len(self._table), self._most_ids, holder)
 
     def missing(self, transactional_id: str) -> dict[Participant, PenstockError | None]:
         """Return the participants that do not show the decision yet, and why."""
         activity = self._active.get(transactional_id)
-        return {} if activity is None or activity.telling is None else activity.telling.missing
+        return {} if activity is None or activity.markers is None else activity.markers.missing
 
     # ---- time
 
@@ -315,29 +392,35 @@ class TransactionCore:
         """Called every few hundred ms, and when topics were deleted."""
         actions = list[Action]()
         for name, activity in list(self._active.items()):
-            if activity.telling is not None:
-                actions += self._tell(name, activity, activity.telling, now_ms)
-            if activity.telling is not None:
-                actions += self._give_up(name, activity, activity.telling, now_ms)
+            if activity.markers is not None:
+                actions += self._tell(name, activity, activity.markers, now_ms)
+            if activity.markers is not None:
+                actions += self._give_up(name, activity, activity.markers, now_ms)
             elif not activity.is_writing and not activity.is_drawing:
                 actions += self._time_out(name, activity, now_ms)
         return actions
 
-    def _give_up(self, transactional_id: str, activity: _Activity, telling: Telling, now_ms: int) -> list[Action]:
+    def _give_up(
+        self, transactional_id: str, activity: _TransactionalIdActivity, markers: TransactionMarkerSender, now_ms: int
+    ) -> list[Action]:
         """Answer those who have waited long enough for an end."""
         state = self._table.get(transactional_id)
         late = [one for one in activity.waiting if one.deadline_ms <= now_ms]
         self._keep(activity, [one for one in activity.waiting if one.deadline_ms > now_ms])
-        return [_late_answer(state, one, telling.unfinished()) for one in late if one.ticket is not None]
+        return [_late_answer(state, one, markers.unfinished()) for one in late if one.ticket is not None]
 
-    def _time_out(self, transactional_id: str, activity: _Activity, now_ms: int) -> list[Action]:
+    def _time_out(self, transactional_id: str, activity: _TransactionalIdActivity, now_ms: int) -> list[Action]:
         state = self._table.get(transactional_id)
-        if state is not None and state.state is State.OPEN and now_ms >= activity.since_ms + state.timeout_ms:
+        if (
+            state is not None
+            and state.state is TransactionPhase.OPEN
+            and now_ms >= activity.since_ms + state.timeout_ms
+        ):
             cause = f"it was open for longer than its timeout of {state.timeout_ms / 1000:g} s"
-            return self._take(transactional_id, Abort(state.transaction, cause), None, now_ms)
+            return self._take(transactional_id, ForceAbortEvent(state.transaction, cause), None, now_ms)
         if activity.is_end_unwritten and now_ms >= activity.since_ms + WRITE_END_MS:
             activity.is_writing = True
-            return [Write(transactional_id)]
+            return [WriteTransactionState(transactional_id)]
         return []
 
     def expire(self, before_ms: int, now_ms: int) -> list[Action]:
@@ -345,10 +428,24 @@ class TransactionCore:
         old = (
             name
             for name, state in self._table
-            if state.updated_ms <= before_ms and state.state is State.EMPTY and name not in self._active
+            if state.updated_ms <= before_ms and state.state is TransactionPhase.EMPTY and name not in self._active
         )
-        request, some = Expire(before_ms), list(islice(old, EXPIRED_AT_ONCE))
+        request, some = ExpireTransactionalIdEvent(before_ms), list(islice(old, EXPIRED_AT_ONCE))
         return [action for name in some for action in self._take(name, request, None, now_ms)]
+
+    def make_room(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
+        """If there are too many ids, forget those that were unused longest, but none that was used within `keep_ms`.
+
+        Only EXPIRED_AT_ONCE, and the others are not looked at. Those that a wrong clock has stamped are passed over.
+        """
+        before_ms = wall_ms - keep_ms
+        due = takewhile(lambda one: not before_ms < one[1].updated_ms <= wall_ms, self._table.dispensable())
+        old = (name for name, state in due if state.updated_ms <= before_ms)
+        some = list(islice(old, min(EXPIRED_AT_ONCE, excess(len(self._table), self._most_ids))))
+        idle = [name for name in some if name not in self._active]  # the others are being forgotten, or used again
+        return [
+            action for name in idle for action in self._take(name, ExpireTransactionalIdEvent(before_ms), None, now_ms)
+        ]
 
     def close(self, error: PenstockError) -> list[Action]:
         """The leadership has ended. Decisions are told, other requests get the error.
@@ -367,16 +464,20 @@ class TransactionCore:
         return [*waiting]
 
 
-def _refusal(one: _Waiting, error: PenstockError) -> Reply:
-    return Reply(one.ticket, Standing.UNKNOWN if isinstance(one.request, Ask) else error)
+def _refusal(one: _PendingTransactionRequest, error: PenstockError) -> SendTransactionReply:
+    return SendTransactionReply(
+        one.ticket, TransactionRegistrationStatus.UNKNOWN if isinstance(one.request, AddParticipantEvent) else error
+    )
 
 
-def _late_answer(state: TransactionState | None, one: _Waiting, error: PenstockError) -> Reply:
+def _late_answer(
+    state: TransactionMetadata | None, one: _PendingTransactionRequest, error: PenstockError
+) -> SendTransactionReply:
     """Return the decision, which is final before all participants show it, or else the error."""
     answer = without_waiting(state, one.request)
-    return _refusal(one, error) if answer is None else Reply(one.ticket, answer)
+    return _refusal(one, error) if answer is None else SendTransactionReply(one.ticket, answer)
 
 
-def _stamped(former: TransactionState | None, state: TransactionState, wall_ms: int) -> TransactionState:
-    began = state.state is not State.EMPTY and (former is None or former.state is State.EMPTY)
+def _stamped(former: TransactionMetadata | None, state: TransactionMetadata, wall_ms: int) -> TransactionMetadata:
+    began = state.state is not TransactionPhase.EMPTY and (former is None or former.state is TransactionPhase.EMPTY)
     return state._replace(updated_ms=wall_ms, started_ms=wall_ms if began else state.started_ms)

@@ -1,22 +1,28 @@
 """Finds the coordinator of a transactional id, or of a producer id, on this node or by its address."""
 
-from penstock.node.coordinators.internal_log.local_coordinators import Host, Kind, LocalCoordinators
-from penstock.node.coordinators.transaction.answers import unknown_id
-from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
-from penstock.node.coordinators.transaction.dependencies import TransactionDependencies
+from penstock.node.coordinators.internal_log.local_coordinators import (
+    CoordinatorHostNode,
+    CoordinatorKind,
+    LocalCoordinators,
+)
+from penstock.node.coordinators.transaction.coordinator import (
+    TransactionCoordinator,
+    TransactionCoordinatorDependencies,
+)
 from penstock.node.coordinators.transaction.messages import check_transactional_id
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.coordinators.transaction.transitions import unknown_id
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, transactions_index
 
-_TRANSACTIONS = Kind(TRANSACTIONS_TOPIC, "transactions", "transactions_partition")
+_TRANSACTIONS = CoordinatorKind(TRANSACTIONS_TOPIC, "transactions", "transactions_partition")
 
 
-class TransactionCoordinators(LocalCoordinators[TransactionCoordinator]):
-    """The coordinators of this node."""
+class LocalTransactionCoordinators(LocalCoordinators[TransactionCoordinator]):
+    """The transaction coordinators of this node, found by transactional id or producer id."""
 
-    def __init__(self, host: Host, dependencies: TransactionDependencies) -> None:
+    def __init__(self, host: CoordinatorHostNode, dependencies: TransactionCoordinatorDependencies) -> None:
         super().__init__(
             _TRANSACTIONS,
             host,
@@ -40,7 +46,7 @@ class TransactionCoordinators(LocalCoordinators[TransactionCoordinator]):
         check_transactional_id(transactional_id)
         await self.create_topic(timeout_s)
 
-    def of_transaction(self, transaction: Transaction) -> TransactionCoordinator:
+    def of_transaction(self, transaction: TransactionKey) -> TransactionCoordinator:
         """Return the coordinator of a transaction. It is found by the producer id alone. Raises the errors of `at`."""
         topic = self.topic
         if topic is None:

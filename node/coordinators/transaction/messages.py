@@ -4,13 +4,17 @@ from collections.abc import Iterator, Mapping, Set
 from typing import NamedTuple
 
 from penstock.node.coordinators.transaction.records import in_order
-from penstock.node.coordinators.transaction.states import Finish, Init, State, TransactionState
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Transaction
+from penstock.node.coordinators.transaction.states import (
+    EndTransactionEvent,
+    InitProducerEvent,
+    TransactionMetadata,
+    TransactionPhase,
+)
+from penstock.node.partitions.transaction_ports import Participant, TransactionGroupParticipant, TransactionKey
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import (
     DEFAULT_TRANSACTION_TIMEOUT_MS,
     MAX_MEMBER_ID,
-    MAX_TRANSACTION_TIMEOUT_MS,
     MAX_TRANSACTIONAL_ID,
 )
 from penstock.protocol.reasons import Reason
@@ -19,10 +23,10 @@ from penstock.storage.types import PartitionKey
 from penstock.v1 import transaction_service_pb2 as pb
 
 _STATES = {
-    State.EMPTY: pb.TRANSACTION_STATE_EMPTY,
-    State.OPEN: pb.TRANSACTION_STATE_OPEN,
-    State.COMMITTING: pb.TRANSACTION_STATE_COMMITTING,
-    State.ABORTING: pb.TRANSACTION_STATE_ABORTING,
+    TransactionPhase.EMPTY: pb.TRANSACTION_STATE_EMPTY,
+    TransactionPhase.OPEN: pb.TRANSACTION_STATE_OPEN,
+    TransactionPhase.COMMITTING: pb.TRANSACTION_STATE_COMMITTING,
+    TransactionPhase.ABORTING: pb.TRANSACTION_STATE_ABORTING,
 }
 
 
@@ -33,20 +37,34 @@ def check_transactional_id(transactional_id: str) -> None:
         raise PenstockError(Reason.INVALID_TRANSACTIONAL_ID, text)
 
 
-def read_init(request: pb.InitTransactionsRequest) -> Init:
+def timeout_problem(timeout_ms: int, max_timeout_ms: int) -> str | None:
+    """Return what is wrong with the timeout that a producer asks for, or None."""
+    if timeout_ms < 1:
+        return f"the transaction timeout must be at least 1 ms, not {timeout_ms} ms"
+    if timeout_ms > max_timeout_ms:
+        return (
+            f"the transaction timeout of {timeout_ms} ms is above the {max_timeout_ms} ms that the node allows; "
+            "ask for less, or raise limits.transaction_max_timeout_ms on every node"
+        )
+    return None
+
+
+def read_init(request: pb.InitTransactionsRequest, max_timeout_ms: int) -> InitProducerEvent:
     """Check the request. Raises INVALID_TRANSACTIONAL_ID, INVALID_ARGUMENT."""
     check_transactional_id(request.transactional_id)
     if not 1 <= len(request.instance_id) <= MAX_MEMBER_ID:
         raise _invalid(f"instance_id must have 1 to {MAX_MEMBER_ID} characters, not {len(request.instance_id)}")
-    timeout_ms = DEFAULT_TRANSACTION_TIMEOUT_MS
+    timeout_ms = min(DEFAULT_TRANSACTION_TIMEOUT_MS, max_timeout_ms)
     if request.HasField("timeout"):
         timeout_ms = request.timeout.seconds * 1_000 + request.timeout.nanos // 1_000_000
-    if not 1 <= timeout_ms <= MAX_TRANSACTION_TIMEOUT_MS:
-        raise _invalid(f"timeout must be 1 ms to {MAX_TRANSACTION_TIMEOUT_MS // 1_000} s, not {timeout_ms} ms")
-    return Init(request.instance_id, timeout_ms, request.takeover if request.HasField("takeover") else None)
+    if problem := timeout_problem(timeout_ms, max_timeout_ms):
+        raise _invalid(problem)
+    return InitProducerEvent(
+        request.instance_id, timeout_ms, request.takeover if request.HasField("takeover") else None
+    )
 
 
-def read_end(request: pb.EndTransactionRequest, image: MetadataImage) -> Finish:
+def read_end(request: pb.EndTransactionRequest, image: MetadataImage) -> EndTransactionEvent:
     """Check the request. `image` is at least as new as `metadata_version`, so topics that it lacks were deleted.
 
     Raises INVALID_TRANSACTIONAL_ID, INVALID_ARGUMENT.
@@ -54,9 +72,11 @@ def read_end(request: pb.EndTransactionRequest, image: MetadataImage) -> Finish:
     check_transactional_id(request.transactional_id)
     if request.outcome not in {pb.TRANSACTION_OUTCOME_COMMIT, pb.TRANSACTION_OUTCOME_ABORT}:
         raise _invalid("outcome must be commit or abort")
-    transaction = Transaction(request.producer_id, request.producer_epoch)
-    named = frozenset([*_partitions(request, image), *map(GroupParticipant, filter(None, request.group_ids))])
-    return Finish(transaction, request.outcome == pb.TRANSACTION_OUTCOME_COMMIT, named)
+    transaction = TransactionKey(request.producer_id, request.producer_epoch)
+    named = frozenset(
+        [*_partitions(request, image), *map(TransactionGroupParticipant, filter(None, request.group_ids))]
+    )
+    return EndTransactionEvent(transaction, request.outcome == pb.TRANSACTION_OUTCOME_COMMIT, named)
 
 
 def _partitions(request: pb.EndTransactionRequest, image: MetadataImage) -> Iterator[Participant]:
@@ -73,7 +93,7 @@ def _invalid(text: str) -> PenstockError:
     return PenstockError(Reason.INVALID_ARGUMENT, text)
 
 
-class Selection(NamedTuple):
+class TransactionListFilter(NamedTuple):
     """Which transactional ids a list shows: the first ones after an id. No states: all."""
 
     states: Set[int] = frozenset()
@@ -81,17 +101,17 @@ class Selection(NamedTuple):
     after: str = ""
     limit: int = 1_000
 
-    def has(self, transactional_id: str, state: TransactionState, wall_ms: int) -> bool:
+    def has(self, transactional_id: str, state: TransactionMetadata, wall_ms: int) -> bool:
         """Whether the list may show this id."""
         if transactional_id <= self.after or (self.states and _STATES[state.state] not in self.states):
             return False
         return not self.min_duration_ms or 0 < state.started_ms <= wall_ms - self.min_duration_ms
 
 
-EVERY = Selection()
+EVERY = TransactionListFilter()
 
 
-def summary(transactional_id: str, state: TransactionState, coordinator: int, wall_ms: int) -> pb.TransactionSummary:
+def summary(transactional_id: str, state: TransactionMetadata, coordinator: int, wall_ms: int) -> pb.TransactionSummary:
     """Describe a transactional id in a few fields. `coordinator`: its node id."""
     message = pb.TransactionSummary(
         transactional_id=transactional_id,
@@ -110,7 +130,7 @@ def summary(transactional_id: str, state: TransactionState, coordinator: int, wa
 
 
 def participants(
-    state: TransactionState, missing: Mapping[Participant, PenstockError | None], image: MetadataImage
+    state: TransactionMetadata, missing: Mapping[Participant, PenstockError | None], image: MetadataImage
 ) -> list[pb.TransactionParticipant]:
     """Describe the participants of a transaction. `missing`: those that do not show its end."""
     messages = []
@@ -119,7 +139,7 @@ def participants(
         message = pb.TransactionParticipant(
             ended=state.is_decided and participant not in missing, error=None if error is None else to_status(error)
         )
-        if isinstance(participant, GroupParticipant):
+        if isinstance(participant, TransactionGroupParticipant):
             message.group_id = participant.group_id
         else:
             topic = image.topics.get(participant.topic_id)

@@ -6,8 +6,8 @@ has it may change, so this is asked again after a while. Loop thread only.
 
 from collections.abc import Awaitable, Callable
 
-from penstock.node.guard.access.authorizer import Rights, denied
-from penstock.node.guard.access.decisions import Need
+from penstock.node.guard.access.authorizer import CallerPermissions, denied
+from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.node.process.clock import loop_s
 from penstock.protocol.batch import BatchHeader
 from penstock.protocol.errors import PenstockError
@@ -26,16 +26,19 @@ MAX_KNOWN = 100_000
 Ask = Callable[[int], Awaitable[str]]
 
 
-class UnknownOwnerError(Exception):
-    """`learn` must be called first. Nothing has been done."""
+class UnknownProducerIdOwnerError(Exception):
+    """The owner of a producer id is not cached: `learn` must be called first. Nothing has been done."""
 
     def __init__(self, header: BatchHeader) -> None:
         super().__init__(header.producer_id)
         self.header = header
 
 
-class ProducerOwners:
-    """`ask` returns the transactional id that has a producer id, or NOBODY. Raises PenstockError."""
+class ProducerIdOwnerCache:
+    """The transactional id of each producer id, cached for the checks of ACLs.
+
+    `ask` returns the transactional id that has a producer id, or NOBODY. Raises PenstockError.
+    """
 
     def __init__(self, ask: Ask) -> None:
         self._ask = ask
@@ -52,22 +55,22 @@ class ProducerOwners:
         owner, asked_s = found
         return owner != NOBODY or loop_s() < asked_s + (NOBODY_YET_S if transactional else NOBODY_S)
 
-    def check(self, rights: Rights, header: BatchHeader) -> None:
-        """Raise ACCESS_DENIED if the producer id belongs to others, UnknownOwnerError if that is not known yet."""
-        if rights.is_open or header.producer_id < 0:
+    def check(self, permissions: CallerPermissions, header: BatchHeader) -> None:
+        """Raise ACCESS_DENIED if the producer id belongs to others, UnknownProducerIdOwnerError if that is unknown."""
+        if permissions.is_open or header.producer_id < 0:
             return
         if not self.knows(header.producer_id, transactional=header.transactional):
-            raise UnknownOwnerError(header)
-        if not self.check_known(rights, header.producer_id) and header.transactional:
-            rights.check_some(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID)
+            raise UnknownProducerIdOwnerError(header)
+        if not self.check_known(permissions, header.producer_id) and header.transactional:
+            permissions.check_some(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID)
 
-    async def check_transaction(self, rights: Rights, producer_id: int) -> None:
+    async def check_transaction(self, permissions: CallerPermissions, producer_id: int) -> None:
         """Do the same for a call that takes part in a transaction of this producer."""
-        if not rights.is_open:
+        if not permissions.is_open:
             await self.learn(producer_id, transactional=True)
-            self.check_known(rights, producer_id)
+            self.check_known(permissions, producer_id)
 
-    def check_known(self, rights: Rights, producer_id: int) -> bool:
+    def check_known(self, permissions: CallerPermissions, producer_id: int) -> bool:
         """Return whether a transactional id has the producer id, as far as `learn` has found out.
 
         Raises ACCESS_DENIED if it belongs to others. The error does not tell its name.
@@ -75,9 +78,9 @@ class ProducerOwners:
         owner = self._known.get(producer_id, (NOBODY, 0))[0]
         if owner == NOBODY:
             return False
-        if not rights.permits(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID, owner):
-            need = Need(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID, f"of producer {producer_id}")
-            raise denied(rights.identity, need)
+        if not permissions.permits(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID, owner):
+            need = RequiredPermission(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID, f"of producer {producer_id}")
+            raise denied(permissions.identity, need)
         return True
 
     async def learn(self, producer_id: int, *, transactional: bool) -> None:
@@ -105,5 +108,5 @@ async def _nobody(producer_id: int) -> str:
     return NOBODY
 
 
-NO_OWNERS = ProducerOwners(_nobody)
+NO_OWNERS = ProducerIdOwnerCache(_nobody)
 """Where there are no transactions."""

@@ -1,51 +1,57 @@
-"""Encodes and decodes the records of the internal topic __transactions (internal/v1/transactions.proto). Pure.
+"""The records of the internal topic __transactions (internal/v1/transactions.proto), and their replay. Pure.
 
 Equal keys have equal bytes, because compaction compares the bytes. A record without a value is a tombstone.
 """
 
+from collections import OrderedDict
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import transactions_pb2 as pb
-from penstock.node.coordinators.transaction.states import End, State, TransactionState
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Transaction
+from penstock.node.coordinators.transaction.states import (
+    PreviousTransactionOutcome,
+    TransactionMetadata,
+    TransactionPhase,
+)
+from penstock.node.partitions.transaction_ports import Participant, TransactionGroupParticipant, TransactionKey
 from penstock.storage.types import PartitionKey
 
 _STATES = {
-    State.EMPTY: pb.STORED_TRANSACTION_STATE_EMPTY,
-    State.OPEN: pb.STORED_TRANSACTION_STATE_OPEN,
-    State.COMMITTING: pb.STORED_TRANSACTION_STATE_COMMITTING,
-    State.ABORTING: pb.STORED_TRANSACTION_STATE_ABORTING,
+    TransactionPhase.EMPTY: pb.STORED_TRANSACTION_STATE_EMPTY,
+    TransactionPhase.OPEN: pb.STORED_TRANSACTION_STATE_OPEN,
+    TransactionPhase.COMMITTING: pb.STORED_TRANSACTION_STATE_COMMITTING,
+    TransactionPhase.ABORTING: pb.STORED_TRANSACTION_STATE_ABORTING,
 }
 _ENDS = {
-    End.NONE: pb.STORED_TRANSACTION_END_UNSPECIFIED,
-    End.COMMITTED: pb.STORED_TRANSACTION_END_COMMITTED,
-    End.ABORTED: pb.STORED_TRANSACTION_END_ABORTED,
-    End.FENCED: pb.STORED_TRANSACTION_END_FENCED,
+    PreviousTransactionOutcome.NONE: pb.STORED_TRANSACTION_END_UNSPECIFIED,
+    PreviousTransactionOutcome.COMMITTED: pb.STORED_TRANSACTION_END_COMMITTED,
+    PreviousTransactionOutcome.ABORTED: pb.STORED_TRANSACTION_END_ABORTED,
+    PreviousTransactionOutcome.FENCED: pb.STORED_TRANSACTION_END_FENCED,
 }
 _STATE_OF = {number: state for state, number in _STATES.items()}
 _END_OF = {number: end for end, number in _ENDS.items()}
 
 
-class InvalidRecordError(ValueError):
+class InvalidTransactionRecordError(ValueError):
     """The bytes are not a record of __transactions."""
 
 
-class TransactionRecord(NamedTuple):
+class TransactionStateRecord(NamedTuple):
     """The state of a transactional id; None: the id is forgotten."""
 
     transactional_id: str
-    state: TransactionState | None
+    state: TransactionMetadata | None
 
 
-def encode(record: TransactionRecord) -> tuple[bytes, bytes | None]:
+def encode(record: TransactionStateRecord) -> tuple[bytes, bytes | None]:
     """Return key and value."""
     key = pb.TransactionKey(transactional_id=record.transactional_id).SerializeToString(deterministic=True)
     return key, None if record.state is None else _value(record.state)
 
 
-def _value(state: TransactionState) -> bytes:
+def _value(state: TransactionMetadata) -> bytes:
     return pb.TransactionValue(
         producer_id=state.producer_id,
         producer_epoch=state.producer_epoch,
@@ -68,20 +74,20 @@ def _value(state: TransactionState) -> bytes:
     ).SerializeToString()
 
 
-def decode(key: bytes, value: bytes | None) -> TransactionRecord | None:
-    """Decode a record; None if this version does not know its kind. Raises InvalidRecordError."""
+def decode(key: bytes, value: bytes | None) -> TransactionStateRecord | None:
+    """Decode a record; None if this version does not know its kind. Raises InvalidTransactionRecordError."""
     try:
         known = pb.TransactionKey.FromString(key)
         if known.WhichOneof("kind") != "transactional_id":
             return None
-        return TransactionRecord(known.transactional_id, None if value is None else _read(value))
+        return TransactionStateRecord(known.transactional_id, None if value is None else _read(value))
     except (DecodeError, KeyError) as error:
-        raise InvalidRecordError(f"not a record of __transactions: {error!r}") from error
+        raise InvalidTransactionRecordError(f"not a record of __transactions: {error!r}") from error
 
 
-def _read(value: bytes) -> TransactionState:
+def _read(value: bytes) -> TransactionMetadata:
     message = pb.TransactionValue.FromString(value)
-    return TransactionState(
+    return TransactionMetadata(
         message.producer_id,
         message.producer_epoch,
         _STATE_OF[message.state],
@@ -96,10 +102,10 @@ def _read(value: bytes) -> TransactionState:
         message.updated_ms,
         message.next_producer_id if message.HasField("next_producer_id") else None,
         message.former_producer_id if message.HasField("former_producer_id") else None,
-        Transaction(message.kept_producer_id, message.kept_producer_epoch)
+        TransactionKey(message.kept_producer_id, message.kept_producer_epoch)
         if message.HasField("kept_producer_id")
         else None,
-        Transaction(message.unnoticed_producer_id, message.unnoticed_producer_epoch)
+        TransactionKey(message.unnoticed_producer_id, message.unnoticed_producer_epoch)
         if message.HasField("unnoticed_producer_id")
         else None,
     )
@@ -107,7 +113,7 @@ def _read(value: bytes) -> TransactionState:
 
 def participant_message(participant: Participant) -> pb.Participant:
     """Return a participant as nodes send and store it."""
-    if isinstance(participant, GroupParticipant):
+    if isinstance(participant, TransactionGroupParticipant):
         return pb.Participant(group_id=participant.group_id)
     return pb.Participant(topic_id=participant.topic_id, partition=participant.partition)
 
@@ -115,12 +121,81 @@ def participant_message(participant: Participant) -> pb.Participant:
 def participant_of(message: pb.Participant) -> Participant:
     """Return the participant that a message names."""
     if message.group_id:
-        return GroupParticipant(message.group_id)
+        return TransactionGroupParticipant(message.group_id)
     return PartitionKey(message.topic_id, message.partition)
 
 
 def in_order(participants: frozenset[Participant]) -> list[Participant]:
     """Return partitions by topic, then groups."""
     partitions = sorted(one for one in participants if isinstance(one, PartitionKey))
-    groups = sorted(one for one in participants if isinstance(one, GroupParticipant))
+    groups = sorted(one for one in participants if isinstance(one, TransactionGroupParticipant))
     return [*partitions, *groups]
+
+
+class TransactionStateTable:
+    """The transactional ids of one partition, as its log says, and who has which producer id.
+
+    Memory grows with the ids, not with their transactions.
+    """
+
+    def __init__(self) -> None:
+        self._states: dict[str, TransactionMetadata] = {}
+        self._ids: dict[int, str] = {}
+        """The transactional id of each producer id that is in use, or that a decision has named as the next one."""
+        self._committed_since: dict[str, int] = {}
+        self._dispensable: OrderedDict[str, TransactionMetadata] = OrderedDict()
+        """In the order of their last records. A plain dict would scan the gaps at its front for each look."""
+
+    def __len__(self) -> int:
+        return len(self._states)
+
+    def __iter__(self) -> Iterator[tuple[str, TransactionMetadata]]:
+        return iter(self._states.items())
+
+    def get(self, transactional_id: str) -> TransactionMetadata | None:
+        """Return the state of an id, or None."""
+        return self._states.get(transactional_id)
+
+    def owner(self, producer_id: int) -> str | None:
+        """Return the transactional id that has this producer id now."""
+        return self._ids.get(producer_id)
+
+    def dispensable(self) -> Iterator[tuple[str, TransactionMetadata]]:
+        """Yield the ids that may be forgotten before they expire, those first that were unused longest.
+
+        They have no unfinished transaction, and have never had a second instance. The record of any other id is all
+        that keeps a replaced instance from beginning again (rule 40).
+        """
+        return iter(self._dispensable.items())
+
+    def committed_since(self, transactional_id: str) -> int:
+        """Return the epoch from which on all transactions of the present producer id are known as committed."""
+        return self._committed_since.get(transactional_id, 0)
+
+    def _follow(self, transactional_id: str, former: TransactionMetadata | None, state: TransactionMetadata) -> None:
+        """Note how the former transaction has ended. Compaction may have removed the record that said it."""
+        if former is not None and former.transaction == state.transaction:
+            return
+        is_next = former is not None and former.following == state.transaction and state.producer_epoch > 0
+        if not is_next or state.last is not PreviousTransactionOutcome.COMMITTED:
+            self._committed_since[transactional_id] = state.producer_epoch
+
+    def apply(self, record: TransactionStateRecord) -> None:
+        """Apply the next record of the log."""
+        transactional_id, state = record
+        former = self._states.pop(transactional_id, None)
+        self._dispensable.pop(transactional_id, None)
+        if state is not None and state.state is TransactionPhase.EMPTY and state.takeovers == 1:
+            self._dispensable[transactional_id] = state
+        if state is None:
+            self._committed_since.pop(transactional_id, None)
+        else:
+            self._follow(transactional_id, former, state)
+        if former is not None:
+            self._ids.pop(former.producer_id, None)
+            self._ids.pop(-1 if former.next_producer_id is None else former.next_producer_id, None)
+        if state is not None:
+            self._states[transactional_id] = state
+            self._ids[state.producer_id] = transactional_id
+            if state.next_producer_id is not None:
+                self._ids[state.next_producer_id] = transactional_id

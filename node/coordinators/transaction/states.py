@@ -3,13 +3,13 @@
 from enum import Enum
 from typing import NamedTuple
 
-from penstock.node.partitions.transaction_ports import Participant, Transaction
+from penstock.node.partitions.transaction_ports import Participant, TransactionKey
 
 LAST_EPOCH = 32_766
 """After the transaction of this epoch, the id gets a new producer id. Its end leaves 32,767 behind as a fence."""
 
 
-class State(Enum):
+class TransactionPhase(Enum):
     """States of a transactional id."""
 
     EMPTY = "empty"  # nothing is registered in the present epoch
@@ -18,7 +18,7 @@ class State(Enum):
     ABORTING = "aborting"
 
 
-class End(Enum):
+class PreviousTransactionOutcome(Enum):
     """How the transaction before the present epoch ended."""
 
     NONE = "none"
@@ -27,18 +27,18 @@ class End(Enum):
     FENCED = "fenced"  # aborted, because another instance took over
 
 
-class TransactionState(NamedTuple):
+class TransactionMetadata(NamedTuple):
     """The record of a transactional id, always whole."""
 
     producer_id: int
     producer_epoch: int
-    state: State = State.EMPTY
+    state: TransactionPhase = TransactionPhase.EMPTY
     participants: frozenset[Participant] = frozenset()
     instance_id: str = ""
     takeovers: int = 1
     """How many instances have had this id."""
     timeout_ms: int = 0
-    last: End = End.NONE
+    last: PreviousTransactionOutcome = PreviousTransactionOutcome.NONE
     taken: bool = False
     """Another instance takes over when this transaction has ended."""
     cause: str = ""
@@ -50,75 +50,88 @@ class TransactionState(NamedTuple):
     """Set with the decision in the last epoch of a producer id."""
     former_producer_id: int | None = None
     """In epoch 0: the producer id whose epochs were used up before."""
-    kept: Transaction | None = None
+    kept: TransactionKey | None = None
     """What the present instance names in all its transactions, if it keeps its first epoch, as older clients of
     Kafka's do. None: it does not, or its last transaction was aborted without its doing."""
-    unnoticed: Transaction | None = None
+    unnoticed: TransactionKey | None = None
     """What it named before such an abort. Nothing of it is taken until it has noticed that: it asks for an abort too,
     or renews its epoch."""
 
     @property
-    def transaction(self) -> Transaction:
+    def transaction(self) -> TransactionKey:
         """The present transaction."""
-        return Transaction(self.producer_id, self.producer_epoch)
+        return TransactionKey(self.producer_id, self.producer_epoch)
 
     @property
     def is_decided(self) -> bool:
         """Whether the present transaction is decided, but has not ended everywhere."""
-        return self.state in {State.COMMITTING, State.ABORTING}
+        return self.state in {TransactionPhase.COMMITTING, TransactionPhase.ABORTING}
 
     @property
-    def following(self) -> Transaction:
+    def following(self) -> TransactionKey:
         """The transaction after a decided one."""
         if self.next_producer_id is not None:
-            return Transaction(self.next_producer_id, 0)
-        return Transaction(self.producer_id, self.producer_epoch + 1)
+            return TransactionKey(self.next_producer_id, 0)
+        return TransactionKey(self.producer_id, self.producer_epoch + 1)
 
 
-class Init(NamedTuple):
-    """A program starts. `takeover`: the number of takeovers that it has seen (rule 40)."""
+class InitProducerEvent(NamedTuple):
+    """The request of a producer that starts. `takeover`: the number of takeovers that it has seen (rule 40)."""
 
     instance_id: str
     timeout_ms: int
     takeover: int | None = None
     keeps_epoch: bool = False
-    """See `TransactionState.kept`."""
+    """See `TransactionMetadata.kept`."""
 
 
-class Ask(NamedTuple):
-    """A participant has this transaction open (rule 34). With `abort_cause` it wants the abort (rule 42)."""
+class AddParticipantEvent(NamedTuple):
+    """The request of a participant that has this transaction open (rule 34).
 
-    transaction: Transaction
+    With `abort_cause` it wants the abort (rule 42).
+    """
+
+    transaction: TransactionKey
     participant: Participant
     abort_cause: str = ""
 
 
-class Finish(NamedTuple):
-    """The program commits or aborts its transaction."""
+class EndTransactionEvent(NamedTuple):
+    """The producer's request to commit or abort its transaction."""
 
-    transaction: Transaction
+    transaction: TransactionKey
     committed: bool
     participants: frozenset[Participant] = frozenset()
     """Those that the program names. Others have registered themselves."""
 
 
-class Notice(NamedTuple):
-    """A program that keeps its epoch has noticed an abort that it did not ask for. See `TransactionState.unnoticed`."""
+class AcknowledgeAbortEvent(NamedTuple):
+    """The sign that a producer which keeps its epoch has noticed an abort that it did not ask for.
 
-    kept: Transaction
+    See `TransactionMetadata.unnoticed`.
+    """
+
+    kept: TransactionKey
 
 
-class Abort(NamedTuple):
-    """Somebody else aborts a transaction: an operator, or its timeout."""
+class ForceAbortEvent(NamedTuple):
+    """An abort that is not the producer's: by an operator, or by the transaction's timeout."""
 
-    transaction: Transaction
+    transaction: TransactionKey
     cause: str
 
 
-class Expire(NamedTuple):
-    """Forget the id if it has not changed since this wall time."""
+class ExpireTransactionalIdEvent(NamedTuple):
+    """The request to forget the id if it has not changed since this wall time."""
 
     before_ms: int
 
 
-Request = Init | Ask | Finish | Notice | Abort | Expire
+Request = (
+    InitProducerEvent
+    | AddParticipantEvent
+    | EndTransactionEvent
+    | AcknowledgeAbortEvent
+    | ForceAbortEvent
+    | ExpireTransactionalIdEvent
+)

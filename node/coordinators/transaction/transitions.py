@@ -9,42 +9,98 @@ from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple
 
-from penstock.node.coordinators.transaction.answers import (
-    Ended,
-    committed_already,
-    fenced,
-    taken,
-    unknown_id,
-    was_aborted,
-)
 from penstock.node.coordinators.transaction.records import in_order
 from penstock.node.coordinators.transaction.states import (
     LAST_EPOCH,
-    Abort,
-    Ask,
-    End,
-    Expire,
-    Finish,
-    Init,
-    Notice,
+    AcknowledgeAbortEvent,
+    AddParticipantEvent,
+    EndTransactionEvent,
+    ExpireTransactionalIdEvent,
+    ForceAbortEvent,
+    InitProducerEvent,
+    PreviousTransactionOutcome,
     Request,
-    State,
-    TransactionState,
+    TransactionMetadata,
+    TransactionPhase,
 )
-from penstock.node.partitions.transaction_ports import Participant, Standing, Transaction
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrationStatus,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TRANSACTION_PARTICIPANTS
 from penstock.protocol.reasons import Reason
 
-
-class Change(NamedTuple):
-    """Write this state; None: forget the id."""
-
-    state: TransactionState | None
+# ---- The answers of a coordinator of transactions, and its errors.
 
 
-class Unsure(NamedTuple):
-    """The answer is right unless this coordinator was replaced without knowing it. Its successor may have written more.
+class EndTransactionResult(NamedTuple):
+    """The answer that a transaction has ended as it was asked to. `visible`: all its participants show that."""
+
+    following: TransactionKey
+    visible: bool
+
+
+def taken(takeovers: int) -> PenstockError:
+    """Return the error for a program that has not seen who uses the id (rule 40)."""
+    text = "another instance uses this transactional id; to replace it, repeat the call with this takeover"
+    return PenstockError(Reason.TRANSACTIONAL_ID_TAKEN, f"{text}: {takeovers}", {"takeover": str(takeovers)})
+
+
+def unknown_id(name: str = "") -> PenstockError:
+    """Return the error for an id that has no record. `name`: the id, if it is known here."""
+    subject = f"the transactional id {name!r}" if name else "this transactional id"
+    return PenstockError(Reason.UNKNOWN_TRANSACTIONAL_ID, f"{subject} was never used, or was unused for too long")
+
+
+def fenced() -> PenstockError:
+    """Return the error for an instance that was replaced."""
+    text = "another instance has taken over this transactional id, so this one must stop"
+    return PenstockError(Reason.PRODUCER_FENCED, text)
+
+
+def committed_already(end: EndTransactionResult) -> PenstockError:
+    """Return the error for an abort that comes after the commit."""
+    return PenstockError(Reason.TRANSACTION_COMMITTED, "the transaction is committed already", _next(end))
+
+
+def was_aborted(end: EndTransactionResult, cause: str) -> PenstockError:
+    """Return the error for a commit of an aborted transaction."""
+    text = f"the transaction was aborted: {cause}" if cause else "the transaction was aborted"
+    return PenstockError(Reason.TRANSACTION_ABORTED, text, {**_next(end), "cause": cause})
+
+
+def _next(end: EndTransactionResult) -> dict[str, str]:
+    producer_id, producer_epoch = end.following
+    return {"producer_id": str(producer_id), "producer_epoch": str(producer_epoch), "visible": str(end.visible).lower()}
+
+
+def still_ending(participant: Participant, error: PenstockError | None) -> PenstockError:
+    """Return the error for a request that cannot wait longer for the end of the former transaction."""
+    if isinstance(participant, TransactionGroupParticipant):
+        where = f"group {participant.group_id!r}"
+    else:
+        where = f"partition {participant.partition} of topic {participant.topic_id.hex()}"
+    why = "" if error is None else f" ({error.message})"
+    text = f"the former transaction of this id has not ended in {where} yet{why}; try again"
+    return PenstockError(Reason.TRANSACTION_ENDING, text)
+
+
+# ---- The transitions
+
+
+class TransactionStateChange(NamedTuple):
+    """The state to write; None: forget the id."""
+
+    state: TransactionMetadata | None
+
+
+class AnswerNeedingLeadershipProof(NamedTuple):
+    """An answer that is right unless this coordinator was replaced without knowing it.
+
+    Its successor may have written more.
 
     A record that is committed after the question has come shows that it was not.
     """
@@ -52,19 +108,19 @@ class Unsure(NamedTuple):
     answer: "Answer"
 
 
-class Wait(Enum):
+class TransactionWaitReason(Enum):
     """What a request waits for."""
 
     END = "the transaction ends everywhere"
     PRODUCER_ID = "a new producer id"
 
 
-Answer = Transaction | Standing | Ended | PenstockError
-Step = Change | Wait | Unsure | Answer
+Answer = TransactionKey | TransactionRegistrationStatus | EndTransactionResult | PenstockError
+Step = TransactionStateChange | TransactionWaitReason | AnswerNeedingLeadershipProof | Answer
 
 
-class Transitions:
-    """`is_known` tells whether the metadata shows a participant."""
+class TransactionStateTransitions:
+    """The table of what each request does in each state. `is_known`: whether the metadata shows a participant."""
 
     def __init__(
         self,
@@ -76,36 +132,40 @@ class Transitions:
         self._last_epoch = last_epoch
         self._most_participants = most_participants
 
-    def decide(self, state: TransactionState | None, request: Request, new_id: int | None) -> Step:
+    def decide(self, state: TransactionMetadata | None, request: Request, new_id: int | None) -> Step:
         """Return the answer to a request, or what must happen before. `new_id`: a producer id to continue with."""
-        if isinstance(request, Init):
+        if isinstance(request, InitProducerEvent):
             return self._init(state, request, new_id)
-        if isinstance(request, Ask):
-            return Unsure(Standing.ABORTED) if state is None else self._ask(state, request, new_id)
+        if isinstance(request, AddParticipantEvent):
+            return (
+                AnswerNeedingLeadershipProof(TransactionRegistrationStatus.ABORTED)
+                if state is None
+                else self._ask(state, request, new_id)
+            )
         if state is None:
-            return Unsure(unknown_id())
-        if isinstance(request, Finish):
+            return AnswerNeedingLeadershipProof(unknown_id())
+        if isinstance(request, EndTransactionEvent):
             return self._finish(state, request, new_id)
-        if isinstance(request, Notice):
+        if isinstance(request, AcknowledgeAbortEvent):
             return _notice(state, request)
-        if isinstance(request, Abort):
+        if isinstance(request, ForceAbortEvent):
             return self._abort(state, request, new_id)
         return _expire(state, request)
 
-    def _init(self, state: TransactionState | None, request: Init, new_id: int | None) -> Step:
+    def _init(self, state: TransactionMetadata | None, request: InitProducerEvent, new_id: int | None) -> Step:
         if state is None:
             if request.takeover:
                 return taken(0)
             if new_id is None:
-                return Wait.PRODUCER_ID
-            first = TransactionState(new_id, 0, instance_id=request.instance_id, timeout_ms=request.timeout_ms)
-            return _kept(Change(first), request)
+                return TransactionWaitReason.PRODUCER_ID
+            first = TransactionMetadata(new_id, 0, instance_id=request.instance_id, timeout_ms=request.timeout_ms)
+            return _kept(TransactionStateChange(first), request)
         if request.instance_id == state.instance_id:
-            return Wait.END if state.is_decided else state.transaction
+            return TransactionWaitReason.END if state.is_decided else state.transaction
         if request.takeover != state.takeovers:  # it has not seen who was there last (rule 40)
             return taken(state.takeovers)
         if state.is_decided:
-            return Wait.END
+            return TransactionWaitReason.END
         successor = state._replace(
             instance_id=request.instance_id,
             timeout_ms=request.timeout_ms,
@@ -113,146 +173,172 @@ class Transitions:
             kept=None,
             unnoticed=None,
         )
-        if state.state is State.OPEN:
+        if state.state is TransactionPhase.OPEN:
             taken_over = self._decided(
-                successor._replace(taken=True), State.ABORTING, "another instance took over", new_id
+                successor._replace(taken=True), TransactionPhase.ABORTING, "another instance took over", new_id
             )
             return _kept(taken_over, request)
-        return _kept(self._raised(successor, End.FENCED, new_id), request)
+        return _kept(self._raised(successor, PreviousTransactionOutcome.FENCED, new_id), request)
 
-    def _ask(self, state: TransactionState, request: Ask, new_id: int | None) -> Step:
+    def _ask(self, state: TransactionMetadata, request: AddParticipantEvent, new_id: int | None) -> Step:
         """Rule 34. Without a write, only what can never change is answered."""
         if request.transaction != state.transaction:
-            return Standing.UNKNOWN if self._is_ahead(state, request.transaction) else Standing.ABORTED
+            return (
+                TransactionRegistrationStatus.UNKNOWN
+                if self._is_ahead(state, request.transaction)
+                else TransactionRegistrationStatus.ABORTED
+            )
         is_registered = request.participant in state.participants
         if state.is_decided:
-            return Standing.COMMITTED if is_registered and state.state is State.COMMITTING else Standing.ABORTED
+            return (
+                TransactionRegistrationStatus.COMMITTED
+                if is_registered and state.state is TransactionPhase.COMMITTING
+                else TransactionRegistrationStatus.ABORTED
+            )
         if is_registered and not request.abort_cause:
-            return Standing.REGISTERED
+            return TransactionRegistrationStatus.REGISTERED
         if not self._is_known(request.participant):  # this node's metadata is older, or the topic is gone
-            return Standing.UNKNOWN
+            return TransactionRegistrationStatus.UNKNOWN
         if not is_registered and len(state.participants) >= self._most_participants:
-            return self._decided(state, State.ABORTING, self._too_many(), new_id)
-        joined = state._replace(state=State.OPEN, participants=state.participants | {request.participant})
+            return self._decided(state, TransactionPhase.ABORTING, self._too_many(), new_id)
+        joined = state._replace(state=TransactionPhase.OPEN, participants=state.participants | {request.participant})
         if request.abort_cause:
-            return self._decided(joined, State.ABORTING, request.abort_cause, new_id)
-        return Change(joined)
+            return self._decided(joined, TransactionPhase.ABORTING, request.abort_cause, new_id)
+        return TransactionStateChange(joined)
 
-    def _finish(self, state: TransactionState, request: Finish, new_id: int | None) -> Step:
+    def _finish(self, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None) -> Step:
         if request.transaction == state.transaction:
             if state.is_decided:  # the first decision stands (rule 35)
-                return Wait.END
-            if state.state is State.OPEN or request.participants:
+                return TransactionWaitReason.END
+            if state.state is TransactionPhase.OPEN or request.participants:
                 return self._finished(state, request, new_id)
-            return self._raised(state, End.COMMITTED if request.committed else End.ABORTED, new_id)
+            return self._raised(
+                state,
+                PreviousTransactionOutcome.COMMITTED if request.committed else PreviousTransactionOutcome.ABORTED,
+                new_id,
+            )
         if request.transaction == self._former(state):
-            return outcome(state.last, request.committed, Ended(state.transaction, visible=True), state.cause)
+            return outcome(
+                state.last, request.committed, EndTransactionResult(state.transaction, visible=True), state.cause
+            )
         if state.is_decided and request.transaction == state.following:
-            return Wait.END
+            return TransactionWaitReason.END
         if request.transaction.producer_id == state.producer_id and not self._is_ahead(state, request.transaction):
             return fenced()
-        return Unsure(self._not_known(state, request.transaction))
+        return AnswerNeedingLeadershipProof(self._not_known(state, request.transaction))
 
-    def _finished(self, state: TransactionState, request: Finish, new_id: int | None) -> Change | Wait:
+    def _finished(
+        self, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
+    ) -> TransactionStateChange | TransactionWaitReason:
         """Decide as the program asks. With too many participants it is aborted; who is left out asks by itself."""
         participants = state.participants | request.participants
-        decision, cause = State.COMMITTING if request.committed else State.ABORTING, ""
+        decision, cause = TransactionPhase.COMMITTING if request.committed else TransactionPhase.ABORTING, ""
         if len(participants) > self._most_participants:
             participants = state.participants | set(in_order(request.participants)[: self._most_participants])
-            decision, cause = State.ABORTING, self._too_many()
+            decision, cause = TransactionPhase.ABORTING, self._too_many()
         return self._decided(state._replace(participants=participants), decision, cause, new_id)
 
     def _too_many(self) -> str:
         return f"it has more than {self._most_participants} partitions and groups"
 
-    def _not_known(self, state: TransactionState, transaction: Transaction) -> PenstockError:
+    def _not_known(self, state: TransactionMetadata, transaction: TransactionKey) -> PenstockError:
         if self._is_ahead(state, transaction):
             return PenstockError(Reason.INVALID_ARGUMENT, f"epoch {transaction.producer_epoch} was not given out")
         return fenced()
 
-    def _abort(self, state: TransactionState, request: Abort, new_id: int | None) -> Step:
-        if request.transaction != state.transaction or state.state is State.EMPTY:
-            return Unsure(Ended(state.transaction, visible=True))
+    def _abort(self, state: TransactionMetadata, request: ForceAbortEvent, new_id: int | None) -> Step:
+        if request.transaction != state.transaction or state.state is TransactionPhase.EMPTY:
+            return AnswerNeedingLeadershipProof(EndTransactionResult(state.transaction, visible=True))
         if state.is_decided:
-            return Wait.END
-        return self._decided(state, State.ABORTING, request.cause, new_id)
+            return TransactionWaitReason.END
+        return self._decided(state, TransactionPhase.ABORTING, request.cause, new_id)
 
     # ---- epochs (rule 32)
 
-    def _decided(self, state: TransactionState, decision: State, cause: str, new_id: int | None) -> Change | Wait:
+    def _decided(
+        self, state: TransactionMetadata, decision: TransactionPhase, cause: str, new_id: int | None
+    ) -> TransactionStateChange | TransactionWaitReason:
         """Decide an open transaction. In the last epoch the decision names the next producer id.
 
         `cause`: of an abort that the program did not ask for. If it keeps its epoch, it would not notice.
         """
         state = state._replace(kept=None, unnoticed=state.kept) if cause else state._replace(unnoticed=None)
         if state.producer_epoch < self._last_epoch:
-            return Change(state._replace(state=decision, cause=cause))
+            return TransactionStateChange(state._replace(state=decision, cause=cause))
         if new_id is None:
-            return Wait.PRODUCER_ID
-        return Change(state._replace(state=decision, cause=cause, next_producer_id=new_id))
+            return TransactionWaitReason.PRODUCER_ID
+        return TransactionStateChange(state._replace(state=decision, cause=cause, next_producer_id=new_id))
 
-    def _raised(self, state: TransactionState, last: End, new_id: int | None) -> Change | Wait:
+    def _raised(
+        self, state: TransactionMetadata, last: PreviousTransactionOutcome, new_id: int | None
+    ) -> TransactionStateChange | TransactionWaitReason:
         """End a transaction in which nothing is registered: batches of it may still be on their way."""
-        decided = self._decided(state, State.COMMITTING, "", new_id)
-        if isinstance(decided, Wait) or decided.state is None:
+        decided = self._decided(state, TransactionPhase.COMMITTING, "", new_id)
+        if isinstance(decided, TransactionWaitReason) or decided.state is None:
             return decided
-        return Change(ended(decided.state)._replace(last=last))
+        return TransactionStateChange(ended(decided.state)._replace(last=last))
 
-    def _former(self, state: TransactionState) -> Transaction | None:
+    def _former(self, state: TransactionMetadata) -> TransactionKey | None:
         """Return the transaction before the present one."""
         if state.producer_epoch:
-            return Transaction(state.producer_id, state.producer_epoch - 1)
-        return None if state.former_producer_id is None else Transaction(state.former_producer_id, self._last_epoch)
+            return TransactionKey(state.producer_id, state.producer_epoch - 1)
+        return None if state.former_producer_id is None else TransactionKey(state.former_producer_id, self._last_epoch)
 
-    def is_of_present_instance(self, state: TransactionState, named: Transaction) -> bool:
+    def is_of_present_instance(self, state: TransactionMetadata, named: TransactionKey) -> bool:
         """Whether the present instance of a program may name this: it was told that, and no other has begun since."""
         if state.taken:  # the transaction that is ending is its predecessor's, and so is the one before
             return named == state.following
-        former = None if state.last is End.FENCED else self._former(state)
+        former = None if state.last is PreviousTransactionOutcome.FENCED else self._former(state)
         return named in {state.kept, state.unnoticed, former, state.transaction, state.following}
 
-    def _is_ahead(self, state: TransactionState, transaction: Transaction) -> bool:
+    def _is_ahead(self, state: TransactionMetadata, transaction: TransactionKey) -> bool:
         """Whether a transaction comes after the present one."""
         if transaction.producer_id == state.producer_id:
             return transaction.producer_epoch > state.producer_epoch
         return transaction.producer_id == state.next_producer_id
 
 
-def _kept(change: Change | Wait, request: Init) -> Change | Wait:
+def _kept(
+    change: TransactionStateChange | TransactionWaitReason, request: InitProducerEvent
+) -> TransactionStateChange | TransactionWaitReason:
     """Note the epoch that the new instance will be told, if it keeps that."""
-    if isinstance(change, Wait) or change.state is None or not request.keeps_epoch:
+    if isinstance(change, TransactionWaitReason) or change.state is None or not request.keeps_epoch:
         return change
     state = change.state
-    return Change(state._replace(kept=state.following if state.is_decided else state.transaction))
+    return TransactionStateChange(state._replace(kept=state.following if state.is_decided else state.transaction))
 
 
-def _notice(state: TransactionState, request: Notice) -> Step:
+def _notice(state: TransactionMetadata, request: AcknowledgeAbortEvent) -> Step:
     """From now on the program names the next transaction."""
     if request.kept not in {state.kept, state.unnoticed}:
-        return Unsure(fenced())
+        return AnswerNeedingLeadershipProof(fenced())
     if state.is_decided:
-        return Wait.END
+        return TransactionWaitReason.END
     if request.kept == state.kept:
-        return Ended(state.transaction, visible=True)
-    return Change(state._replace(kept=request.kept, unnoticed=None))
+        return EndTransactionResult(state.transaction, visible=True)
+    return TransactionStateChange(state._replace(kept=request.kept, unnoticed=None))
 
 
-def _expire(state: TransactionState, request: Expire) -> Step:
-    if state.state is State.EMPTY and state.updated_ms <= request.before_ms:
-        return Change(None)
-    return Ended(state.transaction, visible=True)
+def _expire(state: TransactionMetadata, request: ExpireTransactionalIdEvent) -> Step:
+    if state.state is TransactionPhase.EMPTY and state.updated_ms <= request.before_ms:
+        return TransactionStateChange(None)
+    return EndTransactionResult(state.transaction, visible=True)
 
 
-def ended(state: TransactionState) -> TransactionState:
+def ended(state: TransactionMetadata) -> TransactionMetadata:
     """Return the state after a decided transaction has ended everywhere."""
-    how = End.COMMITTED if state.state is State.COMMITTING else End.ABORTED
+    how = (
+        PreviousTransactionOutcome.COMMITTED
+        if state.state is TransactionPhase.COMMITTING
+        else PreviousTransactionOutcome.ABORTED
+    )
     has_new_id = state.next_producer_id is not None
     return state._replace(
         producer_id=state.following.producer_id,
         producer_epoch=state.following.producer_epoch,
-        state=State.EMPTY,
+        state=TransactionPhase.EMPTY,
         participants=frozenset(),
-        last=End.FENCED if state.taken else how,
+        last=PreviousTransactionOutcome.FENCED if state.taken else how,
         taken=False,
         started_ms=0,
         next_producer_id=None,
@@ -260,22 +346,24 @@ def ended(state: TransactionState) -> TransactionState:
     )
 
 
-def outcome(how: End, committed: bool, end: Ended, cause: str) -> Ended | PenstockError:
+def outcome(
+    how: PreviousTransactionOutcome, committed: bool, end: EndTransactionResult, cause: str
+) -> EndTransactionResult | PenstockError:
     """Return the answer to a program that asked for a commit or an abort."""
-    if how is End.FENCED:
+    if how is PreviousTransactionOutcome.FENCED:
         return fenced()
-    if how is End.COMMITTED:
+    if how is PreviousTransactionOutcome.COMMITTED:
         return end if committed else committed_already(end)
     return was_aborted(end, cause) if committed else end
 
 
-def without_waiting(state: TransactionState | None, request: Request) -> Answer | None:
+def without_waiting(state: TransactionMetadata | None, request: Request) -> Answer | None:
     """Return the answer to a request that has waited for long: the decision is final before all show it."""
-    if state is None or not state.is_decided or not isinstance(request, Finish | Abort):
+    if state is None or not state.is_decided or not isinstance(request, EndTransactionEvent | ForceAbortEvent):
         return None
     if request.transaction != state.transaction:
         return None
-    end = Ended(state.following, visible=False)
-    if isinstance(request, Abort):
+    end = EndTransactionResult(state.following, visible=False)
+    if isinstance(request, ForceAbortEvent):
         return end
     return outcome(ended(state).last, request.committed, end, state.cause)

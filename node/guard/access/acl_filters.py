@@ -3,19 +3,20 @@
 from collections.abc import Iterable
 
 from penstock.node.guard.access.call_rules import CLUSTER_NAME
+from penstock.node.network.addresses import address_of, is_same_host
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_USER_NAME
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access_image import ANY, Acl
+from penstock.raft.metadata.access import ANY, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 MAX_HOST = 255
 _PRINCIPALS = ("User:", "Role:")
 
 
-def acl_of_message(message: v1.Acl) -> Acl:
+def acl_of_message(message: v1.Acl) -> AclInfo:
     """Check an ACL. Raises INVALID_ARGUMENT."""
-    acl = Acl(
+    acl = AclInfo(
         resource_type=message.resource_type,
         resource_name=message.resource_name,
         prefixed=message.prefixed,
@@ -24,13 +25,13 @@ def acl_of_message(message: v1.Acl) -> Acl:
         operation=message.operation,
         denies=message.denies,
     )
-    problem = problem_of(acl)
+    problem = problem_of(acl) or problem_of_host(acl.host)
     if problem is not None:
         raise PenstockError(Reason.INVALID_ARGUMENT, problem)
     return acl
 
 
-def problem_of(acl: Acl) -> str | None:
+def problem_of(acl: AclInfo) -> str | None:
     """Return what is wrong with an ACL, or None."""
     if not acl.principal.startswith(_PRINCIPALS) or not len("User:") < len(acl.principal) <= MAX_USER_NAME:
         return f"principal {acl.principal!r} is not User:NAME or Role:NAME with at most {MAX_USER_NAME} characters"
@@ -47,13 +48,22 @@ def problem_of(acl: Acl) -> str | None:
     return None
 
 
-def matching(acls: Iterable[Acl], asked: v1.AclFilter) -> list[Acl]:
+def problem_of_host(host: str) -> str | None:
+    """Return why no client can have this host, or None."""
+    if host == ANY or address_of(host) is not None:
+        return None
+    return f"the host {host!r} would match no client: write one IP address, without a port or mask, or * for all"
+
+
+def matching(acls: Iterable[AclInfo], asked: v1.AclFilter) -> list[AclInfo]:
     """Return the ACLs that fit a filter, in order."""
     return sorted(acl for acl in acls if _fits(acl, asked))
 
 
-def _fits(acl: Acl, asked: v1.AclFilter) -> bool:
-    for name in ("principal", "host", "prefixed", "denies"):
+def _fits(acl: AclInfo, asked: v1.AclFilter) -> bool:
+    if asked.HasField("host") and not is_same_host(asked.host, acl.host):
+        return False
+    for name in ("principal", "prefixed", "denies"):
         if asked.HasField(name) and getattr(asked, name) != getattr(acl, name):
             return False
     if asked.operation not in (0, acl.operation) or asked.resource_type not in (0, acl.resource_type):
@@ -63,6 +73,6 @@ def _fits(acl: Acl, asked: v1.AclFilter) -> bool:
     return acl.concerns(asked.resource_name) if asked.affecting else acl.resource_name == asked.resource_name
 
 
-def message_of_acl(acl: Acl) -> v1.Acl:
+def message_of_acl(acl: AclInfo) -> v1.Acl:
     """Return an ACL as the API shows it."""
     return v1.Acl(**acl._asdict())

@@ -13,10 +13,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
-from penstock.node.guard.access.decisions import Need
-from penstock.node.guard.access.identity import Identity
+from penstock.node.guard.access.decisions import RequiredPermission
+from penstock.node.guard.access.identity import CallerIdentity
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.guard.access.audit")
 
 MAX_FILE_BYTES = 64 * 1024 * 1024
 KEPT_FILES = 5
@@ -28,7 +28,7 @@ MAX_NEEDS = 100
 
 
 class AuditLog:
-    """Loop thread only. `wall_ms` returns the time."""
+    """The audit log's file, with changes and refusals. `wall_ms` returns the time. Loop thread only."""
 
     def __init__(self, path: Path, wall_ms: Callable[[], int]) -> None:
         """Open the file, or create it. Raises OSError."""
@@ -48,12 +48,12 @@ class AuditLog:
             self._repeated(key, count)
         self._file.close()
 
-    def changed(self, identity: Identity, call: str, needs: Iterable[Need], outcome: str) -> None:
+    def changed(self, identity: CallerIdentity, call: str, needs: Iterable[RequiredPermission], outcome: str) -> None:
         """Note an administrative call. `outcome`: `ok`, or the reason of its error."""
         resources = [str(need) for _, need in zip(range(MAX_NEEDS), needs, strict=False)]
         self._write({"event": "change", **_who(identity), "call": call, "resources": resources, "outcome": outcome})
 
-    def refused(self, identity: Identity, need: Need, call: str) -> None:
+    def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Note that a caller may not do something."""
         self._refusal((identity.user, identity.host, call, str(need)))
 
@@ -101,10 +101,10 @@ class AuditLog:
         self._file = self._open()
 
 
-class ChangeLog(AuditLog):
-    """Has only changes: without access control nothing is refused."""
+class ChangesOnlyAuditLog(AuditLog):
+    """An audit log that has only changes: without access control nothing is refused."""
 
-    def refused(self, identity: Identity, need: Need, call: str) -> None:
+    def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Do nothing."""
 
     def unknown(self, host: str, call: str, why: str) -> None:
@@ -112,22 +112,22 @@ class ChangeLog(AuditLog):
 
 
 class NoAuditLog:
-    """Where nothing is written down."""
+    """An audit log that writes nothing."""
 
     def close(self) -> None:
         """Do nothing."""
 
-    def changed(self, identity: Identity, call: str, needs: Iterable[Need], outcome: str) -> None:
+    def changed(self, identity: CallerIdentity, call: str, needs: Iterable[RequiredPermission], outcome: str) -> None:
         """Do nothing."""
 
-    def refused(self, identity: Identity, need: Need, call: str) -> None:
+    def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Do nothing."""
 
     def unknown(self, host: str, call: str, why: str) -> None:
         """Do nothing."""
 
 
-def _who(identity: Identity) -> dict[str, str]:
+def _who(identity: CallerIdentity) -> dict[str, str]:
     return {"user": identity.user, "host": identity.host, "method": identity.method}
 
 

@@ -3,52 +3,60 @@
 What is shown must be valid: a wrong token is refused, even if there is also a certificate.
 """
 
+import asyncio
 import base64
+import hmac
+import secrets
 from collections.abc import Callable
+from typing import NamedTuple
 
-from penstock.node.guard.access.identity import Identity, anonymous
-from penstock.node.guard.access.passwords import Passwords
-from penstock.node.guard.access.tokens import PREFIX, identity_by_token
-from penstock.node.guard.access.web_tokens import WebTokens
+from penstock.node.guard.access.identity import PREFIX, CallerIdentity, anonymous, identity_by_token
+from penstock.node.guard.access.web_tokens import JwtVerifier
+from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access_image import AccessTable
+from penstock.protocol.scram import ITERATIONS, proof_of
+from penstock.raft.metadata.access import AccessControlImage, ScramCredential
+from penstock.v1 import access_service_pb2 as v1
 
-MAX_HEADER = 16 * 1024
-"""Characters of an Authorization header. gRPC limits its headers to 8 KiB together."""
-
+MAX_BASIC = 16 * 1024
+"""Characters of an Authorization header with a password."""
+WEB_TOKEN_START = "eyJ"  # noqa: S105  base64 of {"
 MAX_SHOWN = 100
 """Characters of a wrong name in errors and in the audit log."""
 
 
 class Authenticator:
-    """Loop thread only. Every method raises UNAUTHENTICATED for what is shown and not valid."""
+    """The check of tokens, passwords and certificates, which returns the caller's identity.
+
+    Every method raises UNAUTHENTICATED for credentials that are not valid. Loop thread only.
+    """
 
     def __init__(
         self,
-        table: Callable[[], AccessTable],
+        table: Callable[[], AccessControlImage],
         name_of: Callable[[str], str | None],
         wall_ms: Callable[[], int],
-        web_tokens: WebTokens | None = None,
+        web_tokens: JwtVerifier | None = None,
     ) -> None:
         """`name_of` returns the user's name for the subject of a certificate, or None. See certificate_names."""
         self._table = table
         self._name_of = name_of
         self._wall_ms = wall_ms
-        self._passwords = Passwords()
+        self._passwords = PasswordVerifier()
         self._web_tokens = web_tokens
 
-    async def identify(self, host: str, authorization: str, subject: str | None) -> Identity:
+    async def identify(self, host: str, authorization: str, subject: str | None) -> CallerIdentity:
         """Return who calls, by the Authorization header of its request (or ""), or else by its certificate."""
         if authorization:
             return await self._by_header(host, authorization)
-        return self.by_certificate(host, subject) if subject else anonymous(host)
+        return self.by_certificate(host, subject) if subject is not None else anonymous(host)
 
-    async def _by_header(self, host: str, authorization: str) -> Identity:
+    async def _by_header(self, host: str, authorization: str) -> CallerIdentity:
         scheme, _, content = authorization.partition(" ")
-        if len(authorization) <= MAX_HEADER and scheme.lower() == "bearer":
+        if scheme.lower() == "bearer":
             return self.by_token(host, content.strip())
-        if len(authorization) <= MAX_HEADER and scheme.lower() == "basic":
+        if len(authorization) <= MAX_BASIC and scheme.lower() == "basic":
             try:
                 user, _, password = base64.b64decode(content, validate=True).decode().partition(":")
             except ValueError:  # no base64, or no UTF-8 in it
@@ -56,32 +64,104 @@ class Authenticator:
             return await self.by_password(host, user, password)
         raise _refused("the Authorization header is neither `Bearer TOKEN` nor `Basic BASE64`")
 
-    def by_certificate(self, host: str, subject: str) -> Identity:
+    def by_certificate(self, host: str, subject: str) -> CallerIdentity:
         """Return who shows a certificate with this subject. Its issuer is trusted."""
         name = self._name_of(subject)
+        if name is None and not subject:
+            raise _refused(
+                "the certificate has an empty subject, so it names no user: issue one with a common name, or show a "
+                "token too"
+            )
         if name is None:
             raise _refused(f"no rule in certificate_names fits the certificate's subject {subject!r}")
-        return Identity(name, host, "certificate")
+        return CallerIdentity(name, host, "certificate")
 
-    def by_token(self, host: str, text: str) -> Identity:
+    def by_token(self, host: str, text: str) -> CallerIdentity:
         """Return who shows this token: one of the cluster's own, or a JSON Web Token."""
+        if len(text) > MAX_TOKEN:
+            raise _refused(f"the token has {len(text):,} characters; a token has at most {MAX_TOKEN:,}")
         if self._web_tokens is not None and not text.startswith(PREFIX):
             return self._web_tokens.identify(text, host)
+        if text.startswith(WEB_TOKEN_START):
+            raise _refused("the token is not valid: it is a JSON Web Token, and this node has no security.jwt")
         found = identity_by_token(self._table(), text, host, self._wall_ms())
         if found is None:
             raise _refused("the token is not valid: it does not exist, was revoked, or has expired")
         return found
 
-    async def by_password(self, host: str, user: str, password: str) -> Identity:
+    async def by_password(self, host: str, user: str, password: str) -> CallerIdentity:
         """Return who shows this password. It may also be a token of the user, for programs that know only passwords."""
         if password.startswith(PREFIX):
             found = self.by_token(host, password)
             if found.user == user:
                 return found
         elif credential := await self._passwords.credential(self._table(), user, password):
-            return Identity(user, host, "password", credential=credential)
+            return CallerIdentity(user, host, "password", credential=credential)
         raise _refused(f"user {user[:MAX_SHOWN]!r} does not exist, or has another password")
 
 
 def _refused(text: str) -> PenstockError:
     return PenstockError(Reason.UNAUTHENTICATED, text)
+
+
+# ---- passwords
+#
+# A check takes some milliseconds of another thread, so good passwords are remembered.
+#
+# Keeps a hash of them with a key that only this process has, until the user's password changes.
+
+MAX_CHECKS = 100
+"""Checks that may wait at the same time. Further ones are refused."""
+MAX_REMEMBERED = 10_000
+MAX_PASSWORD = 1_000
+"""Characters."""
+
+_NOBODY = ScramCredential(v1.SCRAM_MECHANISM_SHA_256, b"nobody has this", ITERATIONS, b"", b"")
+"""Compared with for users that do not exist, so that nobody learns from the time which do."""
+
+
+class _VerifiedPassword(NamedTuple):
+    """The keyed hash of a password that was right, and the credential that it was checked against."""
+
+    credential: ScramCredential
+    digest: bytes
+
+
+class PasswordVerifier:
+    """A verifier of passwords, with a cache of the right ones. Loop thread only."""
+
+    def __init__(self) -> None:
+        self._key = secrets.token_bytes(32)
+        self._good: dict[str, _VerifiedPassword] = {}
+        self._running = 0
+        self._turn = asyncio.Semaphore(2)
+
+    async def credential(self, table: AccessControlImage, user: str, password: str) -> ScramCredential | None:
+        """Return what the cluster keeps of the user's password if it is this one, or else None. Raises OVERLOADED."""
+        if len(password) > MAX_PASSWORD:
+            return None
+        known = table.users.get(user)
+        credential = next(iter(known.scram.values()), _NOBODY) if known is not None else _NOBODY
+        digest = hmac.digest(self._key, password.encode(), "sha256")
+        good = self._good.get(user)
+        if good is not None and good.credential == credential and hmac.compare_digest(good.digest, digest):
+            return credential
+        if not await self._check(credential, password):
+            return None
+        if len(self._good) >= MAX_REMEMBERED:
+            self._good.clear()
+        self._good[user] = _VerifiedPassword(credential, digest)
+        return credential
+
+    async def _check(self, credential: ScramCredential, password: str) -> bool:
+        if self._running >= MAX_CHECKS:
+            raise PenstockError(Reason.OVERLOADED, "this node checks too many passwords at the moment; try again")
+        self._running += 1
+        try:
+            async with self._turn:
+                proof = await asyncio.to_thread(
+                    proof_of, password, credential.mechanism, credential.salt, credential.iterations
+                )
+        finally:
+            self._running -= 1
+        return hmac.compare_digest(proof.stored_key, credential.stored_key)

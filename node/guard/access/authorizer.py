@@ -8,35 +8,46 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Protocol
 
-from penstock.node.guard.access.decisions import Names, Need, acls_for, allows, allows_all, allows_some, principals_of
-from penstock.node.guard.access.identity import Identity, anonymous
+from penstock.node.guard.access.decisions import (
+    RequiredPermission,
+    ResourceNameSet,
+    acls_for,
+    allows,
+    allows_all,
+    allows_some,
+    principals_of,
+)
+from penstock.node.guard.access.identity import CallerIdentity, anonymous
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access_image import ANY, NO_ACCESS_TABLE, AccessTable, Acl
+from penstock.raft.metadata.access import ANY, NO_ACCESS_TABLE, AccessControlImage, AclInfo
 from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.guard.access.authorizer")
 
 MAX_REMEMBERED = 100_000
 """Answers and callers. Above this number all are forgotten."""
 
 
-class Refusals(Protocol):
-    """Writes down what was refused. See audit.AuditLog."""
+class AccessDenialLog(Protocol):
+    """The part of `AuditLog` that writes down what was denied."""
 
-    def refused(self, identity: Identity, need: Need, call: str) -> None:
+    def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Note that a caller may not do something."""
         ...
 
 
 class Authorizer:
-    """Loop thread only. `administrators` may do everything. Without `enforces`, refusals are only written down."""
+    """The node's judge of ACLs, with a cache of its decisions. Loop thread only.
+
+    `administrators` may do everything. Without `enforces`, refusals are only written down.
+    """
 
     def __init__(
         self,
-        table: Callable[[], AccessTable],
+        table: Callable[[], AccessControlImage],
         administrators: Iterable[str],
-        refusals: Refusals,
+        refusals: AccessDenialLog,
         *,
         enforces: bool = True,
     ) -> None:
@@ -46,14 +57,14 @@ class Authorizer:
         self.enforces = enforces
         self._table = NO_ACCESS_TABLE
         self._answers: dict[tuple[str, str, int, int, str], bool] = {}
-        self._callers: dict[tuple[str, str], tuple[Acl, ...]] = {}
+        self._callers: dict[tuple[str, str], tuple[AclInfo, ...]] = {}
 
     @property
-    def table(self) -> AccessTable:
+    def table(self) -> AccessControlImage:
         """The present users and ACLs."""
         return self._read_table()
 
-    def allows(self, identity: Identity, operation: int, resource_type: int, name: str) -> bool:
+    def allows(self, identity: CallerIdentity, operation: int, resource_type: int, name: str) -> bool:
         """Whether the caller may do this."""
         if self.is_revoked(identity):
             return False
@@ -61,21 +72,21 @@ class Authorizer:
         key = (identity.user, identity.host, operation, resource_type, name)
         answer = self._answers.get(key)
         if answer is None:
-            need = Need(operation, resource_type, name)
+            need = RequiredPermission(operation, resource_type, name)
             answer = self.is_administrator(identity.user) or allows(self._acls_for(identity), need)
             if len(self._answers) >= MAX_REMEMBERED:
                 self._answers.clear()
             self._answers[key] = answer
         return answer
 
-    def allows_some(self, identity: Identity, operation: int, resource_type: int) -> bool:
+    def allows_some(self, identity: CallerIdentity, operation: int, resource_type: int) -> bool:
         """Whether there may be a resource of this type with which the caller may do this."""
         if self.is_revoked(identity):
             return False
         self._follow()
         return self.is_administrator(identity.user) or allows_some(self._acls_for(identity), operation, resource_type)
 
-    def allows_all(self, identity: Identity, operation: int, resource_type: int, names: Names) -> bool:
+    def allows_all(self, identity: CallerIdentity, operation: int, resource_type: int, names: ResourceNameSet) -> bool:
         """Whether the caller may do this with all resources that have such names, also with future ones."""
         if self.is_revoked(identity):
             return False
@@ -84,7 +95,7 @@ class Authorizer:
             self._acls_for(identity), operation, resource_type, names
         )
 
-    def check_admits(self, identity: Identity) -> None:
+    def check_admits(self, identity: CallerIdentity) -> None:
         """Raise UNAUTHENTICATED if the caller has not said who it is, and nothing is allowed without that."""
         self._follow()
         if identity.is_known or self.is_administrator(identity.user):
@@ -98,7 +109,7 @@ class Authorizer:
         known = self.table.users.get(user)
         return user in self._administrators or (known is not None and known.administrator)
 
-    def note(self, identity: Identity, need: Need, call: str) -> None:
+    def note(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Write down that a caller may not do something."""
         self._refusals.refused(identity, need, call)
 
@@ -109,7 +120,7 @@ class Authorizer:
             self._answers.clear()
             self._callers.clear()
 
-    def is_revoked(self, identity: Identity) -> bool:
+    def is_revoked(self, identity: CallerIdentity) -> bool:
         """Whether the token or the password is gone that the caller has shown, perhaps long ago."""
         if identity.method not in {"token", "password"}:
             return False
@@ -120,7 +131,7 @@ class Authorizer:
             return identity.token_id not in known.tokens
         return identity.credential is not None and identity.credential not in known.scram.values()
 
-    def _acls_for(self, identity: Identity) -> tuple[Acl, ...]:
+    def _acls_for(self, identity: CallerIdentity) -> tuple[AclInfo, ...]:
         key = (identity.user, identity.host)
         found = self._callers.get(key)
         if found is None:
@@ -131,12 +142,12 @@ class Authorizer:
         return found
 
 
-class Rights:
-    """What one caller may do now."""
+class CallerPermissions:
+    """The permissions of one caller, by the ACLs of this moment."""
 
     __slots__ = ("_authorizer", "call", "identity")
 
-    def __init__(self, authorizer: Authorizer | None, identity: Identity, call: str = "") -> None:
+    def __init__(self, authorizer: Authorizer | None, identity: CallerIdentity, call: str = "") -> None:
         """`authorizer`: None if everybody may do everything. `call`: the name of what is called, for the audit log."""
         self._authorizer = authorizer
         self.identity = identity
@@ -171,7 +182,7 @@ class Rights:
             return True
         return authorizer.allows_some(self.identity, operation, resource_type)
 
-    def may_all(self, operation: int, resource_type: int, names: Names) -> bool:
+    def may_all(self, operation: int, resource_type: int, names: ResourceNameSet) -> bool:
         """Whether the caller may do this with all resources that have such names, also with future ones."""
         authorizer = self._authorizer
         if authorizer is None or not authorizer.enforces:
@@ -188,12 +199,12 @@ class Rights:
         authorizer = self._authorizer
         if authorizer is None or authorizer.allows(self.identity, operation, resource_type, name):
             return True
-        authorizer.note(self.identity, Need(operation, resource_type, name), self.call)
+        authorizer.note(self.identity, RequiredPermission(operation, resource_type, name), self.call)
         return not authorizer.enforces
 
     def permits_one(self, operation: int, resource_type: int, names: Iterable[str]) -> bool:
         """Whether the caller may do this with one of these resources. If not, it is written down for the first."""
-        authorizer, needs = self._authorizer, [Need(operation, resource_type, name) for name in names]
+        authorizer, needs = self._authorizer, [RequiredPermission(operation, resource_type, name) for name in names]
         if authorizer is None or any(
             authorizer.allows(self.identity, operation, resource_type, need.name) for need in needs
         ):
@@ -203,15 +214,15 @@ class Rights:
         return not authorizer.enforces
 
     def check(self, operation: int, resource_type: int, name: str, named_as: str = "") -> None:
-        """Raise ACCESS_DENIED if the caller may not do this. `named_as`: see Need."""
+        """Raise ACCESS_DENIED if the caller may not do this. `named_as`: see RequiredPermission."""
         if self.permits(operation, resource_type, name):
             return
         shown = name if not named_as or self.may(OPERATION_DESCRIBE, resource_type, name) else named_as
-        raise denied(self.identity, Need(operation, resource_type, shown))
+        raise denied(self.identity, RequiredPermission(operation, resource_type, shown))
 
-    def check_matching(self, operation: int, resource_type: int, pattern: str, names: Names) -> None:
+    def check_matching(self, operation: int, resource_type: int, pattern: str, names: ResourceNameSet) -> None:
         """Raise ACCESS_DENIED unless the caller may do this with all that the pattern matches, also in the future."""
-        authorizer, need = self._authorizer, Need(operation, resource_type, pattern)
+        authorizer, need = self._authorizer, RequiredPermission(operation, resource_type, pattern)
         if authorizer is None or authorizer.allows_all(self.identity, operation, resource_type, names):
             return
         authorizer.note(self.identity, need, self.call)
@@ -220,7 +231,7 @@ class Rights:
 
     def check_some(self, operation: int, resource_type: int) -> None:
         """Raise ACCESS_DENIED if there is no resource of this type with which the caller may do this."""
-        authorizer, need = self._authorizer, Need(operation, resource_type, ANY)
+        authorizer, need = self._authorizer, RequiredPermission(operation, resource_type, ANY)
         if authorizer is None or authorizer.allows_some(self.identity, operation, resource_type):
             return
         authorizer.note(self.identity, need, self.call)
@@ -228,7 +239,7 @@ class Rights:
             raise denied(self.identity, need)
 
 
-def denied(identity: Identity, need: Need) -> PenstockError:
+def denied(identity: CallerIdentity, need: RequiredPermission) -> PenstockError:
     """Make the error for a caller that may not do something."""
     return PenstockError(
         Reason.ACCESS_DENIED,
@@ -242,7 +253,7 @@ def denied(identity: Identity, need: Need) -> PenstockError:
     )
 
 
-EVERYTHING = Rights(None, anonymous(""))
+EVERYTHING = CallerPermissions(None, anonymous(""))
 """Of calls inside the cluster, and of everybody where access control is off."""
-RIGHTS: ContextVar[Rights] = ContextVar("rights", default=EVERYTHING)
+PERMISSIONS: ContextVar[CallerPermissions] = ContextVar("permissions", default=EVERYTHING)
 """Of the caller whose gRPC call is being handled."""

@@ -1,29 +1,29 @@
 """What each method of the public gRPC API needs, as one table. A method that is not in it is refused.
 
 Where a rule has no needs, the service itself leaves out of its answer what the caller may not see, or refuses parts of
-the request (`RIGHTS` in node/services). Pure.
+the request (`PERMISSIONS` in node/services). Pure.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from penstock.node.guard.access.decisions import Need
+from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import access_service_pb2 as v1
 
 CLUSTER_NAME = "kafka-cluster"
 """The name of the one resource of type CLUSTER, as in Kafka."""
 
-Needs = Callable[[Any, MetadataImage], Iterable[Need]]
+Needs = Callable[[Any, MetadataImage], Iterable[RequiredPermission]]
 
 
-def _nothing(request: Any, image: MetadataImage) -> Iterable[Need]:
+def _nothing(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
     del request, image
     return ()
 
 
-class Rule(NamedTuple):
-    """Who may call a method."""
+class MethodAccessRule(NamedTuple):
+    """The permissions that a method requires of its caller."""
 
     needs: Needs = _nothing
     """Returns what the caller of a request must be allowed to do."""
@@ -41,32 +41,32 @@ TRANSACTIONAL_ID, CLUSTER = v1.RESOURCE_TYPE_TRANSACTIONAL_ID, v1.RESOURCE_TYPE_
 
 
 def _cluster(operation: int) -> Needs:
-    need = (Need(operation, CLUSTER, CLUSTER_NAME),)
+    need = (RequiredPermission(operation, CLUSTER, CLUSTER_NAME),)
     return lambda _request, _image: need
 
 
 def _field(operation: int, resource_type: int, name: str) -> Needs:
     """For requests that name their resource in a field."""
-    return lambda request, _image: (Need(operation, resource_type, getattr(request, name)),)
+    return lambda request, _image: (RequiredPermission(operation, resource_type, getattr(request, name)),)
 
 
 def _topic(operation: int) -> Needs:
     """For requests that name their topic by name or by id."""
 
-    def needs(request: Any, image: MetadataImage) -> Iterable[Need]:
+    def needs(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
         if request.WhichOneof("topic") == "name":
-            return (Need(operation, TOPIC, request.name),)
+            return (RequiredPermission(operation, TOPIC, request.name),)
         return _topics(operation, (request.topic_id,), image)
 
     return needs
 
 
-def _topics(operation: int, topic_ids: Iterable[bytes], image: MetadataImage) -> Iterator[Need]:
+def _topics(operation: int, topic_ids: Iterable[bytes], image: MetadataImage) -> Iterator[RequiredPermission]:
     """Of topics by id, each once. Unknown ones are left to the service."""
     for topic_id in dict.fromkeys(topic_ids):
         topic = image.topics.get(topic_id)
         if topic is not None:
-            yield Need(operation, TOPIC, topic.name, topic_id.hex())
+            yield RequiredPermission(operation, TOPIC, topic.name, topic_id.hex())
 
 
 def _items(operation: int, field: str) -> Needs:
@@ -74,155 +74,157 @@ def _items(operation: int, field: str) -> Needs:
     return lambda request, image: _topics(operation, (item.topic_id for item in getattr(request, field)), image)
 
 
-def _restored(request: Any, image: MetadataImage) -> Iterator[Need]:
+def _restored(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     yield from _cluster(ALTER)(request, image)
     yield from _topics(WRITE, (request.topic_id,), image)
 
 
-def _offsets(request: Any, image: MetadataImage) -> Iterator[Need]:
+def _offsets(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     """Who commits offsets says that it has read the topics."""
-    yield Need(READ, GROUP, request.group_id)
+    yield RequiredPermission(READ, GROUP, request.group_id)
     yield from _topics(READ, (offset.topic_id for offset in request.offsets), image)
 
 
-def _fetch(request: Any, image: MetadataImage) -> Iterator[Need]:
+def _fetch(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     """Without partitions, the service leaves out of its answer what the caller may not see."""
-    yield Need(DESCRIBE, GROUP, request.group_id)
+    yield RequiredPermission(DESCRIBE, GROUP, request.group_id)
     yield from _topics(DESCRIBE, (partition.topic_id for partition in request.partitions), image)
 
 
-def _reset(request: Any, image: MetadataImage) -> Iterator[Need]:
-    yield Need(READ, GROUP, request.group_id)
+def _reset(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    yield RequiredPermission(READ, GROUP, request.group_id)
     for name in dict.fromkeys(request.topics):
-        yield Need(READ, TOPIC, name)
+        yield RequiredPermission(READ, TOPIC, name)
     yield from _topics(READ, (partition.topic_id for partition in request.partitions), image)
 
 
-def _end_transaction(request: Any, image: MetadataImage) -> Iterator[Need]:
-    yield Need(WRITE, TRANSACTIONAL_ID, request.transactional_id)
+def _end_transaction(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    yield RequiredPermission(WRITE, TRANSACTIONAL_ID, request.transactional_id)
     yield from _topics(WRITE, (partition.topic_id for partition in request.partitions), image)
     for group_id in dict.fromkeys(request.group_ids):
-        yield Need(READ, GROUP, group_id)
+        yield RequiredPermission(READ, GROUP, group_id)
 
 
 def _schema(operation: int) -> Needs:
     """For requests with a schema. Their errors can tell what is in the schemas to which it refers."""
 
-    def needs(request: Any, image: MetadataImage) -> Iterator[Need]:
+    def needs(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
         del image
-        yield Need(operation, SUBJECT, request.subject)
+        yield RequiredPermission(operation, SUBJECT, request.subject)
         for subject in dict.fromkeys(reference.subject for reference in request.schema.references):
-            yield Need(READ, SUBJECT, subject)
+            yield RequiredPermission(READ, SUBJECT, subject)
 
     return needs
 
 
-def _compatibility(request: Any, image: MetadataImage) -> Iterable[Need]:
+def _compatibility(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
     if request.subject:
-        return (Need(ALTER_CONFIGS, SUBJECT, request.subject),)
+        return (RequiredPermission(ALTER_CONFIGS, SUBJECT, request.subject),)
     return _cluster(ALTER_CONFIGS)(request, image)
 
 
-def _own_or_alter(request: Any, image: MetadataImage) -> Iterable[Need]:
+def _own_or_alter(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
     """Everybody may have tokens of their own."""
     return _cluster(ALTER)(request, image) if request.user else ()
 
 
-def _own_or_describe(request: Any, image: MetadataImage) -> Iterable[Need]:
-    """Everybody may ask for its own rights."""
+def _own_or_describe(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
+    """Everybody may ask for its own permissions."""
     return _cluster(DESCRIBE)(request, image) if request.user else ()
 
 
-FILTERED = Rule()
+FILTERED = MethodAccessRule()
 """The service leaves out or refuses what the caller may not see or use."""
-OPEN = Rule(for_everybody=True)
+OPEN = MethodAccessRule(for_everybody=True)
 
-_SERVICES: dict[str, dict[str, Rule]] = {
+_SERVICES: dict[str, dict[str, MethodAccessRule]] = {
     "penstock.v1.AccessService": {
         "GetIdentity": OPEN,
-        "ListUsers": Rule(_cluster(DESCRIBE)),
-        "AlterUser": Rule(_cluster(ALTER), is_change=True),
-        "DeleteUser": Rule(_cluster(ALTER), is_change=True),
-        "CreateToken": Rule(_own_or_alter, is_change=True),
-        "RevokeToken": Rule(_own_or_alter, is_change=True),
-        "ListAcls": Rule(_cluster(DESCRIBE)),
-        "AddAcls": Rule(_cluster(ALTER), is_change=True),
-        "RemoveAcls": Rule(_cluster(ALTER), is_change=True),
-        "CheckAccess": Rule(_own_or_describe),
+        "ListUsers": MethodAccessRule(_cluster(DESCRIBE)),
+        "AlterUser": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "DeleteUser": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "CreateToken": MethodAccessRule(_own_or_alter, is_change=True),
+        "RevokeToken": MethodAccessRule(_own_or_alter, is_change=True),
+        "ListAcls": MethodAccessRule(_cluster(DESCRIBE)),
+        "AddAcls": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "RemoveAcls": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "CheckAccess": MethodAccessRule(_own_or_describe),
     },
     "penstock.v1.QuotaService": {
-        "ListQuotas": Rule(_cluster(DESCRIBE_CONFIGS)),
-        "AlterQuotas": Rule(_cluster(ALTER_CONFIGS), is_change=True),
+        "ListQuotas": MethodAccessRule(_cluster(DESCRIBE_CONFIGS)),
+        "AlterQuotas": MethodAccessRule(_cluster(ALTER_CONFIGS), is_change=True),
     },
     "penstock.v1.BackupService": {
-        "ReadMetadata": Rule(_cluster(ALTER), is_change=True),  # it changes nothing, but has what proves passwords
-        "RestoreMetadata": Rule(_cluster(ALTER), is_change=True),
-        "RestoreBatches": Rule(_restored, is_change=True),
+        "ReadMetadata": MethodAccessRule(
+            _cluster(ALTER), is_change=True
+        ),  # it changes nothing, but has what proves passwords
+        "RestoreMetadata": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "RestoreBatches": MethodAccessRule(_restored, is_change=True),
     },
     "penstock.v1.ClusterService": {
         "GetMetadata": FILTERED,
         "WatchMetadata": FILTERED,
         "ListBrokers": FILTERED,
-        "GetHealth": Rule(_cluster(DESCRIBE)),
-        "GetBrokerUsage": Rule(_cluster(DESCRIBE)),
-        "ListClients": Rule(_cluster(DESCRIBE)),
-        "ListLogs": Rule(_cluster(DESCRIBE)),
-        "CompactStore": Rule(_cluster(ALTER), is_change=True),
-        "CheckDowntime": Rule(_cluster(DESCRIBE)),
-        "RetireBroker": Rule(_cluster(ALTER), is_change=True),
-        "UndrainBroker": Rule(_cluster(ALTER), is_change=True),
-        "ChangeVoters": Rule(_cluster(ALTER), is_change=True),
+        "GetHealth": MethodAccessRule(_cluster(DESCRIBE)),
+        "GetBrokerUsage": MethodAccessRule(_cluster(DESCRIBE)),
+        "ListClients": MethodAccessRule(_cluster(DESCRIBE)),
+        "ListLogs": MethodAccessRule(_cluster(DESCRIBE)),
+        "CompactStore": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "CheckDowntime": MethodAccessRule(_cluster(DESCRIBE)),
+        "RetireBroker": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "UndrainBroker": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "ChangeVoters": MethodAccessRule(_cluster(ALTER), is_change=True),
     },
     "penstock.v1.TopicService": {
-        "CreateTopic": Rule(_field(CREATE, TOPIC, "name"), is_change=True),
+        "CreateTopic": MethodAccessRule(_field(CREATE, TOPIC, "name"), is_change=True),
         "ListTopics": FILTERED,
-        "DescribeTopic": Rule(_topic(DESCRIBE)),
-        "AlterTopic": Rule(_field(ALTER_CONFIGS, TOPIC, "name"), is_change=True),
-        "AddPartitions": Rule(_field(ALTER, TOPIC, "name"), is_change=True),
-        "DeleteTopic": Rule(_topic(DELETE), is_change=True),
-        "TrimPartitions": Rule(_items(DELETE, "partitions"), is_change=True),
-        "ReassignPartitions": Rule(_cluster(ALTER), is_change=True),
-        "ElectPreferredLeaders": Rule(_cluster(ALTER), is_change=True),
+        "DescribeTopic": MethodAccessRule(_topic(DESCRIBE)),
+        "AlterTopic": MethodAccessRule(_field(ALTER_CONFIGS, TOPIC, "name"), is_change=True),
+        "AddPartitions": MethodAccessRule(_field(ALTER, TOPIC, "name"), is_change=True),
+        "DeleteTopic": MethodAccessRule(_topic(DELETE), is_change=True),
+        "TrimPartitions": MethodAccessRule(_items(DELETE, "partitions"), is_change=True),
+        "ReassignPartitions": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "ElectPreferredLeaders": MethodAccessRule(_cluster(ALTER), is_change=True),
     },
     "penstock.v1.ProducerService": {
         "InitProducer": FILTERED,
         "Produce": FILTERED,
-        "Publish": Rule(_field(WRITE, TOPIC, "topic")),
+        "Publish": MethodAccessRule(_field(WRITE, TOPIC, "topic")),
     },
     "penstock.v1.ConsumerService": {
         "Consume": FILTERED,
-        "ListOffsets": Rule(_items(DESCRIBE, "queries")),
+        "ListOffsets": MethodAccessRule(_items(DESCRIBE, "queries")),
         "Subscribe": FILTERED,
         "Acknowledge": FILTERED,
     },
     "penstock.v1.GroupService": {
         "Join": FILTERED,
-        "Heartbeat": Rule(_field(READ, GROUP, "group_id")),
-        "FindCoordinator": Rule(_field(DESCRIBE, GROUP, "group_id")),
-        "CommitOffsets": Rule(_offsets),
-        "FetchOffsets": Rule(_fetch),
-        "StageOffsets": Rule(_offsets),
+        "Heartbeat": MethodAccessRule(_field(READ, GROUP, "group_id")),
+        "FindCoordinator": MethodAccessRule(_field(DESCRIBE, GROUP, "group_id")),
+        "CommitOffsets": MethodAccessRule(_offsets),
+        "FetchOffsets": MethodAccessRule(_fetch),
+        "StageOffsets": MethodAccessRule(_offsets),
         "ListGroups": FILTERED,
-        "DescribeGroup": Rule(_field(DESCRIBE, GROUP, "group_id")),
-        "ListGroupHistory": Rule(_field(DESCRIBE, GROUP, "group_id")),
-        "ResetOffsets": Rule(_reset, is_change=True),
-        "DeleteGroup": Rule(_field(DELETE, GROUP, "group_id"), is_change=True),
+        "DescribeGroup": MethodAccessRule(_field(DESCRIBE, GROUP, "group_id")),
+        "ListGroupHistory": MethodAccessRule(_field(DESCRIBE, GROUP, "group_id")),
+        "ResetOffsets": MethodAccessRule(_reset, is_change=True),
+        "DeleteGroup": MethodAccessRule(_field(DELETE, GROUP, "group_id"), is_change=True),
     },
     "penstock.v1.TransactionService": {
-        "InitTransactions": Rule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id")),
-        "EndTransaction": Rule(_end_transaction),
+        "InitTransactions": MethodAccessRule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id")),
+        "EndTransaction": MethodAccessRule(_end_transaction),
         "ListTransactions": FILTERED,
-        "DescribeTransaction": Rule(_field(DESCRIBE, TRANSACTIONAL_ID, "transactional_id")),
-        "AbortTransaction": Rule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id"), is_change=True),
+        "DescribeTransaction": MethodAccessRule(_field(DESCRIBE, TRANSACTIONAL_ID, "transactional_id")),
+        "AbortTransaction": MethodAccessRule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id"), is_change=True),
     },
     "penstock.v1.SchemaService": {
-        "RegisterSchema": Rule(_schema(WRITE), is_change=True),
-        "FindSchema": Rule(_schema(READ)),
+        "RegisterSchema": MethodAccessRule(_schema(WRITE), is_change=True),
+        "FindSchema": MethodAccessRule(_schema(READ)),
         "GetSchema": FILTERED,
         "ListSubjects": FILTERED,
-        "CheckSchema": Rule(_schema(READ)),
-        "SetCompatibility": Rule(_compatibility, is_change=True),
-        "DeleteSchemas": Rule(_field(DELETE, SUBJECT, "subject"), is_change=True),
+        "CheckSchema": MethodAccessRule(_schema(READ)),
+        "SetCompatibility": MethodAccessRule(_compatibility, is_change=True),
+        "DeleteSchemas": MethodAccessRule(_field(DELETE, SUBJECT, "subject"), is_change=True),
     },
     "grpc.health.v1.Health": {"Check": OPEN, "Watch": OPEN, "List": OPEN},
     "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo": OPEN},

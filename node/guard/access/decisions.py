@@ -7,7 +7,8 @@ includes to describe it.
 from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
-from penstock.raft.metadata.access_image import ANY, ANYONE, AccessTable, Acl
+from penstock.node.network.addresses import is_same_host
+from penstock.raft.metadata.access import ANY, ANYONE, AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 _ALL = int(v1.OPERATION_ALL)
@@ -17,8 +18,8 @@ _INCLUDED_IN: dict[int, frozenset[int]] = {
 }
 
 
-class Need(NamedTuple):
-    """What a caller must be allowed to do."""
+class RequiredPermission(NamedTuple):
+    """An operation on a resource that a caller must be allowed to do."""
 
     operation: int
     """v1.Operation."""
@@ -42,25 +43,26 @@ class Need(NamedTuple):
         return f"{self.operation_name} {self.type_name.lower().replace('_', ' ')} {self.name!r}"
 
 
-def principals_of(table: AccessTable, user: str) -> frozenset[str]:
+def principals_of(table: AccessControlImage, user: str) -> frozenset[str]:
     """Return what ACLs may call this user: itself, its roles, and everybody."""
     known = table.users.get(user)
     roles = known.roles if known is not None else ()
     return frozenset((f"User:{user}", ANYONE, *(f"Role:{role}" for role in roles)))
 
 
-def acls_for(acls: Iterable[Acl], principals: frozenset[str], host: str) -> tuple[Acl, ...]:
+def acls_for(acls: Iterable[AclInfo], principals: frozenset[str], host: str) -> tuple[AclInfo, ...]:
     """Return the ACLs that concern a caller."""
-    return tuple(acl for acl in acls if acl.principal in principals and acl.host in (host, ANY))
+    theirs = (acl for acl in acls if acl.principal in principals)
+    return tuple(acl for acl in theirs if acl.host == ANY or is_same_host(acl.host, host))
 
 
-def allows(acls: Iterable[Acl], need: Need) -> bool:
+def allows(acls: Iterable[AclInfo], need: RequiredPermission) -> bool:
     """Decide by the ACLs that concern the caller."""
     decides = deciding(acls, need)
     return decides is not None and not decides.denies
 
 
-def deciding(acls: Iterable[Acl], need: Need) -> Acl | None:
+def deciding(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
     """Return the ACL that decides: one that denies, or else the first that allows. None: nothing allows it."""
     granting = {need.operation, _ALL} | _INCLUDED_IN.get(need.operation, frozenset())
     allowing = None
@@ -74,7 +76,7 @@ def deciding(acls: Iterable[Acl], need: Need) -> Acl | None:
     return allowing
 
 
-class Names(Protocol):
+class ResourceNameSet(Protocol):
     """Some names that a request means without naming each, as those that match a pattern."""
 
     @property
@@ -87,7 +89,7 @@ class Names(Protocol):
         ...
 
 
-def allows_all(acls: Iterable[Acl], operation: int, resource_type: int, names: Names) -> bool:
+def allows_all(acls: Iterable[AclInfo], operation: int, resource_type: int, names: ResourceNameSet) -> bool:
     """Decide for all resources with these names, also those that do not exist yet. May say no where nothing is denied
     to the names themselves, but to others that begin alike."""
     granting = {operation, _ALL} | _INCLUDED_IN.get(operation, frozenset())
@@ -105,14 +107,14 @@ def allows_all(acls: Iterable[Acl], operation: int, resource_type: int, names: N
     return allowed
 
 
-def allows_some(acls: Iterable[Acl], operation: int, resource_type: int) -> bool:
+def allows_some(acls: Iterable[AclInfo], operation: int, resource_type: int) -> bool:
     """Decide whether there may be a resource of this type with which the caller may do this."""
     relevant = [acl for acl in acls if acl.resource_type == resource_type and acl.operation in (operation, _ALL)]
     denied = [acl for acl in relevant if acl.denies]
     return any(not acl.denies and not any(_covers(other, acl) for other in denied) for acl in relevant)
 
 
-def _covers(wide: Acl, narrow: Acl) -> bool:
+def _covers(wide: AclInfo, narrow: AclInfo) -> bool:
     """Whether `wide` is for all resources for which `narrow` is."""
     if wide.prefixed:
         return narrow.resource_name.startswith(wide.resource_name) and (narrow.prefixed or narrow.resource_name != ANY)

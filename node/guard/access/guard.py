@@ -6,15 +6,15 @@ from typing import NamedTuple
 
 from penstock.node.guard.access.audit import AuditLog, NoAuditLog
 from penstock.node.guard.access.authentication import Authenticator
-from penstock.node.guard.access.authorizer import Authorizer, Rights
-from penstock.node.guard.access.decisions import Need
-from penstock.node.guard.access.identity import Identity, anonymous
+from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
+from penstock.node.guard.access.decisions import RequiredPermission
+from penstock.node.guard.access.identity import CallerIdentity, anonymous
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 
-class Shown(NamedTuple):
-    """What a request shows of its caller."""
+class CallerCredentials(NamedTuple):
+    """The credentials that come with a request, and its address."""
 
     host: str
     """The client's address, without its port."""
@@ -24,15 +24,15 @@ class Shown(NamedTuple):
     """Of the client's certificate."""
 
 
-class Guard:
-    """Loop thread only."""
+class AccessGuard:
+    """The guard before an API: authenticates, authorizes, and writes the audit log. Loop thread only."""
 
     def __init__(self, authenticator: Authenticator, authorizer: Authorizer, audit: AuditLog | NoAuditLog) -> None:
         self._authenticator = authenticator
         self._authorizer = authorizer
         self._audit = audit
 
-    async def identify(self, shown: Shown, call: str, *, admits_everybody: bool = False) -> Identity:
+    async def identify(self, shown: CallerCredentials, call: str, *, admits_everybody: bool = False) -> CallerIdentity:
         """Return who calls. Raises UNAUTHENTICATED, and so it does for callers without a name that may do nothing."""
         try:
             identity = await self._authenticator.identify(*shown)
@@ -45,12 +45,14 @@ class Guard:
             return anonymous(shown.host)
         return identity
 
-    def rights(self, identity: Identity, call: str) -> Rights:
+    def permissions(self, identity: CallerIdentity, call: str) -> CallerPermissions:
         """Return what a caller may do. `call`: the name of what is called, for the audit log."""
-        return Rights(self._authorizer, identity, call)
+        return CallerPermissions(self._authorizer, identity, call)
 
     @contextmanager
-    def checked(self, rights: Rights, needs: Iterable[Need], *, is_change: bool) -> Iterator[None]:
+    def checked(
+        self, permissions: CallerPermissions, needs: Iterable[RequiredPermission], *, is_change: bool
+    ) -> Iterator[None]:
         """Enclose the work of a call. Raises ACCESS_DENIED before it begins. A change is written down at its end.
 
         What is refused is written down already, and only counted when it is repeated.
@@ -59,7 +61,7 @@ class Guard:
         outcome = Reason.ACCESS_DENIED.name
         try:
             for need in needs:
-                rights.check(*need)
+                permissions.check(*need)
             outcome = Reason.OUTCOME_UNKNOWN.name
             yield
             outcome = "ok"
@@ -68,4 +70,4 @@ class Guard:
             raise
         finally:
             if is_change and outcome != Reason.ACCESS_DENIED.name:
-                self._audit.changed(rights.identity, rights.call, needs, outcome)
+                self._audit.changed(permissions.identity, permissions.call, needs, outcome)

@@ -1,36 +1,125 @@
 """Guards the public gRPC API: finds out who calls, checks what the call needs, and writes changes to the audit log.
 
-While a handler runs, `RIGHTS` has what its caller may do. So services can leave out or refuse parts.
+While a handler runs, `PERMISSIONS` has what its caller may do. So services can leave out or refuse parts.
 """
 
+import asyncio
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from penstock.node.guard.access.authorizer import RIGHTS, Rights
-from penstock.node.guard.access.call_rules import RULES, Rule
-from penstock.node.guard.access.guard import Guard, Shown
-from penstock.node.guard.access.leases import LEASE, Leases
+from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
+from penstock.node.guard.access.call_rules import RULES, MethodAccessRule
+from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
+from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.network.addresses import host_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 
+# ---- leases of streams
+#
+# A stream ends with its caller's credentials: when the token expires or is revoked, or the password changes.
+#
+# Loop thread only.
+
+
+class CredentialLease:
+    """A stream's leave to go on, until its caller's credentials expire or are revoked."""
+
+    def __init__(self, identity: CallerIdentity, ends_s: float | None) -> None:
+        """`ends_s`: by the clock of the event loop; None: never."""
+        self.identity = identity
+        self.told = {"stream": "ended"}
+        """Metadata of the error. The stream may add how far it got."""
+        self._ends_s = ends_s
+        self._limit: asyncio.Timeout | None = None
+        self._why = "the token has expired"
+
+    @asynccontextmanager
+    async def limited(self) -> AsyncIterator[None]:
+        """Enclose work of the stream. Raises UNAUTHENTICATED when the lease ends."""
+        try:
+            async with asyncio.timeout_at(self._ends_s) as self._limit:
+                yield
+        except TimeoutError:
+            if self._limit is None or not self._limit.expired():
+                raise
+            raise self._error() from None
+        finally:
+            self._limit = None
+
+    def check(self) -> None:
+        """Raise the same error for a request that arrives after the end, but before the work is interrupted."""
+        if self._ends_s is not None and self._ends_s <= asyncio.get_running_loop().time():
+            raise self._error()
+
+    def end(self) -> None:
+        """The caller has lost what it showed."""
+        self._why = "the token was revoked, or the password was changed"
+        self._ends_s = asyncio.get_running_loop().time()
+        if self._limit is not None and not self._limit.expired():
+            self._limit.reschedule(self._ends_s)
+
+    def _error(self) -> PenstockError:
+        return PenstockError(Reason.UNAUTHENTICATED, self._why, self.told)
+
+
+LEASE: ContextVar[CredentialLease | None] = ContextVar("lease", default=None)
+"""Of the gRPC stream that is being handled. None: it may go on for as long as it likes."""
+
+
+class CredentialLeases:
+    """The leases of all open streams. `is_revoked` says whether a caller's credentials were revoked."""
+
+    def __init__(self, is_revoked: Callable[[CallerIdentity], bool], wall_ms: Callable[[], int]) -> None:
+        self._is_revoked = is_revoked
+        self._wall_ms = wall_ms
+        self._open: set[CredentialLease] = set()
+
+    @contextmanager
+    def new(self, identity: CallerIdentity) -> Iterator[CredentialLease]:
+        """Open a lease for the time of the context."""
+        expires_ms = identity.expires_ms
+        left_s = max(0.0, (expires_ms - self._wall_ms()) / 1000)
+        lease = CredentialLease(identity, asyncio.get_running_loop().time() + left_s if expires_ms else None)
+        self._open.add(lease)
+        if self._is_revoked(identity):  # while the password was checked
+            lease.end()
+        try:
+            yield lease
+        finally:
+            self._open.discard(lease)
+
+    def check(self) -> None:
+        """Users have changed: end the streams of those that have lost what they showed."""
+        for lease in self._open:
+            if self._is_revoked(lease.identity):
+                lease.end()
+
+
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
+# ---- the interceptor
+
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class AccessInterceptor(grpc.aio.ServerInterceptor):
-    """Raises PenstockError, so an interceptor that maps errors must stand before it."""
+    """The gRPC interceptor that authenticates and authorizes each call.
+
+    It raises PenstockError, so an interceptor that maps errors must stand before it.
+    """
 
     def __init__(
         self,
-        guard: Guard,
-        leases: Leases,
+        guard: AccessGuard,
+        leases: CredentialLeases,
         image: Callable[[], MetadataImage],
         subject_of: Callable[[Mapping[str, Iterable[bytes]]], str | None],
     ) -> None:
@@ -60,35 +149,37 @@ class AccessInterceptor(grpc.aio.ServerInterceptor):
             return grpc.unary_stream_rpc_method_handler(guarded, *codec)
         return grpc.stream_stream_rpc_method_handler(guarded, *codec)
 
-    async def _enter(self, method: str, context: Context) -> tuple[Rule, Rights]:
+    async def _enter(self, method: str, context: Context) -> tuple[MethodAccessRule, CallerPermissions]:
         """Find out who calls, and set what it may do."""
         rule, name = RULES.get(method), method.rpartition("/")[2]
         if rule is None:
             raise PenstockError(Reason.ACCESS_DENIED, f"nobody may call {method}: it has no rule")
-        shown = Shown(host_of(context.peer()), _authorization(context), self._subject_of(context.auth_context()))
+        shown = CallerCredentials(
+            host_of(context.peer()), _authorization(context), self._subject_of(context.auth_context())
+        )
         identity = await self._guard.identify(shown, name, admits_everybody=rule.for_everybody)
-        rights = self._guard.rights(identity, name)
-        RIGHTS.set(rights)
-        return rule, rights
+        permissions = self._guard.permissions(identity, name)
+        PERMISSIONS.set(permissions)
+        return rule, permissions
 
     async def _unary(self, behavior: Any, method: str, request: Any, context: Context) -> Any:
-        rule, rights = await self._enter(method, context)
-        with self._guard.checked(rights, rule.needs(request, self._image()), is_change=rule.is_change):
+        rule, permissions = await self._enter(method, context)
+        with self._guard.checked(permissions, rule.needs(request, self._image()), is_change=rule.is_change):
             return await behavior(request, context)
 
     async def _stream(self, behavior: Any, method: str, request: Any, context: Context) -> None:
         """Guard a handler that writes its responses to the context. Streams have no needs: their services check."""
-        _, rights = await self._enter(method, context)
-        with self._leases.new(rights.identity) as lease:
+        _, permissions = await self._enter(method, context)
+        with self._leases.new(permissions.identity) as lease:
             LEASE.set(lease)
             async with lease.limited():
                 await behavior(request, context)
 
     async def _generate(self, behavior: Any, method: str, request: Any, context: Context) -> AsyncIterator[Any]:
         """Guard a handler that yields its responses."""
-        _, rights = await self._enter(method, context)
+        _, permissions = await self._enter(method, context)
         responses = behavior(request, context)
-        with self._leases.new(rights.identity) as lease:
+        with self._leases.new(permissions.identity) as lease:
             while True:
                 async with lease.limited():
                     response = await anext(responses, None)

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 
 from penstock.protocol.scram import HASHES
-from penstock.raft.metadata.access_image import ScramCredential
+from penstock.raft.metadata.access import ScramCredential
 
 MECHANISMS = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 """Name in SASL -> v1.ScramMechanism."""
@@ -22,7 +22,7 @@ _BAD_NAME = re.compile(r"=(?!2C|3D)")
 
 
 class LoginError(Exception):
-    """The client has not proved who it is. The message may be shown to it."""
+    """A login in which the client has not proved who it is. The message may be shown to it."""
 
 
 class ScramExchange:
@@ -37,6 +37,7 @@ class ScramExchange:
         """Of the user."""
         self._said = ""  # the messages that are signed
         self._binding = ""
+        self._nonces: tuple[str, ...] = ()  # that the last message may have
         self.user = ""
 
     def begin(self, message: bytes) -> bytes:
@@ -50,6 +51,7 @@ class ScramExchange:
         self.user = name.replace("=2C", ",").replace("=3D", "=")
         credential = self.credential = self._find(self.user)
         self._nonce = nonce + self._nonce
+        self._nonces = self._nonce, nonce + self._nonce  # librdkafka before 2.6.1 repeats its own; the proof covers it
         self._binding = base64.b64encode(header.encode()).decode()
         answer = f"r={self._nonce},s={base64.b64encode(credential.salt).decode()},i={credential.iterations}"
         self._said = f"{bare},{answer}"
@@ -58,7 +60,7 @@ class ScramExchange:
     def end(self, message: bytes) -> bytes:
         """Return the server's last message, which proves that it knows the password too. Raises LoginError."""
         found, credential = _FINAL.fullmatch(_text(message)), self.credential
-        if found is None or credential is None or found[2] != self._binding or found[3] != self._nonce:
+        if found is None or credential is None or found[2] != self._binding or found[3] not in self._nonces:
             raise LoginError("the last message of SCRAM does not fit the first ones")
         signed = f"{self._said},{found[1]}".encode()
         if not self._is_proof(found[4], credential, signed):

@@ -2,70 +2,95 @@
 
 A token must be signed by a key of the file, with the algorithm that the key is for, and never with a shared secret. Its
 issuer, audience and expiry are always checked. The file is read again when it changes; while it is not usable, the
-former keys stay.
+former keys stay. A refusal names claims only of a token whose signature is right.
 """
 
+import datetime as dt
 import hashlib
 import json
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 import jwt
 
-from penstock.node.guard.access.identity import Identity
+from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.settings.access import WebTokenSettings
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_USER_NAME
 from penstock.protocol.reasons import Reason
+from penstock.protocol.text_files import FileError, read_text
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.guard.access.web_tokens")
 
-ALGORITHMS = frozenset({"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"})
+RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
+ALGORITHMS = frozenset({*RSA_ALGORITHMS, "ES256", "ES384", "ES512", "EdDSA"})
 LEEWAY_S = 30
 """How far the clocks of the issuer and this node may differ."""
 MAX_FILE_BYTES = 1 << 20
 MAX_KEYS = 100
 MAX_REMEMBERED = 10_000
 """Tokens whose signature was checked."""
+MAX_SHOWN = 200
+"""Characters of a value from outside in an error."""
+_PRIVATE = frozenset({"d", "p", "q", "dp", "dq", "qi", "oth"})
+"""Members of a key (RFC 7518, 6). With them PyJWT makes a private key, which checks no signatures."""
+_SIGNATURE_ONLY: Any = {f"verify_{claim}": False for claim in ("iss", "aud", "exp", "nbf", "iat", "sub", "jti")}
+"""Options of PyJWT, whose errors about claims name no values."""
 
 
-class KeysError(Exception):
-    """The file has no usable keys. The message says why."""
+class JwksFileError(Exception):
+    """A file of signing keys of which none is usable. The message says why."""
 
 
 def read_keys(path: Path) -> list[jwt.PyJWK]:
-    """Read a JSON Web Key Set (RFC 7517). Keys for other purposes are left out. Raises KeysError."""
+    """Read a JSON Web Key Set (RFC 7517): each key for signatures, once per algorithm. Raises JwksFileError."""
     try:
-        with path.open("rb") as file:
-            content = file.read(MAX_FILE_BYTES + 1)
-        if len(content) > MAX_FILE_BYTES:
-            raise KeysError(f"{path} has more than {MAX_FILE_BYTES} bytes")
-        found = json.loads(content)
-        every = jwt.PyJWKSet.from_dict(found if isinstance(found, dict) else {}).keys
-    except OSError as error:
-        raise KeysError(f"{path} cannot be read: {error.strerror}") from error
-    except (ValueError, jwt.PyJWTError) as error:
-        raise KeysError(f"{path} is no JSON Web Key Set: {error}") from error
-    keys = [key for key in every if key.algorithm_name in ALGORITHMS and key.public_key_use != "enc"]
+        found = json.loads(read_text(path, MAX_FILE_BYTES))
+    except FileError as error:
+        raise JwksFileError(str(error)) from error
+    except (ValueError, RecursionError) as error:
+        raise JwksFileError(f"{path} is no JSON Web Key Set: {error}") from error
+    if isinstance(found, dict) and "jwks_uri" in found:
+        raise JwksFileError(f"{path} describes a provider; its keys are at {_shown(found['jwks_uri'])}")
+    if not isinstance(found, dict) or not isinstance(found.get("keys"), list):
+        said = [found[name] for name in ("error", "error_description") if isinstance(found, dict) and name in found]
+        cause = f"it has the provider's error {_shown(said)}" if said else "it has no list of keys"
+        raise JwksFileError(f"{path} is no JSON Web Key Set: {cause}")
+    keys = [uses for key in found["keys"] if isinstance(key, dict) and (uses := _uses_of(key))]
     if not 0 < len(keys) <= MAX_KEYS:
-        raise KeysError(f"{path} has {len(keys)} keys for signatures, not 1 to {MAX_KEYS}")
-    return keys
+        raise JwksFileError(f"{path} has {len(keys)} keys for signatures, not 1 to {MAX_KEYS}")
+    return [key for uses in keys for key in uses]
 
 
-class WebTokens:
-    """Loop thread only."""
+def _uses_of(key: dict[str, Any]) -> list[jwt.PyJWK]:
+    """Return a key with each algorithm that it is for: an RSA key that names none is for all of its kind."""
+    if key.get("use") == "enc":
+        return []
+    key = {name: value for name, value in key.items() if name not in _PRIVATE}
+    names: tuple[str | None, ...] = (None,)
+    if not key.get("alg") and key.get("kty") in ("RSA", "OKP"):
+        names = RSA_ALGORITHMS if key["kty"] == "RSA" else ("EdDSA",)
+    try:
+        return [one for name in names if (one := jwt.PyJWK(key, name)).algorithm_name in ALGORITHMS]
+    except (jwt.PyJWTError, ValueError, TypeError, KeyError):  # of a kind that is not known here
+        return []
+
+
+class JwtVerifier:
+    """A verifier of JSON Web Tokens, by the keys in a file. Loop thread only."""
 
     def __init__(self, settings: WebTokenSettings, wall_ms: Callable[[], int]) -> None:
-        """Read the keys. Raises KeysError."""
+        """Read the keys. Raises JwksFileError."""
         self._settings = settings
         self._wall_ms = wall_ms
         self._keys = read_keys(settings.keys)
         self._stamp = self._stamp_now()
+        self._is_file_usable = True
         self._good: dict[bytes, tuple[str, int]] = {}
 
-    def identify(self, text: str, host: str) -> Identity:
+    def identify(self, text: str, host: str) -> CallerIdentity:
         """Return who shows this token. Raises UNAUTHENTICATED."""
         self._follow()
         digest = hashlib.sha256(text.encode("utf-8", "replace")).digest()
@@ -75,38 +100,42 @@ class WebTokens:
             if len(self._good) >= MAX_REMEMBERED:
                 self._good.clear()
             self._good[digest] = user, expires_ms
-        return Identity(user, host, "jwt", expires_ms=expires_ms)
+        return CallerIdentity(user, host, "jwt", expires_ms=expires_ms)
 
     def _checked(self, text: str) -> tuple[str, int]:
         """Return user and expiry."""
+        settings = self._settings
         try:
             claims = self._claims(text)
         except jwt.PyJWTError as error:
-            raise _refused(f"the JSON Web Token is not valid: {error}") from None
-        name = claims.get(self._settings.user_claim)
+            raise _refused(f"the JSON Web Token is not valid: {str(error)[:MAX_SHOWN]}") from None
+        problem = _problem_of_parties(claims, settings) or _problem_of_times(claims, self._wall_ms() / 1000)
+        if problem is not None:
+            raise _refused(f"the JSON Web Token is not valid: {problem}")
+        name = claims.get(settings.user_claim)
         if not isinstance(name, str) or not 0 < len(name) <= MAX_USER_NAME or not name.isprintable():
-            raise _refused(f"the JSON Web Token names no user: its claim {self._settings.user_claim!r} is {name!r}")
-        return name, (int(claims["exp"]) + LEEWAY_S) * 1000
+            raise _refused(f"the JSON Web Token names no user: {_claim(claims, settings.user_claim)}")
+        return settings.user_prefix + name, (int(claims["exp"]) + LEEWAY_S) * 1000
 
     def _claims(self, text: str) -> dict[str, Any]:
-        keys = self._keys_for(jwt.get_unverified_header(text).get("kid"))
-        for key in keys:
+        """Return the claims of a token whose signature is right. None of them is checked."""
+        header = jwt.get_unverified_header(text)
+        key_id, algorithm = header.get("kid"), header.get("alg")
+        named = [key for key in self._keys if key_id is None or key.key_id in (None, key_id)]
+        fitting = [key for key in named if key.algorithm_name == algorithm]
+        for key in fitting:
             try:
-                return jwt.decode(
-                    text,
-                    key,
-                    algorithms=[key.algorithm_name],
-                    audience=self._settings.audience,
-                    issuer=self._settings.issuer,
-                    leeway=LEEWAY_S,
-                    options={"require": ["exp", "iss", "aud"]},
-                )
-            except (jwt.InvalidSignatureError, jwt.InvalidAlgorithmError):
+                return jwt.decode(text, key, algorithms=[key.algorithm_name], options=_SIGNATURE_ONLY)
+            except jwt.InvalidSignatureError:
                 continue
-        raise jwt.InvalidSignatureError("no key of security.jwt.keys has signed it")
-
-    def _keys_for(self, key_id: object) -> Sequence[jwt.PyJWK]:
-        return [key for key in self._keys if key_id is None or key.key_id in {None, key_id}]
+        if fitting:
+            cause = f"its signature does not fit the key {_shown(key_id)}"
+        elif named:
+            cause = f"it has the algorithm {_shown(algorithm)}, its key is for {_each(k.algorithm_name for k in named)}"
+        else:
+            cause = f"it names the key {_shown(key_id)}, the node has {_each(key.key_id for key in self._keys)}"
+        stale = "" if self._is_file_usable else ". The node cannot use its newest file of keys: its log says why"
+        raise _refused(f"the JSON Web Token is not valid: no key of security.jwt.keys has signed it: {cause}{stale}")
 
     def _follow(self) -> None:
         """Read the file again if it has changed."""
@@ -116,9 +145,11 @@ class WebTokens:
         self._stamp = stamp
         try:
             self._keys = read_keys(self._settings.keys)
-        except KeysError as error:
+        except JwksFileError as error:
             _log.error("the former keys for JSON Web Tokens stay in use: %s", error)
+            self._is_file_usable = False
             return
+        self._is_file_usable = True
         self._good.clear()
         _log.info("there are new keys for JSON Web Tokens")
 
@@ -129,6 +160,55 @@ class WebTokens:
         except OSError:
             return ()
         return found.st_mtime_ns, found.st_size, found.st_ino
+
+
+def _problem_of_parties(claims: Mapping[str, Any], settings: WebTokenSettings) -> str | None:
+    """Return why a token is not from the issuer, or not for this cluster."""
+    if claims.get("iss") != settings.issuer:
+        return f"{_claim(claims, 'iss')}, and security.jwt.issuer is {settings.issuer!r}"
+    audiences = claims.get(settings.audience_claim)
+    if settings.audience in (audiences if isinstance(audiences, list) else [audiences]):
+        return None
+    advice = "; security.jwt.audience_claim can name another claim" if audiences is None else ""
+    return f"{_claim(claims, settings.audience_claim)}, and security.jwt.audience is {settings.audience!r}{advice}"
+
+
+def _problem_of_times(claims: Mapping[str, Any], now_s: float) -> str | None:
+    """Return why a token does not hold now."""
+    times = {"nbf": 0, "iat": 0, **claims}
+    for name in ("exp", "nbf", "iat"):
+        try:
+            moment_s = int(times[name])
+        except (KeyError, TypeError, ValueError, OverflowError):
+            return f"{_claim(claims, name)}, and must have seconds since 1970 there"
+        if name == "exp" and moment_s + LEEWAY_S <= now_s:
+            return f"it has expired at {_time(moment_s)}, and the node's time is {_time(now_s)}"
+        if name != "exp" and moment_s - LEEWAY_S > now_s:
+            return f"it holds from {_time(moment_s)} (its claim {name!r}), and the node's time is {_time(now_s)}"
+    return None
+
+
+def _claim(claims: Mapping[str, Any], name: str) -> str:
+    if name not in claims:
+        return f"it has no claim {name!r}, only {_each(claims)}"
+    return f"its claim {name!r} is {_shown(claims[name])}"
+
+
+def _time(seconds: float) -> str:
+    try:
+        return f"{dt.datetime.fromtimestamp(seconds, dt.UTC):%Y-%m-%d %H:%M:%S} UTC"
+    except (OverflowError, ValueError, OSError):
+        return _shown(seconds)
+
+
+def _each(values: Iterable[object]) -> str:
+    return _shown(sorted(set(map(str, values))))
+
+
+def _shown(value: object) -> str:
+    """Return a value from outside as one short line."""
+    text = ascii(value)
+    return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}..."
 
 
 def _refused(text: str) -> PenstockError:

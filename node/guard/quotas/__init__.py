@@ -1,4 +1,4 @@
-"""Limits of users, clients and addresses at this node, with Kafka's meaning: docs/security.md.
+"""Quotas of users, clients and addresses at this node, with Kafka's meaning: docs/security.md.
 
-Who is above a limit is slowed down and told so. Replication and other calls between nodes have no limits.
+Who is above a quota is slowed down and told so. Replication and other calls between nodes have no quotas.
 """

@@ -1,56 +1,66 @@
 """Notes what clients use, and says how long they must pause. Loop thread only.
 
-Without limits in the metadata, and while nobody asks who uses how much, this costs a look at two empty tables.
+Without quotas in the metadata, and while nobody asks who uses how much, this costs a look at two empty tables.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Protocol
+from time import perf_counter
+from typing import Any, Protocol, TypeVar
 
-from penstock.node.guard.quotas.accounts import BURST_S, Accounts
-from penstock.node.guard.quotas.measuring import Caller, Measure
-from penstock.node.guard.quotas.rules import REQUESTS, Rule, rules_for
+from penstock.node.guard.quotas.accounts import BURST_S, QuotaAccounts
+from penstock.node.guard.quotas.rules import REQUESTS, EffectiveQuota, by_address, rules_for, rules_of_address
+from penstock.node.guard.quotas.usage import MeteredCaller, UsageMeasurement
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.quota_image import QuotaTable
+from penstock.raft.metadata.quotas import Limits, QuotaTable
 
 MAX_MEASURES = 10
 """At the same time. Each costs all clients a little."""
 
 
-class Connected(Protocol):
-    """A connection, or a stream."""
+class ListedClientConnection(Protocol):
+    """A connection or a stream whose client is listed in measurements, even if it is idle."""
 
     @property
-    def caller(self) -> Caller | None:
+    def caller(self) -> MeteredCaller | None:
         """Whose it is."""
         ...
 
 
-class Quotas:
-    """The limits that hold at this node, and who uses it. `table`: returns the limits in the latest metadata."""
+class QuotaManager:
+    """The quotas that hold at this node, and who uses it. `table`: returns those in the latest metadata."""
 
     def __init__(self, table: Callable[[], QuotaTable], now_s: Callable[[], float] = loop_s) -> None:
         self.table = table
         self.now_s = now_s
-        self.accounts = Accounts()
-        self.measures: tuple[Measure, ...] = ()
+        self.accounts = QuotaAccounts()
+        self.measures: tuple[UsageMeasurement, ...] = ()
         """Of those who ask just now who uses how much."""
-        self.connected: set[Connected] = set()
+        self.connected: set[ListedClientConnection] = set()
         """Who is listed even while it uses nothing."""
+        self._addresses: tuple[QuotaTable, Mapping[str, Limits]] = {}, {}
 
-    def meter(self, user: str, client_id: str, caller: Caller | None = None) -> "Meter":
+    def of_address(self, ip: str) -> Limits:
+        """Return the quotas of a client's address. The table is gone through only when it has changed."""
+        table = self.table()
+        if table is not self._addresses[0]:
+            self._addresses = table, by_address(table)
+        return rules_of_address(self._addresses[1], ip)
+
+    def meter(self, user: str, client_id: str, caller: MeteredCaller | None = None) -> "QuotaMeter":
         """Return the meter of a client. `caller`: None if it is not to be listed."""
-        return Meter(self, user, client_id, caller)
+        return QuotaMeter(self, user, client_id, caller)
 
     @contextmanager
-    def measuring(self) -> Iterator[Measure]:
+    def measuring(self) -> Iterator[UsageMeasurement]:
         """Count what clients use meanwhile. Raises OVERLOADED."""
         if len(self.measures) >= MAX_MEASURES:
             text = f"{MAX_MEASURES} others ask this node just now who uses it; try again"
             raise PenstockError(Reason.OVERLOADED, text)
-        measure = Measure()
+        measure = UsageMeasurement()
         self.measures = (*self.measures, measure)
         try:
             yield measure
@@ -58,26 +68,30 @@ class Quotas:
             self.measures = tuple(other for other in self.measures if other is not measure)
 
 
-class Meter:
-    """What one client of a user uses. Clients for which the same limit holds may have several meters."""
+class QuotaMeter:
+    """The meter that charges one client of a user. Clients that share a quota may have several meters."""
 
     __slots__ = ("_quotas", "_rules", "_table", "caller", "client_id", "user")
 
-    def __init__(self, quotas: Quotas, user: str, client_id: str, caller: Caller | None = None) -> None:
+    def __init__(self, quotas: QuotaManager, user: str, client_id: str, caller: MeteredCaller | None = None) -> None:
         self._quotas = quotas
         self.user = user
         self.client_id = client_id
         self.caller = caller
         self._table: QuotaTable | None = None
-        self._rules: Mapping[str, Rule] = {}
+        self._rules: Mapping[str, EffectiveQuota] = {}
 
     @property
     def is_noted(self) -> bool:
-        """Whether what the client uses must be noted: somebody has limits, or asks who uses how much."""
+        """Whether what the client uses must be noted: somebody has quotas, or asks who uses how much."""
         return bool(self._quotas.measures or self._quotas.table())
 
+    def has_limit(self, key: str) -> bool:
+        """Whether a quota with this key holds for the client."""
+        return self._rule(key) is not None
+
     def charge(self, key: str, amount: float) -> float:
-        """Note what the client has used. Return how many seconds it must pause; 0: it is within its limit."""
+        """Note what the client has used. Return how many seconds it must pause; 0: it is within its quota."""
         rule = self._rule(key)
         pause_s = 0.0 if rule is None else self._quotas.accounts.charge(rule, amount, self._quotas.now_s())
         if self.caller is not None:
@@ -108,7 +122,7 @@ class Meter:
         rule = self._rule(key)
         return most if rule is None else max(1, min(most, int(rule.limit * BURST_S)))
 
-    def _rule(self, key: str) -> Rule | None:
+    def _rule(self, key: str) -> EffectiveQuota | None:
         table = self._quotas.table()
         if not table:
             return None
@@ -118,5 +132,33 @@ class Meter:
         return self._rules.get(key)
 
 
-UNLIMITED = Quotas(dict)
-"""For services without a node around them: nobody has limits."""
+UNLIMITED = QuotaManager(dict)
+"""For services without a node around them: nobody has quotas."""
+
+
+# ---- request time
+#
+# It is the time for which a coroutine keeps the event loop busy, without that for which it waits.
+
+T = TypeVar("T")
+
+
+@types.coroutine
+def timed(work: Coroutine[Any, Any, T], spent: Callable[[float], object]) -> Generator[Any, Any, T]:
+    """Do the work, and report the seconds of each of its steps. To be awaited."""
+    sent: Any = None
+    thrown: BaseException | None = None
+    while True:
+        began = perf_counter()
+        try:
+            waits_for = work.send(sent) if thrown is None else work.throw(thrown)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        finally:
+            spent(perf_counter() - began)
+        sent = thrown = None
+        try:
+            sent = yield waits_for
+        except BaseException as error:  # noqa: BLE001  the work handles it, also a cancellation
+            thrown = error

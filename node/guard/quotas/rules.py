@@ -1,16 +1,19 @@
-"""Which limits there are, and which of them hold for a client. Pure.
+"""Which quotas there are, and which of them hold for a client. Pure.
 
-The most special limit decides, each kind by itself, in Kafka's order: that of a client of a user, then the user's, then
+The most special quota decides, each kind by itself, in Kafka's order: that of a client of a user, then the user's, then
 the client's; and each name before "everybody else". All clients for which the same entry decides have an account each,
-if they differ in what the entry is about: a limit of a user is shared by all its clients.
+if they differ in what the entry is about: a quota of a user is shared by all its clients.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.network.addresses import address_of
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUOTA_CHANGES, MAX_USER_NAME
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.quota_image import EACH, QuotaEntity, QuotaTable
+from penstock.raft.metadata.quotas import EACH, Limits, QuotaEntity, QuotaTable, entity_record
 
 PRODUCED = "producer_byte_rate"
 """Bytes per second that are written."""
@@ -27,25 +30,25 @@ KEYS_OF_CLIENTS = (PRODUCED, CONSUMED, REQUESTS)
 KEYS_OF_ADDRESSES = (CREATED, CONNECTIONS)
 
 
-class Rule(NamedTuple):
-    """A limit that holds for a client, and whose it is: the account that pays."""
+class EffectiveQuota(NamedTuple):
+    """A quota that holds for a client, and whose it is: the account that pays."""
 
     key: str
     payer: QuotaEntity
     limit: float
 
 
-def rules_for(table: QuotaTable, user: str, client_id: str) -> dict[str, Rule]:
-    """Return the limits that hold for a client of a user, by key."""
-    found: dict[str, Rule] = {}
+def rules_for(table: QuotaTable, user: str, client_id: str) -> dict[str, EffectiveQuota]:
+    """Return the quotas that hold for a client of a user, by key."""
+    found: dict[str, EffectiveQuota] = {}
     for entity, payer in _entries(user, client_id):
         for key, limit in table.get(entity, {}).items():
-            found.setdefault(key, Rule(key, payer, limit))
+            found.setdefault(key, EffectiveQuota(key, payer, limit))
     return found
 
 
 def _entries(user: str, client_id: str) -> Iterator[tuple[QuotaEntity, QuotaEntity]]:
-    """Yield who may have limits that hold for a client, the most special one first, and whose account pays."""
+    """Yield who may have quotas that hold for a client, the most special one first, and whose account pays."""
     for name in (user, EACH):
         for client in (client_id, EACH):
             yield QuotaEntity(name, client), QuotaEntity(user, client_id)
@@ -54,13 +57,21 @@ def _entries(user: str, client_id: str) -> Iterator[tuple[QuotaEntity, QuotaEnti
         yield QuotaEntity(None, client), QuotaEntity(None, client_id)
 
 
-def rules_of_address(table: QuotaTable, ip: str) -> Mapping[str, float]:
-    """Return the limits that hold for a client's address, by key."""
-    return {**table.get(QuotaEntity(ip=EACH), {}), **table.get(QuotaEntity(ip=ip), {})}
+def by_address(table: QuotaTable) -> Mapping[str, Limits]:
+    """Return the quotas of addresses, with those of all spellings of one together."""
+    found: dict[str, dict[str, float]] = {}
+    for spelling in sorted(entity.ip for entity in table if entity.ip is not None):
+        found.setdefault(address_of(spelling) or spelling, {}).update(table[QuotaEntity(ip=spelling)])
+    return found
+
+
+def rules_of_address(addresses: Mapping[str, Limits], ip: str) -> Limits:
+    """Return the quotas that hold for a client's address, by key. `addresses`: see `by_address`."""
+    return {**addresses.get(EACH, {}), **addresses.get(address_of(ip) or ip, {})}
 
 
 def check_limits(entity: QuotaEntity, limits: Mapping[str, float]) -> None:
-    """Raise INVALID_ARGUMENT unless these are limits that such an entity can have."""
+    """Raise INVALID_ARGUMENT unless these are quotas that such an entity can have."""
     if entity.ip is not None and (entity.user is not None or entity.client_id is not None):
         raise _invalid("limits are for an address, or for a user and a client, not for both")
     if entity == QuotaEntity():
@@ -76,3 +87,32 @@ def check_limits(entity: QuotaEntity, limits: Mapping[str, float]) -> None:
 
 def _invalid(text: str) -> PenstockError:
     return PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+# ---- changes of quotas
+
+
+class QuotaAlteration(NamedTuple):
+    """The quotas to set and to remove for one entity."""
+
+    entity: QuotaEntity
+    put: Mapping[str, float]
+    removed: Sequence[str]
+
+
+def command_of(changes: Iterable[QuotaAlteration]) -> metadata.AlterQuotas:
+    """Check the changes. Raises INVALID_ARGUMENT."""
+    command = metadata.AlterQuotas()
+    for entity, put, removed in changes:
+        if len(command.changes) == MAX_QUOTA_CHANGES:
+            text = f"a request changes the limits of at most {MAX_QUOTA_CHANGES}: send several requests"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        if any(name is not None and len(name) > MAX_USER_NAME for name in entity):
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"a name has more than {MAX_USER_NAME} characters")
+        if put and entity.ip and address_of(entity.ip) is None:
+            text = f"{entity.ip!r} would match no client: write one IP address, without a port or mask"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        check_limits(entity, {**dict.fromkeys(removed, 1.0), **put})
+        values = [metadata.QuotaValueRecord(key=key, value=value) for key, value in sorted(put.items())]
+        command.changes.add(entity=entity_record(entity), put=values, removed=removed)
+    return command

@@ -1,6 +1,6 @@
 """Calls gRPC handlers of this node for the console, with JSON instead of protobuf's bytes.
 
-The same rights, limits and audit log hold as for callers of the gRPC API.
+The same permissions, limits and audit log hold as for callers of the gRPC API.
 """
 
 import asyncio
@@ -11,13 +11,13 @@ from typing import Any, NamedTuple, cast
 from google.protobuf.json_format import MessageToDict, Parse, ParseError
 from google.protobuf.message import Message
 
-from penstock.node.guard.access.authorizer import EVERYTHING, RIGHTS
-from penstock.node.guard.access.call_rules import Rule
-from penstock.node.guard.access.guard import Guard
-from penstock.node.guard.access.identity import Identity
-from penstock.node.guard.quotas.calls import pay
-from penstock.node.guard.quotas.meter import Quotas
-from penstock.node.services.status import Context
+from penstock.node.guard.access.authorizer import EVERYTHING, PERMISSIONS
+from penstock.node.guard.access.call_rules import MethodAccessRule
+from penstock.node.guard.access.guard import AccessGuard
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.guard.quotas.interceptor import pay
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
@@ -31,16 +31,16 @@ CLIENT_ID = "penstock-console"
 Handler = Callable[[Any, Context], Awaitable[Message]]
 
 
-class Method(NamedTuple):
-    """A handler, and what it needs."""
+class GatewayMethod(NamedTuple):
+    """A gRPC method that the gateway offers: its request type, handler and access rule."""
 
     request: type[Message]
     handler: Handler
-    rule: Rule
+    rule: MethodAccessRule
 
 
-class CallContext:
-    """What handlers need of a gRPC call."""
+class GatewayCallContext:
+    """A stand-in for gRPC's context of a call, with as much as the handlers use."""
 
     def __init__(self, host: str) -> None:
         self._host = host
@@ -62,32 +62,37 @@ class CallContext:
         return f"ipv6:[{self._host}]:0" if ":" in self._host else f"ipv4:{self._host}:0"
 
 
-class Gateway:
-    """`methods`: by the last part of their address. Without a guard, everybody may do everything."""
+class JsonGrpcGateway:
+    """A gateway from JSON to the node's gRPC handlers.
+
+    `methods`: by the last part of their address. Without a guard, everybody may do everything.
+    """
 
     def __init__(
         self,
-        methods: Mapping[str, Method],
-        guard: Guard | None,
+        methods: Mapping[str, GatewayMethod],
+        guard: AccessGuard | None,
         image: Callable[[], MetadataImage],
-        quotas: Quotas,
+        quotas: QuotaManager,
     ) -> None:
         self.methods = methods
         self._guard = guard
         self._image = image
         self._quotas = quotas
 
-    async def call(self, name: str, data: bytes, identity: Identity) -> bytes:
+    async def call(self, name: str, data: bytes, identity: CallerIdentity) -> bytes:
         """Return the JSON of the response. Raises ACCESS_DENIED, THROTTLED, and the handler's errors."""
         method = self.methods[name]
         request = await _parsed(method.request, data)
-        context = cast("Context", CallContext(identity.host))
+        context = cast("Context", GatewayCallContext(identity.host))
         if self._guard is None:
-            RIGHTS.set(EVERYTHING)
+            PERMISSIONS.set(EVERYTHING)
             return await _written(await pay(self._quotas, method.handler, request, context))
-        rights = self._guard.rights(identity, name)
-        RIGHTS.set(rights)
-        with self._guard.checked(rights, method.rule.needs(request, self._image()), is_change=method.rule.is_change):
+        permissions = self._guard.permissions(identity, name)
+        PERMISSIONS.set(permissions)
+        with self._guard.checked(
+            permissions, method.rule.needs(request, self._image()), is_change=method.rule.is_change
+        ):
             return await _written(await pay(self._quotas, method.handler, request, context))
 
 

@@ -1,26 +1,250 @@
-"""The port of the console."""
+"""The console's HTTP port: serves its static files, which are read once, and the calls of its scripts."""
 
+import asyncio
+import hashlib
+import json
 import logging
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
+from typing import NamedTuple
 
-from penstock.node.listeners.console.connection import ConsoleConnection, Shared
-from penstock.node.network.http.listener import HttpListener
-from penstock.node.network.tls.credentials import ClientSecurity
+import h11
+from google.protobuf.json_format import Parse, ParseError
+
+from penstock.internal.v1 import console_pb2 as pb
+from penstock.node.guard.access.guard import CallerCredentials
+from penstock.node.listeners.console.authentication import ConsoleAuthenticator
+from penstock.node.listeners.console.gateway import JsonGrpcGateway
+from penstock.node.listeners.console.origins import OriginPolicy
+from penstock.node.listeners.console.rules import RULES
+from penstock.node.network.http_server import (
+    BodyTooLargeError,
+    HttpBodyBudget,
+    HttpBodyConnection,
+    HttpListener,
+    TooManyBodiesError,
+)
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.network.tls.subject import subject_of_connection
 from penstock.node.settings.config import Endpoint
+from penstock.protocol.address import unmapped
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Code, Reason
 
-_log = logging.getLogger(__name__)
+FOLDER = Path(__file__).parent / "static"
+INDEX = "index.html"
+MODULES = b"<!-- modules -->"
+"""In the page: where all scripts are named, so that browsers load them at once instead of one behind the other."""
+_MEDIA_TYPES = {
+    ".html": "text/html; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".css": "text/css; charset=utf-8",
+    ".svg": "image/svg+xml",
+}
+
+
+class StaticFile(NamedTuple):
+    """A file as it is sent."""
+
+    body: bytes
+    media_type: str
+    etag: str
+    """Browsers ask with it whether the file has changed."""
+
+
+def static_files(folder: Path = FOLDER) -> Mapping[str, StaticFile]:
+    """Return the files by their address. The console's page is at `/`."""
+    files = {}
+    for path in sorted(folder.rglob("*")):
+        if path.suffix in _MEDIA_TYPES:
+            body = path.read_bytes()
+            if path.name == INDEX:
+                body = body.replace(MODULES, _preloads(folder))
+            etag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
+            address = "/" if path.name == INDEX else f"/static/{path.relative_to(folder).as_posix()}"
+            files[address] = StaticFile(body, _MEDIA_TYPES[path.suffix], etag)
+    return files
+
+
+def _preloads(folder: Path) -> bytes:
+    scripts = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*.js"))
+    return "\n  ".join(f'<link rel="modulepreload" href="/static/{script}">' for script in scripts).encode()
+
+
+_log = logging.getLogger("penstock.node.listeners.console.connection")
+
+SEND_S = 60.0
+"""Longest time in which a browser must take an answer."""
+CALLS = "/api/"
+_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types"
+)
+"""Nothing comes from another site, and no text becomes markup."""
+_HEADERS = (
+    ("content-security-policy", _POLICY),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "no-referrer"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+)
+_STATUSES = {
+    Code.NOT_FOUND: 404,
+    Code.ALREADY_EXISTS: 409,
+    Code.PERMISSION_DENIED: 403,
+    Code.RESOURCE_EXHAUSTED: 429,
+    Code.INTERNAL: 500,
+    Code.UNAVAILABLE: 503,
+    Code.UNAUTHENTICATED: 401,
+    Code.UNKNOWN: 504,
+}
+
+
+_JSON = (("content-type", "application/json"), ("cache-control", "no-store"))
+
+
+@dataclass(slots=True)
+class ConsoleListenerState:
+    """The state that all connections of the console share."""
+
+    files: Mapping[str, StaticFile]
+    authenticator: ConsoleAuthenticator
+    gateway: JsonGrpcGateway
+    site: OriginPolicy
+    bodies: HttpBodyBudget = field(default_factory=HttpBodyBudget)
+
+
+class _ConsoleResponse(NamedTuple):
+    """An HTTP response of the console."""
+
+    status: int
+    body: bytes
+    headers: tuple[tuple[str, str], ...] = _JSON
+
+
+class ConsoleConnection(HttpBodyConnection):
+    """A browser's connection to the console, for its static files and the calls of its scripts."""
+
+    def __init__(
+        self, shared: ConsoleListenerState, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        super().__init__(shared.bodies, reader, writer)
+        self._shared = shared
+        self._host = unmapped(str((writer.get_extra_info("peername") or ("",))[0]))
+        self._subject = subject_of_connection(writer.transport)
+        self._has_tls = writer.get_extra_info("ssl_object") is not None
+
+    async def _exchange(self) -> bool:
+        head: h11.Request | None = None
+        try:
+            head = await self._head()
+            if head is None:
+                return False
+            answer = await self._answer(head)
+        except h11.RemoteProtocolError as error:
+            answer = _refusal(error.error_status_hint, Reason.INVALID_ARGUMENT, f"the request is not valid: {error}")
+        except BodyTooLargeError as error:
+            answer = _refusal(413, Reason.INVALID_ARGUMENT, str(error))
+        except TooManyBodiesError as error:
+            answer = _refusal(503, Reason.OVERLOADED, str(error))
+        except PenstockError as error:
+            answer = _refusal(_STATUSES.get(error.reason.code, 400), error.reason, error.message)
+        except (OSError, TimeoutError, h11.LocalProtocolError):
+            raise
+        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
+            _log.exception("unexpected error in the console")
+            answer = _refusal(500, Reason.INTERNAL, "internal error; see the node's log for details")
+        await self._send(answer, has_body=head is None or head.method != b"HEAD")
+        return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
+
+    async def _answer(self, head: h11.Request) -> _ConsoleResponse:
+        headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        path = head.target.partition(b"?")[0].decode("ascii")
+        why = self._shared.site.refuses(headers, has_tls=self._has_tls)
+        if why:
+            return _refusal(403, Reason.ACCESS_DENIED, why)
+        if not path.startswith(CALLS):
+            await self._body(0)
+            return self._file(head.method, path, headers)
+        name = path.removeprefix(CALLS)
+        if name not in RULES:
+            return _refusal(404, Reason.INVALID_ARGUMENT, "there is nothing at this address")
+        if head.method != b"POST":
+            return _refusal(405, Reason.INVALID_ARGUMENT, "use POST")
+        why = self._shared.site.refuses_call(headers)
+        if why:
+            return _refusal(403, Reason.ACCESS_DENIED, why)
+        return await self._call(name, headers)
+
+    def _file(self, method: bytes, path: str, headers: Mapping[str, str]) -> _ConsoleResponse:
+        found = self._shared.files.get(path)
+        if found is None:
+            return _refusal(404, Reason.INVALID_ARGUMENT, "there is nothing at this address")
+        if method not in {b"GET", b"HEAD"}:
+            return _refusal(405, Reason.INVALID_ARGUMENT, "use GET")
+        about = (("content-type", found.media_type), ("cache-control", "no-cache"), ("etag", found.etag))
+        if headers.get("if-none-match") == found.etag:
+            return _ConsoleResponse(304, b"", about)
+        return _ConsoleResponse(200, found.body, about)
+
+    async def _call(self, name: str, headers: Mapping[str, str]) -> _ConsoleResponse:
+        authenticator = self._shared.authenticator
+        session_id, shown = authenticator.session_of(headers), CallerCredentials(self._host, "", self._subject)
+        identity = await authenticator.identify(session_id, shown, name, admits_everybody=RULES[name].for_everybody)
+        data = await self._body(int(headers.get("content-length", "0")))
+        if name == "Login":
+            return await self._login(data)
+        if name == "Logout":
+            authenticator.logout(session_id)
+            return _ConsoleResponse(200, b"{}", (*_JSON, self._cookie("")))
+        return _ConsoleResponse(200, await self._shared.gateway.call(name, data, identity))
+
+    async def _login(self, data: bytes) -> _ConsoleResponse:
+        try:
+            asked = Parse(data, pb.LoginRequest())
+        except (ParseError, UnicodeDecodeError) as error:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "the request is not valid") from error
+        identity, session_id = await self._shared.authenticator.login(asked.user, asked.secret, self._host)
+        body = json.dumps({"user": identity.user}).encode()
+        return _ConsoleResponse(200, body, (*_JSON, self._cookie(session_id)))
+
+    def _cookie(self, session_id: str) -> tuple[str, str]:
+        return "set-cookie", self._shared.authenticator.cookie(session_id, has_tls=self._has_tls)
+
+    async def _send(self, answer: _ConsoleResponse, *, has_body: bool) -> None:
+        is_read = self._http.their_state is h11.DONE
+        headers = [*_HEADERS, *answer.headers, ("content-length", str(len(answer.body)))]
+        if not is_read:
+            headers.append(("connection", "close"))
+        self._writer.write(self._http.send(h11.Response(status_code=answer.status, headers=headers)) or b"")
+        if has_body and answer.body:
+            self._writer.write(self._http.send(h11.Data(data=answer.body)) or b"")
+        self._writer.write(self._http.send(h11.EndOfMessage()) or b"")
+        async with asyncio.timeout(SEND_S):
+            await self._writer.drain()
+        if not is_read:
+            await self._drop_body()
+
+
+def _refusal(status: int, reason: Reason, message: str) -> _ConsoleResponse:
+    return _ConsoleResponse(status, json.dumps({"reason": reason.name, "message": message}).encode())
+
+
+_listener_log = logging.getLogger("penstock.node.listeners.console.listener")
 
 MAX_CONNECTIONS = 200
 """Above this number, the oldest one without a request makes room for a new one."""
 
 
 class ConsoleListener(HttpListener):
-    """Loop thread only."""
+    """The HTTP listener of the console. Loop thread only."""
 
-    def __init__(self, shared: Shared, address: Endpoint, tls: ClientSecurity | None) -> None:
+    def __init__(self, shared: ConsoleListenerState, address: Endpoint, tls: ClientListenerTls | None) -> None:
         super().__init__(partial(ConsoleConnection, shared), address, tls, MAX_CONNECTIONS)
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""
         await super().start()
-        _log.info("the console is served at %s", self.url)
+        _listener_log.info("the console is served at %s", self.url)

@@ -17,8 +17,8 @@ _PORTS = {"http": 80, "https": 443}
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
-    """Where browsers find the console."""
+class OriginPolicy:
+    """The names under which browsers find the console, against which `Host` and `Origin` are checked."""
 
     names: frozenset[str]
     """Of this node. Addresses and localhost are always right."""
@@ -50,8 +50,8 @@ class Site:
         scheme, _, place = origin.lower().partition("://")
         if place and place == host.lower():
             return True
-        name, _, port = place.partition(":")
-        return self.advertised == Endpoint(name, int(port) if port.isdecimal() else _PORTS.get(scheme, 0))
+        port = place.rpartition(":")[2]
+        return self.advertised == Endpoint(_name_of(place), int(port) if port.isdecimal() else _PORTS.get(scheme, 0))
 
 
 def _name_of(host: str) -> str:

@@ -6,9 +6,9 @@ For methods of the public API, these are the rules of gRPC's callers.
 from collections.abc import Iterator
 from typing import Any
 
-from penstock.node.guard.access.call_rules import DESCRIBE, FILTERED, OPEN, READ, TOPIC, Needs, Rule
+from penstock.node.guard.access.call_rules import DESCRIBE, FILTERED, OPEN, READ, TOPIC, MethodAccessRule, Needs
 from penstock.node.guard.access.call_rules import RULES as PUBLIC_RULES
-from penstock.node.guard.access.decisions import Need
+from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.raft.metadata.image import MetadataImage
 
 PUBLIC = (
@@ -31,23 +31,23 @@ PUBLIC = (
 
 
 def _topic(operation: int) -> Needs:
-    return lambda request, _image: (Need(operation, TOPIC, request.topic),)
+    return lambda request, _image: (RequiredPermission(operation, TOPIC, request.topic),)
 
 
-def _topics(request: Any, image: MetadataImage) -> Iterator[Need]:
+def _topics(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     del image
-    return (Need(DESCRIBE, TOPIC, name) for name in request.topics)
+    return (RequiredPermission(DESCRIBE, TOPIC, name) for name in request.topics)
 
 
-RULES: dict[str, Rule] = {
+RULES: dict[str, MethodAccessRule] = {
     "GetConsole": OPEN,
     "Login": OPEN,
     "Logout": OPEN,
     "ListOwnRights": FILTERED,
     "SummarizeTopics": FILTERED,
-    "MeasureTopics": Rule(_topics),
-    "ReadRecords": Rule(_topic(READ)),
-    "GetRecord": Rule(_topic(READ)),
+    "MeasureTopics": MethodAccessRule(_topics),
+    "ReadRecords": MethodAccessRule(_topic(READ)),
+    "GetRecord": MethodAccessRule(_topic(READ)),
     **{name.partition("/")[2]: PUBLIC_RULES[f"/penstock.v1.{name}"] for name in PUBLIC},
 }
 """By the name of the call, which is the last part of its address."""

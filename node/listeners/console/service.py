@@ -1,4 +1,4 @@
-"""ConsoleService: what the console needs in addition to the public API."""
+"""ConsoleService: the calls that the console needs beside the public API, such as the search for records."""
 
 import asyncio
 from collections import Counter
@@ -9,24 +9,168 @@ from operator import attrgetter
 
 import penstock
 from penstock.internal.v1 import console_pb2 as pb
-from penstock.node.guard.access.authorizer import RIGHTS
-from penstock.node.guard.quotas.calls import meter_of
-from penstock.node.guard.quotas.meter import Meter, Quotas
+from penstock.internal.v1 import data_pb2, forward_pb2
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.quotas.interceptor import meter_of
+from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import CONSUMED
-from penstock.node.guard.quotas.waiting import PATIENCE_S, pause_of
-from penstock.node.listeners.console.matching import Wanted
-from penstock.node.listeners.console.searching import Search
-from penstock.node.services.health import partition_problem
-from penstock.node.services.leader_offsets import COMMITTED, Found, LeaderOffsets, query_of
-from penstock.node.services.locate import Locator, partition_of_topic
-from penstock.node.services.partition_reads import PartitionReads
-from penstock.node.services.status import Context
+from penstock.node.guard.quotas.throttling import PATIENCE_S, pause_of
+from penstock.node.listeners.console.search_results import BatchSearchResult, RecordFilter, page, search
+from penstock.node.process.clock import loop_s
+from penstock.node.requests.locator import PartitionLocator, partition_of_topic
+from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher, OffsetOrError, query_of
+from penstock.node.services.health.problems import partition_problem
+from penstock.node.services.records.partition_reads import MAX_READ_BYTES, ForwardingPartitionReader
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
 from penstock.v1 import access_service_pb2 as access
 from penstock.v1 import consumer_service_pb2 as consumer
+
+# ---- the search
+#
+# A topic is searched a part at a time: the caller asks again with what is left.
+#
+# Each call reads a limited number of records and bytes, in a limited time, and so does everything it keeps in memory.
+
+MAX_RECORDS = 50_000
+"""Read in one call, about."""
+MAX_BYTES = 16 * 1024 * 1024
+"""Read in one call before compression, about: the last batch may be larger."""
+STEP_BYTES = 4 * 1024 * 1024
+"""Read from one partition before the next one has its turn, unless there is only one."""
+MAX_S = 1.0
+"""After this time, a call answers with what it has."""
+READ_TIMEOUT_S = 3.0
+SEARCHED_AT_ONCE = 8
+"""Partitions that one call reads at the same time."""
+DEFAULT_LIMIT = 50
+MAX_LIMIT = 500
+
+
+class RecordSearch:
+    """One call's part of a search through a topic."""
+
+    def __init__(self, reads: ForwardingPartitionReader, decoding: asyncio.Semaphore, topic: TopicInfo) -> None:
+        """`decoding`: how many batches the node may decompress at the same time for all callers."""
+        self._reads = reads
+        self._decoding = decoding
+        self._topic = topic
+        self._found: dict[int, list[pb.ShownRecord]] = {}
+        self._left: dict[int, tuple[int, int]] = {}
+        self._unread: list[pb.UnreadPartition] = []
+        self._records = 0
+        self.size = 0
+        """Bytes that were read, before compression."""
+
+    async def one(self, partition: int, wanted: RecordFilter) -> pb.ShownRecord | None:
+        """Return the first record that is wanted."""
+        found, _ = await self._forwards(partition, wanted, MAX_BYTES)
+        return found[0] if found else None
+
+    async def run(self, request: pb.ReadRecordsRequest, spans: Sequence[pb.RecordSpan]) -> pb.ReadRecordsResponse:
+        """Search these spans, as far as the limits allow."""
+        limit = min(request.limit or DEFAULT_LIMIT, MAX_LIMIT)
+        is_filtered = request.filter.HasField("key") or bool(request.filter.text)
+        share = MAX_RECORDS // max(1, len(spans))
+        window = max(1, share if is_filtered else min(limit, share))
+        step = partial(self._step, request, window, STEP_BYTES if len(spans) > 1 else MAX_BYTES)
+        deadline, at = loop_s() + MAX_S, 0
+        while at < len(spans) and not self._is_spent(deadline):
+            await asyncio.gather(*(step(span) for span in spans[at : at + SEARCHED_AT_ONCE]))
+            at += SEARCHED_AT_ONCE
+        shown = page(self._found, limit, newest_first=request.newest_first)
+        for number, offset in shown.left_out.items():
+            start, end = self._left[number]
+            self._left[number] = (start, offset + 1) if request.newest_first else (offset, end)
+        left = [pb.RecordSpan(partition=p, start=start, end=end) for p, (start, end) in self._left.items()]
+        rest = [*spans[at:], *(span for span in left if span.start < span.end)]
+        return pb.ReadRecordsResponse(
+            records=shown.records,
+            spans=rest,
+            passed_offsets=_size(spans) - _size(rest),
+            searched_records=self._records,
+            searched_bytes=self.size,
+            unread=self._unread,
+        )
+
+    def _is_spent(self, deadline: float) -> bool:
+        return self._records >= MAX_RECORDS or self.size >= MAX_BYTES or loop_s() >= deadline
+
+    async def _step(self, request: pb.ReadRecordsRequest, window: int, size: int, span: pb.RecordSpan) -> None:
+        """Search the beginning of a span, or its end if the newest records come first."""
+        asked = request.filter
+        wanted = RecordFilter(span.start, span.end, asked.key if asked.HasField("key") else None, asked.text.lower())
+        try:
+            if request.newest_first:
+                found, start = await self._backwards(span.partition, wanted, window, size)
+                self._found[span.partition] = found[::-1]
+                self._left[span.partition] = span.start, start
+            else:
+                end = min(span.end, span.start + window)
+                found, reached = await self._forwards(span.partition, wanted._replace(end=end), size)
+                self._found[span.partition] = found
+                self._left[span.partition] = reached, span.end
+        except PenstockError as error:
+            self._unread.append(pb.UnreadPartition(partition=span.partition, error=to_status(error)))
+
+    async def _backwards(
+        self, partition: int, wanted: RecordFilter, window: int, size: int
+    ) -> tuple[list[pb.ShownRecord], int]:
+        """Search up to the end of a span. Return the found records by offset, and where they begin."""
+        start = max(wanted.start, wanted.end - window)
+        while True:
+            found, reached = await self._forwards(partition, wanted._replace(start=start), size)
+            if reached >= wanted.end:
+                return found, start
+            # The records are larger than expected, and what is nearest to the end counts.
+            start = wanted.end - max(1, (reached - start) // 2)
+
+    async def _forwards(self, partition: int, wanted: RecordFilter, size: int) -> tuple[list[pb.ShownRecord], int]:
+        """Search from the start of a span on. Return the found records, and where the rest begins."""
+        found: list[pb.ShownRecord] = []
+        at, read = wanted.start, 0
+        while at < wanted.end and read < size:
+            request = forward_pb2.ForwardReadRequest(
+                topic_id=self._topic.topic_id, partition=partition, offset=at, max_bytes=min(MAX_READ_BYTES, size)
+            )
+            try:
+                batches = await self._reads.read(request, READ_TIMEOUT_S)
+            except PenstockError as error:
+                if error.reason is not Reason.OFFSET_BELOW_START:
+                    raise
+                at = max(at + 1, int(error.metadata["log_start_offset"]))  # retention was faster
+                continue
+            if not batches:
+                return found, wanted.end
+            searched = await self._search(partition, batches, wanted._replace(start=at))
+            found += searched.found
+            read += searched.size
+            at = batches[-1].last_offset + 1
+        return found, min(at, wanted.end)
+
+    async def _search(
+        self, partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: RecordFilter
+    ) -> BatchSearchResult:
+        async with self._decoding:
+            try:
+                searched = await asyncio.to_thread(search, partition, batches, wanted)
+            except InvalidBatchError as error:
+                text = f"partition {partition} of {self._topic.name!r}, from offset {wanted.start} on: {error}"
+                raise PenstockError(Reason.CORRUPT_BATCH, text) from error
+        self._records += searched.records
+        self.size += searched.size
+        return searched
+
+
+def _size(spans: Sequence[pb.RecordSpan]) -> int:
+    return sum(span.end - span.start for span in spans)
+
+
+# ---- the service
 
 LOOKUP_S = 2.0
 MAX_PATIENT = 100
@@ -52,13 +196,13 @@ LATEST: Mapping[str, object] = {"latest": consumer.LatestOffset()}
 
 @dataclass(frozen=True, slots=True)
 class ConsoleDependencies:
-    """What the service needs from its node."""
+    """The parts of the node that the console's service calls."""
 
     node_id: int
-    locator: Locator
-    leaders: LeaderOffsets
-    reads: PartitionReads
-    quotas: Quotas
+    locator: PartitionLocator
+    leaders: LeaderOffsetFetcher
+    reads: ForwardingPartitionReader
+    quotas: QuotaManager
 
 
 class ConsoleService:
@@ -71,22 +215,22 @@ class ConsoleService:
     async def GetConsole(self, request: pb.GetConsoleRequest, context: Context) -> pb.GetConsoleResponse:  # noqa: N802
         """Say who calls, and where."""
         del request, context
-        rights = RIGHTS.get()
+        permissions = PERMISSIONS.get()
         return pb.GetConsoleResponse(
             cluster_id=self._parts.locator.image.cluster_id,
             node_id=self._parts.node_id,
             version=penstock.__version__,
-            user=rights.identity.user if rights.identity.is_known else "",
-            access_control=rights.is_enforced,
-            has_session=rights.identity.method not in {"", "certificate"},
-            may_create_topics=rights.may_some(access.OPERATION_CREATE, access.RESOURCE_TYPE_TOPIC),
+            user=permissions.identity.user if permissions.identity.is_known else "",
+            access_control=permissions.is_enforced,
+            has_session=permissions.identity.method not in {"", "certificate"},
+            may_create_topics=permissions.may_some(access.OPERATION_CREATE, access.RESOURCE_TYPE_TOPIC),
         )
 
     async def ListOwnRights(self, request: pb.ListOwnRightsRequest, context: Context) -> pb.ListOwnRightsResponse:  # noqa: N802
         """List what the caller may do with a resource."""
         del context
-        rights = RIGHTS.get()
-        allowed = [one for one in _OPERATIONS if rights.may(one, request.resource_type, request.resource_name)]
+        permissions = PERMISSIONS.get()
+        allowed = [one for one in _OPERATIONS if permissions.may(one, request.resource_type, request.resource_name)]
         return pb.ListOwnRightsResponse(operations=allowed)
 
     # ---- topics
@@ -97,7 +241,7 @@ class ConsoleService:
         """List topics by name."""
         del context
         self._parts.locator.check_serving()
-        may = partial(RIGHTS.get().may, access.OPERATION_DESCRIBE, access.RESOURCE_TYPE_TOPIC)
+        may = partial(PERMISSIONS.get().may, access.OPERATION_DESCRIBE, access.RESOURCE_TYPE_TOPIC)
         topics = sorted(
             (topic for topic in self._parts.locator.image.topics.values() if may(topic.name)), key=attrgetter("name")
         )
@@ -130,9 +274,9 @@ class ConsoleService:
             ]
         )
 
-    async def _ask(self, queries: Sequence[consumer.OffsetQuery]) -> list[Found]:
+    async def _ask(self, queries: Sequence[consumer.OffsetQuery]) -> list[OffsetOrError]:
         """Ask the leaders, a part of the queries at a time, so that the event loop serves others meanwhile."""
-        found: list[Found] = []
+        found: list[OffsetOrError] = []
         for at in range(0, len(queries), QUERIES):
             found += await self._parts.leaders.ask(queries[at : at + QUERIES], LOOKUP_S, COMMITTED)
             await asyncio.sleep(0)
@@ -149,7 +293,7 @@ class ConsoleService:
             spans, unread = list(request.spans), list[pb.UnreadPartition]()
         else:
             spans, unread = await self._spans(topic, request)
-        answer = await Search(self._parts.reads, self._decoding, topic).run(request, spans)
+        answer = await RecordSearch(self._parts.reads, self._decoding, topic).run(request, spans)
         answer.unread.extend(unread)
         await asyncio.sleep(min(PATIENCE_S, meter.charge(CONSUMED, answer.searched_bytes)))
         return answer
@@ -192,13 +336,13 @@ class ConsoleService:
         topic = self._parts.locator.topic_named(request.topic)
         partition_of_topic(topic, request.partition)
         meter = self._meter(context)
-        search = Search(self._parts.reads, self._decoding, topic)
-        wanted = Wanted(request.offset, request.offset + 1, is_whole=True)
+        search = RecordSearch(self._parts.reads, self._decoding, topic)
+        wanted = RecordFilter(request.offset, request.offset + 1, is_whole=True)
         found = await search.one(request.partition, wanted)
         meter.charge(CONSUMED, search.size)
         return pb.GetRecordResponse(record=found)
 
-    def _meter(self, context: Context) -> Meter:
+    def _meter(self, context: Context) -> QuotaMeter:
         """Return who pays for what is read. Raises THROTTLED if it has read too much before."""
         meter = meter_of(self._parts.quotas, context)
         pause_of(meter, (CONSUMED,))
@@ -227,7 +371,7 @@ def _summary(topic: TopicInfo) -> pb.TopicSummary:
     )
 
 
-def _offset(found: Found) -> int:
+def _offset(found: OffsetOrError) -> int:
     return -1 if isinstance(found, PenstockError) else found.offset
 
 

@@ -7,7 +7,7 @@ that was revoked or has expired, or a password that was changed.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from penstock.node.guard.access.identity import Identity
+from penstock.node.guard.access.identity import CallerIdentity
 
 IDLE_MS = 3_600_000
 LONGEST_MS = 12 * 3_600_000
@@ -17,21 +17,23 @@ MAX_USER_SESSIONS = 20
 
 
 @dataclass(slots=True)
-class _Session:
-    identity: Identity
+class _LoginSession:
+    """One login: its user, its end, and its last use."""
+
+    identity: CallerIdentity
     ends_ms: int
     used_ms: int
 
 
-class Sessions:
-    """`is_revoked`: whether what a user has shown is not valid any more."""
+class LoginSessions:
+    """The open sessions of the console. `is_revoked`: whether a user's credentials are not valid any more."""
 
-    def __init__(self, is_revoked: Callable[[Identity], bool]) -> None:
+    def __init__(self, is_revoked: Callable[[CallerIdentity], bool]) -> None:
         self._is_revoked = is_revoked
-        self._sessions: dict[str, _Session] = {}
+        self._sessions: dict[str, _LoginSession] = {}
         """By id. Least recently used first."""
 
-    def open(self, session_id: str, identity: Identity, now_ms: int) -> None:
+    def open(self, session_id: str, identity: CallerIdentity, now_ms: int) -> None:
         """Begin a session. Its id must be secret."""
         ends_ms = now_ms + LONGEST_MS
         if identity.expires_ms:
@@ -41,9 +43,9 @@ class Sessions:
             del self._sessions[own[0]]
         elif len(self._sessions) >= MAX_SESSIONS:
             del self._sessions[next(iter(self._sessions))]
-        self._sessions[session_id] = _Session(identity, ends_ms, now_ms)
+        self._sessions[session_id] = _LoginSession(identity, ends_ms, now_ms)
 
-    def find(self, session_id: str, now_ms: int) -> Identity | None:
+    def find(self, session_id: str, now_ms: int) -> CallerIdentity | None:
         """Return whose session this is. None: there is no such session, or not any more."""
         session = self._sessions.pop(session_id, None)
         if session is None or now_ms >= min(session.ends_ms, session.used_ms + IDLE_MS):

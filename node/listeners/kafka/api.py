@@ -8,60 +8,97 @@ a response sends nothing. When the connection ends, the handler is cancelled.
 A module has a tuple `APIS` of what it serves, and versions.py collects them.
 """
 
+import contextlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from penstock.node.cluster.controller import ControllerClient
-from penstock.node.cluster.producer_ids import ProducerIds
-from penstock.node.guard.access.identity import Identity
-from penstock.node.guard.quotas.meter import Quotas
-from penstock.node.listeners.kafka.rights import RequestRights
-from penstock.node.listeners.kafka.wire import Layouts
-from penstock.node.network.unanswered import Unanswered
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.converted import ConvertedBatches
-from penstock.node.partitions.replicas import Replicas
-from penstock.node.parts.access import Access
-from penstock.node.parts.groups import Groups
-from penstock.node.parts.transactions import Transactions
+from penstock.node.cluster.producer_ids import ProducerIdManager
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
+from penstock.node.listeners.kafka.authorization import RequestPermissions
+from penstock.node.listeners.kafka.wire import MessageCodec
+from penstock.node.network.in_flight_limit import InFlightLimit
+from penstock.node.partitions.batch_formats import BatchConversionCache
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.parts.access import AccessControlSubsystem
+from penstock.node.parts.groups import ConsumerGroupSubsystem
+from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import monotonic_ms
-from penstock.node.services.consumer_service import ConsumerService
-from penstock.node.services.locate import Locator
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.offset_lookup import LocalOffsetLookup
 from penstock.node.settings.config import NodeConfig
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.view import View
-from penstock.storage.room import RoomFigures
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage.disk_space import DiskSpaceStats
+
+Value = TypeVar("Value")
+
+
+class StateKey(Generic[Value]):
+    """The key of one value in a `HandlerState`, which says its type. Keys compare by identity, so none collide."""
+
+
+class HandlerState:
+    """The values that handlers keep between requests, each under a `StateKey` of the module that owns it.
+
+    They cannot be fields here, because their classes belong to the handlers, which import this module.
+    """
+
+    __slots__ = ("_values",)
+
+    def __init__(self) -> None:
+        self._values: dict[object, object] = {}
+
+    def get(self, key: StateKey[Value]) -> Value | None:
+        """Return the value, if there is one."""
+        return cast("Value | None", self._values.get(key))
+
+    def get_or_create(self, key: StateKey[Value], create: Callable[[], Value]) -> Value:
+        """Return the value, which the first call creates."""
+        if key not in self._values:
+            self._values[key] = create()
+        return cast("Value", self._values[key])
+
+    def __setitem__(self, key: StateKey[Value], value: Value) -> None:
+        """Keep a value."""
+        self._values[key] = value
+
+    def pop(self, key: StateKey[Value]) -> Value | None:
+        """Forget the value and return it, if there is one."""
+        return cast("Value | None", self._values.pop(key, None))
 
 
 @dataclass(frozen=True, slots=True)
-class Services:
+class HandlerDependencies:
     """The parts of the node that handlers call."""
 
     config: NodeConfig
     cluster_id: str
-    view: View
-    replicas: Replicas
-    locator: Locator
+    view: MetadataCache
+    replicas: ReplicaManager
+    locator: PartitionLocator
     controller: ControllerClient
-    consumer: ConsumerService
-    producer_ids: ProducerIds
-    groups: Groups
-    transactions: Transactions
-    wall: WallClock
+    offset_lookup: LocalOffsetLookup
+    producer_ids: ProducerIdManager
+    groups: ConsumerGroupSubsystem
+    transactions: TransactionSubsystem
+    wall: RetentionClock
     controller_id: Callable[[], int | None]
-    converted: ConvertedBatches
-    room: Callable[[], RoomFigures]
+    converted: BatchConversionCache
+    room: Callable[[], DiskSpaceStats]
     """Sizes of the store."""
-    access: Access
-    quotas: Quotas
-    """Limits of users and clients."""
-    unanswered: Unanswered
+    access: AccessControlSubsystem
+    quotas: QuotaManager
+    """Quotas of users and clients."""
+    in_flight: InFlightLimit
     """The records of all clients, gRPC's too, that the node has begun to write."""
     first_served_s: Callable[[], float | None]
     """When the node has served first since its start, by the event loop's clock."""
-    state: dict[str, Any] = field(default_factory=dict)
-    """What handlers keep in this node, by the name of their module."""
+    state: HandlerState = field(default_factory=HandlerState)
+    """What handlers keep in this node."""
 
     @property
     def image(self) -> MetadataImage:
@@ -70,8 +107,8 @@ class Services:
 
 
 @dataclass(slots=True)
-class Connection:
-    """One client's connection, as handlers see it."""
+class ConnectionState:
+    """The state of one client's connection that handlers read and change."""
 
     id: int
     """Unique among the connections of this node since its start."""
@@ -87,9 +124,11 @@ class Connection:
     """Set by a handler during which nothing else may begin, not even what runs side by side."""
     queued: int = 0
     """Requests that have not begun."""
-    state: dict[str, Any] = field(default_factory=dict)
-    """What handlers keep for the connection's next requests, by the name of their module."""
-    identity: Identity | None = None
+    state: HandlerState = field(default_factory=HandlerState)
+    """What handlers keep for the connection's next requests."""
+    meter: QuotaMeter | None = None
+    """Of the user and client id that were charged last."""
+    identity: CallerIdentity | None = None
     """Who the client is. None: it has not logged in, and has asked for nothing that needs to know."""
     sends_bare_tokens: bool = False
     """During a login that began with version 0 of SaslHandshake: frames have no header, only what SASL says."""
@@ -97,31 +136,35 @@ class Connection:
     client_id: str = ""
     """How the client has called itself last."""
     opened_ms: int = field(default_factory=monotonic_ms)
+    software: str = ""
+    """The client's library, as it has named itself in ApiVersions (KIP-511)."""
+    transactional_id: str = ""
+    """Of the last request that a coordinator of transactions has granted."""
 
 
-class Context(NamedTuple):
-    """Where a request comes from."""
+class RequestContext(NamedTuple):
+    """The context of one request: its version, its client and connection, and the node."""
 
     version: int
     client_id: str
-    connection: Connection
-    services: Services
-    rights: RequestRights
+    connection: ConnectionState
+    services: HandlerDependencies
+    permissions: RequestPermissions
     """What the client may do with this API."""
 
 
-Handler = Callable[[Any, Context], Awaitable[Any]]
+Handler = Callable[[Any, RequestContext], Awaitable[Any]]
 
 
 class DisconnectError(Exception):
-    """Raised by a handler to end the connection, because of what the client sent or because it must look elsewhere."""
+    """A handler's order to end the connection, because of what the client sent or because it must look elsewhere."""
 
 
-class Encoded(bytes):
+class EncodedResponse(bytes):
     """A response that a handler has written already, in the request's version."""
 
 
-class Api(NamedTuple):
+class KafkaApi(NamedTuple):
     """An API that is served, in the versions from `first` to `last`.
 
     A connection's requests are begun in order, each when the ones before it are answered. Only those that may run
@@ -133,7 +176,25 @@ class Api(NamedTuple):
     name: str
     first: int
     last: int
-    request: Layouts[Any]
-    response: Layouts[Any]
+    request: MessageCodec[Any]
+    response: MessageCodec[Any]
     handle: Handler
     side_by_side: bool = False
+
+
+# ---- for handlers that change something at the controller
+
+MAX_CONTROLLER_S = 30.0
+SHOWN_S = 5.0
+"""How long to wait until this node's metadata shows a change that is made."""
+
+
+def controller_timeout_s(timeout_ms: int) -> float:
+    """Return how long the controller may take, as the client asks for it."""
+    return max(0.1, min(MAX_CONTROLLER_S, timeout_ms / 1000))
+
+
+async def wait_for_metadata(context: RequestContext, version: int) -> None:
+    """Wait until this node shows a change, so that the client's next question is answered with it."""
+    with contextlib.suppress(TimeoutError):
+        await context.services.view.wait_for(version, SHOWN_S)

@@ -5,12 +5,13 @@ right, but have the same outcome. A code that depends on who asks is chosen by t
 """
 
 from enum import IntEnum
+from typing import NamedTuple
 
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
+from penstock.protocol.reasons import Outcome, Reason
 
 
-class Code(IntEnum):
+class ErrorCode(IntEnum):
     """The codes that Penstock answers with, by Kafka's names."""
 
     UNKNOWN_SERVER_ERROR = -1
@@ -94,8 +95,8 @@ class Code(IntEnum):
     INVALID_REGULAR_EXPRESSION = 128
 
 
-_C = Code
-CODES: dict[Reason, Code] = {
+_C = ErrorCode
+CODES: dict[Reason, ErrorCode] = {
     Reason.INVALID_ARGUMENT: _C.INVALID_REQUEST,
     Reason.INVALID_TOPIC_NAME: _C.INVALID_TOPIC_EXCEPTION,
     Reason.INVALID_CONFIG: _C.INVALID_CONFIG,
@@ -175,8 +176,300 @@ _DENIED = {
 """By the kind of the resource that may not be used."""
 
 
-def code_of(error: PenstockError) -> Code:
+def code_of(error: PenstockError) -> ErrorCode:
     """Return the code that says what the error says."""
     if error.reason is Reason.ACCESS_DENIED:
         return _DENIED.get(error.metadata.get("resource_type", ""), _C.TOPIC_AUTHORIZATION_FAILED)
     return CODES[error.reason]
+
+
+# ---- the codes of groups
+#
+# They differ from `CODES` where the partition that does not serve is one of __offsets: its leader is the
+# coordinator, which clients look for anew after COORDINATOR_NOT_AVAILABLE and NOT_COORDINATOR, and ask again after
+# COORDINATOR_LOAD_IN_PROGRESS. A member is told NOT_COORDINATOR by any node that does not serve its group, as by
+# Kafka: KafkaJS looks for another coordinator only then, and ends its consumer after the others.
+
+GROUP_SUBSCRIBED_TO_TOPIC = 86
+_OF_GROUPS = {
+    Reason.LEADER_NOT_AVAILABLE: ErrorCode.COORDINATOR_NOT_AVAILABLE,
+    Reason.NOT_SERVING: ErrorCode.COORDINATOR_NOT_AVAILABLE,
+    Reason.NO_CONTROLLER: ErrorCode.COORDINATOR_NOT_AVAILABLE,
+    Reason.NOT_LEADER: ErrorCode.NOT_COORDINATOR,
+    Reason.STALE_LEADER_EPOCH: ErrorCode.NOT_COORDINATOR,
+    Reason.OVERLOADED: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    Reason.METADATA_BEHIND: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    Reason.STORE_FULL: ErrorCode.COORDINATOR_NOT_AVAILABLE,
+    Reason.NOT_ENOUGH_REPLICAS: ErrorCode.COORDINATOR_NOT_AVAILABLE,
+}
+_OF_MEMBERS = {
+    Reason.LEADER_NOT_AVAILABLE: ErrorCode.NOT_COORDINATOR,
+    Reason.NOT_SERVING: ErrorCode.NOT_COORDINATOR,
+    Reason.NO_CONTROLLER: ErrorCode.NOT_COORDINATOR,
+    Reason.OUTCOME_UNKNOWN: ErrorCode.NOT_COORDINATOR,  # the request can be repeated, at the next coordinator
+    Reason.UNKNOWN_TOPIC: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # created or deleted at this moment
+    Reason.UNKNOWN_GROUP: ErrorCode.UNKNOWN_MEMBER_ID,
+    Reason.GROUP_NOT_EMPTY: ErrorCode.UNKNOWN_MEMBER_ID,
+}
+_OF_CLASSIC_MEMBERS = _OF_MEMBERS | {
+    Reason.INSTANCE_IN_USE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # it waits for its predecessor
+}
+_OF_CONSUMER_MEMBERS = _OF_MEMBERS | {
+    Reason.STALE_GENERATION: ErrorCode.STALE_MEMBER_EPOCH,
+    Reason.PARTITION_NOT_OWNED: ErrorCode.STALE_MEMBER_EPOCH,
+    Reason.STALE_COMMIT: ErrorCode.STALE_MEMBER_EPOCH,
+}
+
+
+def group_code(error: PenstockError) -> ErrorCode:
+    """Return the code for a call about a group."""
+    return _OF_GROUPS.get(error.reason) or code_of(error)
+
+
+def join_code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
+    """Return the code for a process that wants to join."""
+    if error.reason is Reason.GROUP_NOT_EMPTY:  # its members are of another kind
+        return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    return member_code(error, is_classic=is_classic)
+
+
+def member_code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
+    """Return the code for a call of a member."""
+    codes = _OF_CLASSIC_MEMBERS if is_classic else _OF_CONSUMER_MEMBERS
+    return codes.get(error.reason) or group_code(error)
+
+
+# ---- the codes that clients expect, by API
+#
+# A client that gets a code which its handler for this request does not expect gives up: Java's `poll()` throws an
+# exception, and most programs end. So the code that says best what has happened is not always the one to send. The
+# rows are what all of these handle as meant: Java's client, librdkafka, aiokafka, kafka-python, franz-go, sarama,
+# KafkaJS.
+
+
+class ExpectedErrorCodes(NamedTuple):
+    """The error codes that clients handle for one API. Instead of any other, the first one of a column is sent."""
+
+    goes_on: tuple[ErrorCode, ...]
+    """After these the client goes on by itself: it repeats the request, looks for another node, or joins again."""
+    ends: tuple[ErrorCode, ...]
+    """What it tells its program."""
+
+    @property
+    def codes(self) -> frozenset[ErrorCode]:
+        """All of them."""
+        return frozenset((*self.goes_on, *self.ends))
+
+
+_OF_TRANSACTIONS = (_C.COORDINATOR_NOT_AVAILABLE, _C.NOT_COORDINATOR, _C.COORDINATOR_LOAD_IN_PROGRESS)
+_ENDS_TRANSACTIONS = (
+    _C.INVALID_TXN_STATE,
+    _C.INVALID_PRODUCER_EPOCH,
+    _C.INVALID_PRODUCER_ID_MAPPING,
+    _C.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+)
+EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
+    "Produce": ExpectedErrorCodes(
+        (
+            _C.NOT_ENOUGH_REPLICAS,  # also while a transaction has no coordinator, as in Kafka
+            _C.LEADER_NOT_AVAILABLE,
+            _C.NOT_LEADER_OR_FOLLOWER,
+            _C.REQUEST_TIMED_OUT,
+            _C.KAFKA_STORAGE_ERROR,
+            _C.UNKNOWN_TOPIC_OR_PARTITION,
+            _C.UNKNOWN_TOPIC_ID,
+            _C.OUT_OF_ORDER_SEQUENCE_NUMBER,
+            _C.DUPLICATE_SEQUENCE_NUMBER,
+        ),
+        (
+            _C.INVALID_RECORD,
+            _C.CORRUPT_MESSAGE,
+            _C.MESSAGE_TOO_LARGE,
+            _C.INVALID_TIMESTAMP,
+            _C.INVALID_TOPIC_EXCEPTION,
+            _C.INVALID_REQUIRED_ACKS,
+            _C.TRANSACTION_ABORTABLE,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+            _C.CLUSTER_AUTHORIZATION_FAILED,
+            _C.UNSUPPORTED_VERSION,
+            *_ENDS_TRANSACTIONS,
+        ),
+    ),
+    "Fetch": ExpectedErrorCodes(
+        (
+            _C.NOT_LEADER_OR_FOLLOWER,
+            _C.FENCED_LEADER_EPOCH,
+            _C.UNKNOWN_LEADER_EPOCH,
+            _C.UNKNOWN_TOPIC_OR_PARTITION,
+            _C.UNKNOWN_TOPIC_ID,
+            _C.KAFKA_STORAGE_ERROR,
+            _C.FETCH_SESSION_ID_NOT_FOUND,  # these two are for the whole answer
+            _C.INVALID_FETCH_SESSION_EPOCH,
+        ),
+        (_C.UNKNOWN_SERVER_ERROR, _C.OFFSET_OUT_OF_RANGE, _C.TOPIC_AUTHORIZATION_FAILED),
+    ),
+    "ListOffsets": ExpectedErrorCodes(
+        (
+            _C.LEADER_NOT_AVAILABLE,
+            _C.NOT_LEADER_OR_FOLLOWER,
+            _C.FENCED_LEADER_EPOCH,
+            _C.UNKNOWN_TOPIC_OR_PARTITION,
+            _C.KAFKA_STORAGE_ERROR,
+        ),
+        (_C.UNSUPPORTED_VERSION, _C.TOPIC_AUTHORIZATION_FAILED),
+    ),
+    "OffsetForLeaderEpoch": ExpectedErrorCodes(
+        (
+            _C.LEADER_NOT_AVAILABLE,
+            _C.NOT_LEADER_OR_FOLLOWER,
+            _C.FENCED_LEADER_EPOCH,
+            _C.UNKNOWN_LEADER_EPOCH,
+            _C.UNKNOWN_TOPIC_OR_PARTITION,
+            _C.KAFKA_STORAGE_ERROR,
+        ),
+        (_C.UNKNOWN_SERVER_ERROR, _C.TOPIC_AUTHORIZATION_FAILED),
+    ),
+    "Metadata": ExpectedErrorCodes(
+        (_C.LEADER_NOT_AVAILABLE, _C.UNKNOWN_TOPIC_OR_PARTITION, _C.UNKNOWN_TOPIC_ID),
+        (_C.INVALID_TOPIC_EXCEPTION, _C.TOPIC_AUTHORIZATION_FAILED),
+    ),
+    "FindCoordinator": ExpectedErrorCodes(
+        (_C.COORDINATOR_NOT_AVAILABLE,),
+        (
+            _C.INVALID_REQUEST,
+            _C.INVALID_GROUP_ID,
+            _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "JoinGroup": ExpectedErrorCodes(
+        (
+            _C.COORDINATOR_LOAD_IN_PROGRESS,
+            _C.NOT_COORDINATOR,
+            _C.REBALANCE_IN_PROGRESS,
+            _C.UNKNOWN_MEMBER_ID,
+            _C.MEMBER_ID_REQUIRED,
+        ),
+        (
+            _C.INVALID_REQUEST,
+            _C.INVALID_GROUP_ID,
+            _C.INVALID_SESSION_TIMEOUT,
+            _C.INCONSISTENT_GROUP_PROTOCOL,
+            _C.GROUP_MAX_SIZE_REACHED,
+            _C.FENCED_INSTANCE_ID,
+            _C.GROUP_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "SyncGroup": ExpectedErrorCodes(
+        (_C.REBALANCE_IN_PROGRESS, _C.NOT_COORDINATOR, _C.ILLEGAL_GENERATION),
+        (_C.UNKNOWN_MEMBER_ID, _C.FENCED_INSTANCE_ID, _C.GROUP_AUTHORIZATION_FAILED),
+    ),
+    "Heartbeat": ExpectedErrorCodes(
+        (_C.NONE, _C.NOT_COORDINATOR, _C.REBALANCE_IN_PROGRESS, _C.ILLEGAL_GENERATION),
+        (_C.UNKNOWN_MEMBER_ID, _C.FENCED_INSTANCE_ID, _C.GROUP_AUTHORIZATION_FAILED),
+    ),
+    "LeaveGroup": ExpectedErrorCodes(
+        (_C.COORDINATOR_LOAD_IN_PROGRESS, _C.NOT_COORDINATOR),
+        (_C.UNKNOWN_MEMBER_ID, _C.FENCED_INSTANCE_ID, _C.GROUP_AUTHORIZATION_FAILED),
+    ),
+    "ConsumerGroupHeartbeat": ExpectedErrorCodes(
+        (
+            _C.COORDINATOR_LOAD_IN_PROGRESS,
+            _C.NOT_COORDINATOR,
+            _C.COORDINATOR_NOT_AVAILABLE,  # asks for a full request; KafkaJS does not have this API
+            _C.UNKNOWN_MEMBER_ID,
+            _C.FENCED_MEMBER_EPOCH,
+        ),
+        (
+            _C.INVALID_REQUEST,
+            _C.INVALID_REGULAR_EXPRESSION,
+            _C.INCONSISTENT_GROUP_PROTOCOL,
+            _C.UNSUPPORTED_ASSIGNOR,
+            _C.GROUP_MAX_SIZE_REACHED,
+            _C.FENCED_INSTANCE_ID,
+            _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "OffsetCommit": ExpectedErrorCodes(
+        (
+            _C.COORDINATOR_LOAD_IN_PROGRESS,
+            _C.COORDINATOR_NOT_AVAILABLE,
+            _C.NOT_COORDINATOR,
+            _C.UNKNOWN_TOPIC_OR_PARTITION,
+            _C.UNKNOWN_TOPIC_ID,
+        ),
+        (
+            _C.INVALID_REQUEST,
+            _C.INVALID_GROUP_ID,
+            _C.ILLEGAL_GENERATION,
+            _C.STALE_MEMBER_EPOCH,
+            _C.UNKNOWN_MEMBER_ID,
+            _C.FENCED_INSTANCE_ID,
+            _C.OFFSET_OUT_OF_RANGE,
+            _C.OFFSET_METADATA_TOO_LARGE,
+            _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "OffsetFetch": ExpectedErrorCodes(
+        (_C.COORDINATOR_LOAD_IN_PROGRESS, _C.NOT_COORDINATOR, _C.UNSTABLE_OFFSET_COMMIT, _C.UNKNOWN_TOPIC_ID),
+        (
+            _C.INVALID_GROUP_ID,
+            _C.STALE_MEMBER_EPOCH,
+            _C.UNKNOWN_MEMBER_ID,
+            _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "InitProducerId": ExpectedErrorCodes(
+        (*_OF_TRANSACTIONS, _C.CONCURRENT_TRANSACTIONS),
+        (
+            _C.INVALID_REQUEST,
+            _C.INVALID_TRANSACTION_TIMEOUT,
+            _C.PRODUCER_FENCED,
+            _C.TRANSACTION_ABORTABLE,
+            _C.CLUSTER_AUTHORIZATION_FAILED,
+            *_ENDS_TRANSACTIONS,
+        ),
+    ),
+    "AddPartitionsToTxn": ExpectedErrorCodes(
+        (*_OF_TRANSACTIONS, _C.CONCURRENT_TRANSACTIONS, _C.UNKNOWN_TOPIC_OR_PARTITION),
+        (*_ENDS_TRANSACTIONS, _C.UNKNOWN_PRODUCER_ID, _C.OPERATION_NOT_ATTEMPTED, _C.TOPIC_AUTHORIZATION_FAILED),
+    ),
+    "AddOffsetsToTxn": ExpectedErrorCodes(
+        (*_OF_TRANSACTIONS, _C.CONCURRENT_TRANSACTIONS),
+        (*_ENDS_TRANSACTIONS, _C.UNKNOWN_PRODUCER_ID, _C.GROUP_AUTHORIZATION_FAILED),
+    ),
+    "TxnOffsetCommit": ExpectedErrorCodes(
+        (*_OF_TRANSACTIONS, _C.CONCURRENT_TRANSACTIONS, _C.UNKNOWN_TOPIC_OR_PARTITION),
+        (
+            *_ENDS_TRANSACTIONS,
+            _C.PRODUCER_FENCED,
+            _C.TRANSACTION_ABORTABLE,
+            _C.ILLEGAL_GENERATION,
+            _C.UNKNOWN_MEMBER_ID,
+            _C.FENCED_INSTANCE_ID,
+            _C.OFFSET_OUT_OF_RANGE,
+            _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "EndTxn": ExpectedErrorCodes(
+        (*_OF_TRANSACTIONS, _C.CONCURRENT_TRANSACTIONS),
+        (*_ENDS_TRANSACTIONS, _C.UNKNOWN_PRODUCER_ID, _C.PRODUCER_FENCED, _C.TRANSACTION_ABORTABLE),
+    ),
+}
+"""By the API's name. Of those that producers and consumers use: tools show any code."""
+
+LIMITS = frozenset({Reason.GROUP_FULL})
+"""What may pass, but programs should hear of."""
+
+
+def expected(api: str, error: PenstockError, code: ErrorCode) -> ErrorCode:
+    """Return `code`, which says what the error says, or what the API's clients take for the same."""
+    answers = EXPECTED_CODES[api]
+    may_end = error.reason.outcome is Outcome.DEFINITE or error.reason in LIMITS
+    if code in answers.goes_on or (may_end and code in answers.ends):
+        return code
+    return answers.ends[0] if may_end else answers.goes_on[0]

@@ -1,29 +1,45 @@
-"""Limits of Kafka's clients: what a connection's client uses, and how long the connection pauses for it.
+"""Quotas of Kafka's clients: what a connection's client uses, and when its next request may begin (ADR 29).
 
-As in Kafka since 2.0 (KIP-219), a response is sent at once and says how long the client must wait. For that time the
-node begins no further request of the connection, whether the client waits or not.
+As in Kafka since 2.0 (KIP-219), a response is sent at once and says how long the client should wait. Many clients do
+not, so a request waits in the node until what its account has used before it is paid.
+
+Invariant: a Produce that has waited does not begin if its client may have given it up, because the client sends it
+again. The connection ends instead, when all that has begun is answered.
 """
 
-from collections.abc import Awaitable
-from math import ceil
+import asyncio
+from collections.abc import Awaitable, Callable
+from math import ceil, inf
 from time import perf_counter
 from typing import Any, Protocol
 
 from penstock.node.guard.access.identity import ANONYMOUS_USER
-from penstock.node.guard.quotas.measuring import KAFKA, Caller, caller_of
-from penstock.node.guard.quotas.meter import Meter, Quotas
+from penstock.node.guard.quotas.accounts import LONGEST_PAUSE_S
+from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter, timed
 from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
-from penstock.node.guard.quotas.timing import timed
-from penstock.node.listeners.kafka.api import Api, Connection, Context
+from penstock.node.guard.quotas.throttling import LOOK_S, PATIENCE_S, debt_of, in_line, paid
+from penstock.node.guard.quotas.usage import KAFKA, MeteredCaller, caller_of
+from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, KafkaApi, RequestContext
+from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
 
 PRODUCE, FETCH = 0, 1
+LONGEST_WAIT_S = 5.0
+"""Of any request but Produce: less than any client's timeout. A Fetch that would wait longer gets no records."""
+TIMEOUT_SHARE = 0.75
+"""Of its `timeout_ms`, a Produce may wait. No client gives it up before that timeout; the rest is for the commit."""
+LONGEST_TIMEOUT_S = 40.0
+"""A longer `timeout_ms` counts as this: librdkafka gives up after 60 s, whatever it has asked for."""
+PROBE_S = 0.05
+"""For the reset with which a closed socket answers a byte."""
+LAST_ANSWERS_S = 1.0
+"""For the client to read its responses before the connection ends."""
 
 
-class Asked(Protocol):
-    """What is needed of a request."""
+class ThrottledRequest(Protocol):
+    """A request, as far as the throttle needs it."""
 
     @property
-    def api(self) -> Api:
+    def api(self) -> KafkaApi:
         """What was asked for."""
         ...
 
@@ -42,52 +58,235 @@ class Asked(Protocol):
         """Bytes that it took on the wire."""
         ...
 
+    @property
+    def sent_s(self) -> float:
+        """The earliest time at which the client may have sent it, by the loop's clock."""
+        ...
 
-def meter_of(quotas: Quotas, connection: Connection, client_id: str) -> Meter:
+
+class ThrottledConnection(Protocol):
+    """A connection, as far as the throttle needs it."""
+
+    info: ConnectionState
+
+    @property
+    def has_answered(self) -> bool:
+        """Whether the responses of all requests that have begun are sent."""
+        ...
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether others need the memory that waiting requests take."""
+        ...
+
+    def shed(self) -> bool:
+        """Forget the requests that wait, if others need their memory. Return whether that was so."""
+        ...
+
+    def probe(self) -> None:
+        """Make the client's machine say so if the client has closed the connection."""
+        ...
+
+    @property
+    def is_reset(self) -> bool:
+        """Whether it has said so."""
+        ...
+
+    def refuse(self, problem: str) -> None:
+        """End the connection."""
+        ...
+
+
+class QuotaThrottle:
+    """A throttle that holds a connection's next request back while its client is above a quota. Loop thread only."""
+
+    def __init__(self, quotas: QuotaManager, connection: ThrottledConnection, on_turn: Callable[[], None]) -> None:
+        """`on_turn` is called when a request that had to wait may begin."""
+        self._quotas = quotas
+        self._connection = connection
+        self._on_turn = on_turn
+        self._granted = False
+        self._waiting: asyncio.Task[None] | None = None
+        self._paying: asyncio.Task[None] | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the next request is held back."""
+        return self._waiting is not None
+
+    @property
+    def is_paying(self) -> bool:
+        """Whether a request has begun before its turn and is not paid yet. Nothing more may be read meanwhile."""
+        return self._paying is not None
+
+    def may_hold(self, client_id: str) -> bool:
+        """Whether requests of this client may have to wait."""
+        if not self._quotas.table():
+            return False
+        info = self._connection.info
+        meter = meter_of(self._quotas, info, client_id)
+        is_unnamed = info.identity is None and info.certificate_subject is not None
+        return is_unnamed or meter.has_limit(PRODUCED) or meter.has_limit(REQUESTS)
+
+    def may_begin(self, request: ThrottledRequest) -> bool:
+        """Return whether the client's quotas let its next request begin. If not, it is in line. May be asked again."""
+        if self._granted or self._waiting is not None:
+            return self._granted
+        if not (self._quotas.measures or self._quotas.table()):
+            return True
+        meter = meter_of(self._quotas, self._connection.info, request.client_id)
+        if request.api.key == PRODUCE:
+            debt_s = debt_of(meter, PRODUCED)[0]
+            if debt_s > LOOK_S and not request.message.acks and self._connection.is_crowded:
+                self._pay_afterwards(meter)
+            elif debt_s:
+                self._waiting = asyncio.create_task(self._wait_to_write(meter, request))
+                return False
+            meter.charge(PRODUCED, request.size)
+        elif (pause_s := meter.pause_s(REQUESTS)) and RULES.get(request.api.name) is not FOR_EVERYBODY:
+            self._waiting = asyncio.create_task(self._wait(min(pause_s, LONGEST_WAIT_S)))
+            return False
+        self._granted = True
+        return True
+
+    def begin(self) -> None:
+        """The request has begun."""
+        self._granted = False
+
+    def close(self) -> None:
+        """The connection has ended, and its next request will not begin."""
+        for task in filter(None, (self._waiting, self._paying)):
+            task.cancel()
+        self._waiting, self._paying, self._granted = None, None, False
+
+    def _pay_afterwards(self, meter: QuotaMeter) -> None:
+        """For a request that can neither keep its memory nor be forgotten, because its client counts it as sent."""
+        if self._paying is not None:
+            self._paying.cancel()
+        self._paying = asyncio.create_task(self._pay(meter))
+
+    async def _pay(self, meter: QuotaMeter) -> None:
+        await paid(meter, PRODUCED)
+        self._paying = None
+        self._on_turn()
+
+    async def _wait(self, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
+        self._grant()
+
+    async def _wait_to_write(self, meter: QuotaMeter, request: ThrottledRequest) -> None:
+        last_s, now_s = _last_beginning_s(request), asyncio.get_running_loop().time
+        least_s, debt = 0.0, debt_of(meter, PRODUCED)
+        if debt[0] > LOOK_S and request.message.acks and self._connection.shed():
+            del request
+            await asyncio.sleep(min(debt[0], last_s - now_s()))
+            await self._give_up(meter, debt[1])
+            return
+        while (debt := debt_of(meter, PRODUCED))[0] > min(PATIENCE_S, last_s - now_s()):
+            if now_s() >= last_s:
+                await self._give_up(meter, debt[1])
+                return
+            await asyncio.sleep(min(LOOK_S, last_s - now_s()))
+            least_s = PROBE_S  # even if nothing is owed by now
+        try:
+            with in_line(meter, request.size):
+                await (self._watch(max(debt[0], least_s)) if request.message.acks else asyncio.sleep(debt[0]))
+        except DisconnectError as error:
+            self._connection.refuse(str(error))
+        else:
+            self._grant()
+
+    async def _watch(self, pause_s: float) -> None:
+        """Wait. Raises DisconnectError if the client has given up by then: its timeouts may be shorter than it says."""
+        if pause_s >= PROBE_S:
+            await asyncio.sleep(pause_s - PROBE_S)
+            self._connection.probe()
+        await asyncio.sleep(min(pause_s, PROBE_S))
+        if self._connection.is_reset:
+            raise DisconnectError("it has given up requests that waited for its limits")
+
+    async def _give_up(self, meter: QuotaMeter, key: str) -> None:
+        while True:
+            had_answered = self._connection.has_answered
+            await asyncio.sleep(LAST_ANSWERS_S)
+            if had_answered:
+                break
+        self._connection.refuse(
+            f"user {meter.user!r} with client id {meter.client_id!r} has sent more than its {key} lets it write "
+            "within its timeout; it will send the rest again"
+        )
+
+    def _grant(self) -> None:
+        self._waiting, self._granted = None, True
+        self._on_turn()
+
+
+def _last_beginning_s(request: ThrottledRequest) -> float:
+    """Return until when a Produce may begin. One without acknowledgements is never sent again, so it waits."""
+    if not request.message.acks:
+        return inf
+    timeout_s: float = min(max(LOOK_S, request.message.timeout_ms / 1000), LONGEST_TIMEOUT_S)
+    return request.sent_s + TIMEOUT_SHARE * timeout_s
+
+
+def meter_of(quotas: QuotaManager, connection: ConnectionState, client_id: str) -> QuotaMeter:
     """Return the meter of a connection's client, which the connection keeps."""
-    known: Meter | None = connection.state.get(__name__)
+    known = connection.meter
     user = _user_of(connection)
     if known is None or (known.user, known.client_id) != (user, client_id):
-        known = connection.state[__name__] = quotas.meter(user, client_id, caller_at(connection, client_id))
+        known = connection.meter = quotas.meter(user, client_id, caller_at(connection, client_id))
     return known
 
 
-def caller_at(connection: Connection, client_id: str) -> Caller:
+def caller_at(connection: ConnectionState, client_id: str) -> MeteredCaller:
     """Return who is at a connection."""
     return caller_of(_user_of(connection), client_id, KAFKA, connection.host, str(connection.id))
 
 
-def _user_of(connection: Connection) -> str:
+def _user_of(connection: ConnectionState) -> str:
     return ANONYMOUS_USER if connection.identity is None else connection.identity.user
 
 
-def at_once(context: Context, most: int) -> int:
-    """Return how many bytes a client may get in one response. `most`, or less if that is far above its limit."""
+async def fetch_bytes(context: RequestContext, most: int) -> int | None:
+    """Wait until a client may read. Return how many bytes: `most`, or less if that is far above its quota.
+
+    None: it gets no records now.
+    """
     quotas = context.services.quotas
     if not quotas.table():
         return most
-    return meter_of(quotas, context.connection, context.client_id).at_once(CONSUMED, most)
+    meter = meter_of(quotas, context.connection, context.client_id)
+    pause_s = meter.pause_s(CONSUMED)
+    if pause_s > LONGEST_WAIT_S:
+        return None
+    if pause_s:
+        await asyncio.sleep(pause_s)
+    return meter.at_once(CONSUMED, most)
 
 
-def begin(request: Asked, context: Context) -> Awaitable[Any]:
+def begin(request: ThrottledRequest, context: RequestContext) -> Awaitable[Any]:
     """Call the handler of a request, and note how long it works."""
     meter = meter_of(context.services.quotas, context.connection, request.client_id)
     meter.count_request()
-    if request.api.key == PRODUCE:
-        meter.charge(PRODUCED, request.size)
     began_s = perf_counter()
     work: Any = request.api.handle(request.message, context)
     meter.charge_time(perf_counter() - began_s)
     return timed(work, meter.charge_time) if hasattr(work, "send") else work  # a future only waits
 
 
-def pause_after(request: Asked, quotas: Quotas, connection: Connection, response_bytes: int) -> float:
-    """Return for how many seconds a client must pause after this response."""
+def charge_fetched(context: RequestContext, size: int) -> None:
+    """Note the bytes of the records in a response. Nothing else counts, or asking in vain would add to a debt."""
+    quotas = context.services.quotas
+    if quotas.measures or quotas.table():
+        meter_of(quotas, context.connection, context.client_id).charge(CONSUMED, size)
+
+
+def pause_after(request: ThrottledRequest, quotas: QuotaManager, connection: ConnectionState) -> float:
+    """Return for how many seconds a client should pause after this response. No raised quota takes that back."""
     meter = meter_of(quotas, connection, request.client_id)
-    key = {PRODUCE: PRODUCED, FETCH: CONSUMED}.get(request.api.key)
-    if key == CONSUMED:
-        meter.charge(CONSUMED, response_bytes)
-    return max(meter.pause_s(REQUESTS), meter.pause_s(key) if key else 0.0)
+    if request.api.key == PRODUCE:
+        return min(debt_of(meter, PRODUCED)[0], LONGEST_PAUSE_S)
+    return min(debt_of(meter, CONSUMED if request.api.key == FETCH else REQUESTS)[0], LONGEST_WAIT_S)
 
 
 def with_pause(message: Any, pause_s: float) -> Any:

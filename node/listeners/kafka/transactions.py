@@ -1,17 +1,31 @@
-"""Transactions of Kafka's producers, by the coordinators that gRPC clients use.
+"""Producer ids and transactions of Kafka's producers, by the coordinators that gRPC clients use.
 
 Clients with KIP-890 get a new epoch at each end, as gRPC clients do. Others keep the epoch that they got first, and add
 partitions and groups before they write to them. Here the leaders register those themselves, so adding only tells
 whether the transaction may go on.
 """
 
+import logging
 import secrets
+from collections.abc import Callable, Mapping, Set
+from functools import partial
+from typing import NamedTuple
 
-from penstock.node.coordinators.transaction.states import Init
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.coordinators.transaction.messages import timeout_problem
+from penstock.node.coordinators.transaction.states import InitProducerEvent
+from penstock.node.coordinators.transaction.transitions import fenced
 from penstock.node.guard.access.call_rules import GROUP, TOPIC, TRANSACTIONAL_ID
-from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.callers import Call
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.api import ConnectionState, HandlerDependencies, KafkaApi, RequestContext, StateKey
+from penstock.node.listeners.kafka.errors import ErrorCode, code_of, expected, group_code, member_code
+from penstock.node.listeners.kafka.groups.members import (
+    FIND_TIMEOUT_S,
+    check_instance,
+    coordinator_at,
+    generation_at,
+    members_at,
+)
+from penstock.node.listeners.kafka.late_requests import CoordinatorCall, call_at, late_request_fence
 from penstock.node.listeners.kafka.messages.add_offsets_to_txn import (
     ADD_OFFSETS_TO_TXN_REQUEST,
     ADD_OFFSETS_TO_TXN_RESPONSE,
@@ -32,14 +46,32 @@ from penstock.node.listeners.kafka.messages.end_txn import (
     EndTxnRequest,
     EndTxnResponse,
 )
-from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from penstock.node.listeners.kafka.transactional import REPEATS_SINCE, call_at, callers, transaction_code
-from penstock.node.partitions.transaction_ports import Transaction
-from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_TRANSACTION_TIMEOUT_MS
+from penstock.node.listeners.kafka.messages.init_producer_id import (
+    INIT_PRODUCER_ID_REQUEST,
+    INIT_PRODUCER_ID_RESPONSE,
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+)
+from penstock.node.listeners.kafka.messages.txn_offset_commit import (
+    TXN_OFFSET_COMMIT_REQUEST,
+    TXN_OFFSET_COMMIT_RESPONSE,
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitResponse,
+    TxnOffsetCommitResponsePartition,
+    TxnOffsetCommitResponseTopic,
+)
+from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionGroupParticipant, TransactionKey
+from penstock.node.process.log_output import RateLimitedLogger
+from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import GroupPartition, MetadataImage
+from penstock.v1 import group_service_pb2 as pb
 
-EPOCHS_RISE_SINCE = 5
+_log = logging.getLogger("penstock.node.listeners.kafka.transactional")
+REPEATS_SINCE = 2
+"""Earlier versions of the requests of transactions may be from KafkaJS. It never repeats EndTxn, and TxnOffsetCommit
+only after UNKNOWN_TOPIC_OR_PARTITION."""
+END_EPOCHS_RISE_SINCE = 5
 """From this version of EndTxn on, a producer has a new epoch for each transaction (KIP-890)."""
 LAST_ADDING = 3
 """Of AddPartitionsToTxn. Later versions are for Kafka's brokers."""
@@ -47,28 +79,70 @@ TAKEOVERS = 10
 """How often a producer tries to take an id that others take at the same time."""
 CREATE_TIMEOUT_S = 10.0
 """How long a call waits for the creation of __transactions."""
+PRODUCER_ID_TIMEOUT_S = 20.0
 NO_PRODUCER = -1
+JAVA = "apache-kafka-java"
+_ABORTED = frozenset({Reason.TRANSACTION_ABORTED, Reason.TRANSACTION_OVER})
+_COMPLAINTS = StateKey[RateLimitedLogger]()
 
 
-async def init_producer_id(request: InitProducerIdRequest, context: Context) -> InitProducerIdResponse:
+def complaints(services: HandlerDependencies) -> RateLimitedLogger:
+    """Return the log for the causes of refusals. The answers about transactions have a code, but no message."""
+    return services.state.get_or_create(_COMPLAINTS, lambda: RateLimitedLogger(_log))
+
+
+def transaction_code(api: str, error: PenstockError, *, epochs_rise: bool) -> ErrorCode:
+    """Return the code for a call about a transaction. `epochs_rise`: the client knows KIP-890."""
+    if error.reason in _ABORTED and epochs_rise:
+        return ErrorCode.TRANSACTION_ABORTABLE
+    if error.reason is Reason.PRODUCER_FENCED:
+        return ErrorCode.PRODUCER_FENCED if epochs_rise else ErrorCode.INVALID_PRODUCER_EPOCH
+    return expected(api, error, group_code(error))
+
+
+# ---- InitProducerId
+
+
+async def init_producer_id(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse:
+    """Return an unused producer id. A producer that has lost its place gets a new one, too (KIP-360)."""
+    if request.transactional_id is not None:
+        return await init_transactional_producer(request, context)
+    try:
+        if not context.permissions.has_cluster and not context.permissions.may_some(TOPIC):
+            context.permissions.check_cluster()
+        return InitProducerIdResponse(
+            0, ErrorCode.NONE, await context.services.producer_ids.next(PRODUCER_ID_TIMEOUT_S), 0
+        )
+    except PenstockError as error:
+        return InitProducerIdResponse(0, expected("InitProducerId", error, code_of(error)))
+
+
+async def init_transactional_producer(
+    request: InitProducerIdRequest, context: RequestContext
+) -> InitProducerIdResponse:
     """Give a producer its transactional id, and end the transaction of whoever had it."""
-    if not 0 < request.transaction_timeout_ms <= MAX_TRANSACTION_TIMEOUT_MS:
-        return InitProducerIdResponse(0, Code.INVALID_TRANSACTION_TIMEOUT)
+    longest_ms = context.services.config.limits.transaction_max_timeout_ms
+    if problem := timeout_problem(request.transaction_timeout_ms, longest_ms):
+        complaints(context.services).say(f"refused the transactional id {request.transactional_id!r:.300}: {problem}")
+        return InitProducerIdResponse(0, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
     present = None
     if request.producer_id != NO_PRODUCER:
-        present = Transaction(request.producer_id, request.producer_epoch)
-    begin = Init(secrets.token_hex(8), request.transaction_timeout_ms, keeps_epoch=True)
+        present = TransactionKey(request.producer_id, request.producer_epoch)
+    begin = InitProducerEvent(secrets.token_hex(8), request.transaction_timeout_ms, keeps_epoch=True)
     try:
-        context.rights.check(TRANSACTIONAL_ID, request.transactional_id or "")
+        context.permissions.check(TRANSACTIONAL_ID, request.transactional_id or "")
         taken = await _take_over(request.transactional_id or "", begin, present, context)
     except PenstockError as error:
         epochs_rise = context.version >= 4  # PRODUCER_FENCED is known since then
         code = transaction_code("InitProducerId", error, epochs_rise=epochs_rise)
         return InitProducerIdResponse(0, code)
-    return InitProducerIdResponse(0, Code.NONE, taken.producer_id, taken.producer_epoch)
+    context.connection.transactional_id = request.transactional_id or ""
+    return InitProducerIdResponse(0, ErrorCode.NONE, taken.producer_id, taken.producer_epoch)
 
 
-async def _take_over(transactional_id: str, begin: Init, present: Transaction | None, context: Context) -> Transaction:
+async def _take_over(
+    transactional_id: str, begin: InitProducerEvent, present: TransactionKey | None, context: RequestContext
+) -> TransactionKey:
     coordinators = context.services.transactions.coordinators
     await coordinators.ensure_topic(transactional_id, CREATE_TIMEOUT_S)
     for left in reversed(range(TAKEOVERS)):
@@ -77,24 +151,27 @@ async def _take_over(transactional_id: str, begin: Init, present: Transaction | 
             if present is None:
                 call = call_at(coordinator, transactional_id, context.connection)
                 may_begin = not coordinator.has(transactional_id)
-                callers(context.services).check(call, begin.timeout_ms, may_begin=may_begin)
+                late_request_fence(context.services).check(call, begin.timeout_ms, may_begin=may_begin)
             taken = await coordinator.take_over(transactional_id, begin, present)
         except PenstockError as error:
             if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not left:
                 raise
         else:
-            callers(context.services).hear(call_at(coordinator, taken, context.connection))
+            late_request_fence(context.services).hear(call_at(coordinator, taken, context.connection))
             return taken
     raise AssertionError("unreachable")
 
 
-async def add_partitions(request: AddPartitionsToTxnRequest, context: Context) -> AddPartitionsToTxnResponse:
+# ---- AddPartitionsToTxn, AddOffsetsToTxn, EndTxn
+
+
+async def add_partitions(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPartitionsToTxnResponse:
     """Say whether the producer may write to these partitions in its present transaction: to all of them, or to none."""
     transactional_id, topics = request.v3_and_below_transactional_id, request.v3_and_below_topics
-    producer = Transaction(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
+    producer = TransactionKey(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
     codes = {(topic.name, one): _refusal(topic.name, one, context) for topic in topics for one in topic.partitions}
-    if context.rights.permits(TRANSACTIONAL_ID, transactional_id) and any(codes.values()):
-        codes = {place: code or Code.OPERATION_NOT_ATTEMPTED for place, code in codes.items()}
+    if context.permissions.permits(TRANSACTIONAL_ID, transactional_id) and any(codes.values()):
+        codes = {place: code or ErrorCode.OPERATION_NOT_ATTEMPTED for place, code in codes.items()}
     else:
         codes = dict.fromkeys(codes, await _check("AddPartitionsToTxn", transactional_id, producer, context))
     results = [
@@ -106,61 +183,344 @@ async def add_partitions(request: AddPartitionsToTxnRequest, context: Context) -
     return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results)
 
 
-def _refusal(name: str, partition: int, context: Context) -> int:
+def _refusal(name: str, partition: int, context: RequestContext) -> int:
     """Return why nothing can be written to a partition, or NONE."""
-    if not context.rights.permits(TOPIC, name):
-        return Code.TOPIC_AUTHORIZATION_FAILED
+    if not context.permissions.permits(TOPIC, name):
+        return ErrorCode.TOPIC_AUTHORIZATION_FAILED
     image = context.services.image
     info = image.topics.get(image.topic_ids.get(name, b""))
     is_there = info is not None and 0 <= partition < len(info.partitions)
-    return Code.NONE if is_there else Code.UNKNOWN_TOPIC_OR_PARTITION
+    return ErrorCode.NONE if is_there else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-async def add_offsets(request: AddOffsetsToTxnRequest, context: Context) -> AddOffsetsToTxnResponse:
+async def add_offsets(request: AddOffsetsToTxnRequest, context: RequestContext) -> AddOffsetsToTxnResponse:
     """Say whether the producer may commit offsets of a group in its present transaction."""
-    producer, rights = Transaction(request.producer_id, request.producer_epoch), context.rights
-    if rights.permits(TRANSACTIONAL_ID, request.transactional_id) and not rights.permits(GROUP, request.group_id):
-        return AddOffsetsToTxnResponse(0, Code.GROUP_AUTHORIZATION_FAILED)
-    return AddOffsetsToTxnResponse(0, await _check("AddOffsetsToTxn", request.transactional_id, producer, context))
+    producer, permissions = TransactionKey(request.producer_id, request.producer_epoch), context.permissions
+    if permissions.permits(TRANSACTIONAL_ID, request.transactional_id) and not permissions.permits(
+        GROUP, request.group_id
+    ):
+        return AddOffsetsToTxnResponse(0, ErrorCode.GROUP_AUTHORIZATION_FAILED)
+    code = await _check("AddOffsetsToTxn", request.transactional_id, producer, context)
+    if code == ErrorCode.NONE:
+        services, group_id = context.services, request.group_id
+        is_registered = partial(_is_registered, services, request.transactional_id, group_id)
+        offsets_added(context.connection, context.version, group_id, services.image, is_registered)
+    return AddOffsetsToTxnResponse(0, code)
 
 
-async def _check(api: str, transactional_id: str, producer: Transaction, context: Context) -> int:
+def _is_registered(services: HandlerDependencies, transactional_id: str, group_id: str) -> bool:
     try:
-        context.rights.check(TRANSACTIONAL_ID, transactional_id)
+        coordinator = services.transactions.coordinators.find(transactional_id)
+    except PenstockError:
+        return False
+    return coordinator.has_participant(transactional_id, TransactionGroupParticipant(group_id))
+
+
+async def _check(api: str, transactional_id: str, producer: TransactionKey, context: RequestContext) -> int:
+    try:
+        context.permissions.check(TRANSACTIONAL_ID, transactional_id)
         coordinator = context.services.transactions.coordinators.find(transactional_id)
         await coordinator.find_present(transactional_id, producer)
     except PenstockError as error:
         return transaction_code(api, error, epochs_rise=False)
     _hear_addition(call_at(coordinator, producer, context.connection), context)
-    return Code.NONE
+    context.connection.transactional_id = transactional_id
+    return ErrorCode.NONE
 
 
-def _hear_addition(call: Call, context: Context) -> None:
+def _hear_addition(call: CoordinatorCall, context: RequestContext) -> None:
     """An addition from before this term may be late itself, so it does not make its producer known."""
-    known = callers(context.services)
+    known = late_request_fence(context.services)
     if call.is_new or known.knows(call) or context.version < REPEATS_SINCE:
         known.hear(call)
 
 
-async def end(request: EndTxnRequest, context: Context) -> EndTxnResponse:
+async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse:
     """Commit or abort a transaction. Newer clients are told the epoch of the next one."""
-    epochs_rise = context.version >= EPOCHS_RISE_SINCE
-    producer = Transaction(request.producer_id, request.producer_epoch)
+    transaction_ends(context.connection)
+    epochs_rise = context.version >= END_EPOCHS_RISE_SINCE
+    producer = TransactionKey(request.producer_id, request.producer_epoch)
     try:
-        context.rights.check(TRANSACTIONAL_ID, request.transactional_id)
+        context.permissions.check(TRANSACTIONAL_ID, request.transactional_id)
         coordinator = context.services.transactions.coordinators.find(request.transactional_id)
         if not epochs_rise:
-            callers(context.services).check(call_at(coordinator, producer, context.connection), request.committed)
+            late_request_fence(context.services).check(
+                call_at(coordinator, producer, context.connection), request.committed
+            )
         ended = await coordinator.finish(
             request.transactional_id, producer, committed=request.committed, is_kept=not epochs_rise
         )
     except PenstockError as error:
-        return EndTxnResponse(0, transaction_code("EndTxn", error, epochs_rise=epochs_rise))
-    return EndTxnResponse(0, Code.NONE, *ended.following) if epochs_rise else EndTxnResponse()
+        return EndTxnResponse(0, _end_code(request, error, context))
+    context.connection.transactional_id = request.transactional_id
+    return EndTxnResponse(0, ErrorCode.NONE, *ended.following) if epochs_rise else EndTxnResponse()
+
+
+def _end_code(request: EndTxnRequest, error: PenstockError, context: RequestContext) -> ErrorCode:
+    """Return the code for a refused end.
+
+    The producer of a transaction that others have aborted may go on. But a Java client that has not been heard with
+    this id on its connection is taken for one that commits for a former process, as Flink does at a restore. It is
+    fenced, as by Kafka: only then does Flink report the loss and its cause, and get past the commit.
+    """
+    epochs_rise, connection = context.version >= END_EPOCHS_RISE_SINCE, context.connection
+    if error.reason is Reason.TRANSACTION_ABORTED:
+        complaints(context.services).say(f"refused a commit of {request.transactional_id!r}: {error.message}")
+        if connection.software == JAVA and connection.transactional_id != request.transactional_id:
+            error = fenced()
+    return transaction_code("EndTxn", error, epochs_rise=epochs_rise)
+
+
+# ---- TxnOffsetCommit: makes offsets of a group a part of a producer's transaction.
+
+OFFSETS_EPOCHS_RISE_SINCE = 5
+"""From this version on, a producer has a new epoch for each transaction (KIP-890)."""
+_OF_TRANSACTIONS = frozenset(
+    {
+        Reason.PRODUCER_FENCED,
+        Reason.TRANSACTION_OVER,
+        Reason.TRANSACTION_ABORTED,
+        Reason.TRANSACTION_TOO_LARGE,
+        Reason.UNKNOWN_TRANSACTIONAL_ID,
+    }
+)
+_THAT_END_PRODUCERS = {
+    Reason.TRANSACTION_ENDING: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    Reason.TRANSACTION_OVER: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # a replaced coordinator has named it; ask again
+    Reason.TRANSACTION_ABORTED: ErrorCode.ILLEGAL_GENERATION,  # they abort and go on
+}
+"""Producers that keep their epoch would give up after the codes that say these best."""
+
+
+async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse:
+    """Stage the offsets. They are committed with the transaction, or not at all."""
+    places = {(topic.name, one.partition_index) for topic in request.topics for one in topic.partitions}
+    names = {topic.name for topic in request.topics if context.permissions.permits(TOPIC, topic.name)}
+    denied = {place: int(ErrorCode.TOPIC_AUTHORIZATION_FAILED) for place in places if place[0] not in names}
+    known = {place for place in places - denied.keys() if _is_known(*place, context)}
+    try:
+        context.permissions.check(TRANSACTIONAL_ID, request.transactional_id)
+        context.permissions.check(GROUP, request.group_id)
+        if places == denied.keys():
+            return _offsets_response(request, denied)
+        if not request.member_id:
+            await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
+        staging = await _staging(request, known, context)
+        coordinator = coordinator_at(context, request.group_id)
+        results = (await coordinator.stage(staging, beside_members=True)).results if known else ()
+    except PenstockError as error:
+        return _offsets_response(request, denied | dict.fromkeys(places, _offsets_code(error, context)))
+    codes = iter(
+        [
+            _offsets_code(from_status(result.error), context) if result.HasField("error") else ErrorCode.NONE
+            for result in results
+        ]
+    )
+    found = {}
+    for topic in request.topics:  # in the order of the staging
+        for one in topic.partitions:
+            if (topic.name, one.partition_index) in known:
+                found[topic.name, one.partition_index] = next(codes)
+    return _offsets_response(request, found | denied)
+
+
+def _is_known(name: str, partition: int, context: RequestContext) -> bool:
+    image = context.services.image
+    topic = image.topics.get(image.topic_ids.get(name, b""))
+    return topic is not None and 0 <= partition < len(topic.partitions)
+
+
+async def _staging(
+    request: TxnOffsetCommitRequest, known: set[tuple[str, int]], context: RequestContext
+) -> pb.StageOffsetsRequest:
+    """Return the request for the group's coordinator, in the producer's present transaction."""
+    services, present = (
+        context.services,
+        CurrentTransaction(TransactionKey(request.producer_id, request.producer_epoch)),
+    )
+    if context.version < OFFSETS_EPOCHS_RISE_SINCE:
+        present = await services.transactions.find_present(request.transactional_id, present.transaction)
+    transaction = present.transaction
+    await services.locator.owners.check_transaction(context.permissions.caller, transaction.producer_id)
+    check_instance(context, request.group_id, request.member_id, request.group_instance_id, request.generation_id)
+    partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in known}
+    _check_in_turn(request, present, partitions, context)
+    member_id, generation = request.member_id, generation_at(context, request.group_id, request.generation_id)
+    if not member_id:
+        member_id, generation = _owner(partitions, members_at(context, request.group_id).core)
+    staging = pb.StageOffsetsRequest(
+        group_id=request.group_id,
+        member_id=member_id,
+        generation=generation,
+        producer_id=transaction.producer_id,
+        producer_epoch=transaction.producer_epoch,
+    )
+    for topic in request.topics:
+        for one in topic.partitions:
+            if (topic.name, one.partition_index) in known:
+                staging.offsets.add(
+                    topic_id=services.image.topic_ids[topic.name],
+                    partition=one.partition_index,
+                    offset=one.committed_offset,
+                    leader_epoch=one.committed_leader_epoch if one.committed_leader_epoch >= 0 else None,
+                    metadata=one.committed_metadata or "",
+                )
+    return staging
+
+
+def _check_in_turn(
+    request: TxnOffsetCommitRequest,
+    present: CurrentTransaction,
+    partitions: Set[GroupPartition],
+    context: RequestContext,
+) -> None:
+    """Raise COORDINATOR_LOADING if the offsets may be older than others, or those of an aborted transaction (rule 45).
+
+    A producer commits only when its offsets are answered, so it has been heard here on a later connection than those
+    that are stuck. That is not so after an abort, or if another node has coordinated the group meanwhile.
+    """
+    named, coordinator = (
+        TransactionKey(request.producer_id, request.producer_epoch),
+        coordinator_at(context, request.group_id),
+    )
+    term = coordinator.leader_epoch, named, present.transaction.producer_id, present.committed_since
+    call = CoordinatorCall(("TxnOffsetCommit", request.group_id, named.producer_id), term, context.connection.id)
+    offsets = frozenset(
+        (topic.name, one.partition_index, one.committed_offset) for topic in request.topics for one in topic.partitions
+    )
+    has_staged = coordinator.membership.serving_core(request.group_id).is_in_flight(partitions)
+    is_first = present.transaction == named and not has_staged
+    late_request_fence(context.services).check(call, (present.transaction, hash(offsets)), may_begin=is_first)
+
+
+def _owner(partitions: Set[GroupPartition], core: ConsumerGroupCore) -> tuple[str, int]:
+    """Return the member that may commit for all these partitions, and the generation, or nobody.
+
+    Clients from before KIP-447 do not name it, and are accepted as by Kafka: their transactional id must keep them from
+    committing what another member reads now. If the member is known, its end also ends the transaction (rule 42).
+    """
+    generation = core.group.generation
+    for member_id, member in core.group.members.items():
+        if partitions <= member.owned.keys() and not any(core.check_commit(member_id, generation, partitions)):
+            return member_id, generation
+    return "", 0
+
+
+def _offsets_code(error: PenstockError, context: RequestContext) -> int:
+    code = _best_offsets_code(error, epochs_rise=context.version >= OFFSETS_EPOCHS_RISE_SINCE)
+    is_not_repeated = code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < REPEATS_SINCE
+    return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_not_repeated else code
+
+
+def _best_offsets_code(error: PenstockError, *, epochs_rise: bool) -> int:
+    """Producers know the codes of classic members only, whatever the member speaks."""
+    if not epochs_rise and error.reason in _THAT_END_PRODUCERS:
+        return _THAT_END_PRODUCERS[error.reason]
+    if error.reason in _OF_TRANSACTIONS:
+        return transaction_code("TxnOffsetCommit", error, epochs_rise=epochs_rise)
+    return expected("TxnOffsetCommit", error, member_code(error, is_classic=True))
+
+
+def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str, int], int]) -> TxnOffsetCommitResponse:
+    """`codes`: by topic and partition. The others are unknown."""
+    topics = []
+    for topic in request.topics:
+        found = [codes.get((topic.name, one.partition_index)) for one in topic.partitions]
+        partitions = [
+            TxnOffsetCommitResponsePartition(
+                one.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if code is None else code
+            )
+            for one, code in zip(topic.partitions, found, strict=True)
+        ]
+        topics.append(TxnOffsetCommitResponseTopic(topic.name, partitions))
+    return TxnOffsetCommitResponse(topics=topics)
+
+
+# ---- stuck producers of librdkafka
+#
+# They wait for a group coordinator which has left the cluster.
+#
+# After AddOffsetsToTxn, librdkafka sends its offsets to the node that it remembers as the group's coordinator. From
+# 2.10 on, it stops connecting to a node that Metadata no longer lists, yet goes on waiting for it, without a timeout.
+# It asks for the coordinator again only when one of its connections opens or closes (librdkafka's issues 5456 and
+# 5511). Kafka lists a dead broker for some seconds more, in which a busy producer may get away. Here it is gone at
+# once.
+#
+# So the listener closes the connection of such a producer to its transaction coordinator. Nothing is unanswered on it
+# then, and every client opens an idle connection again. A producer whose offsets have arrived is left alone: the
+# group's coordinator registers the group with the transaction then. Loop thread only.
+
+STUCK_S = 2.0
+"""A producer that is silent for so long between its offsets and the end is taken for stuck. It must be more than the
+second within which librdkafka does not ask again."""
+LIBRDKAFKA_VERSION = 0
+"""Of AddOffsetsToTxn: the only one that librdkafka sends. So does aiokafka."""
+
+
+class _GroupCoordinatorEpoch(NamedTuple):
+    """A group's coordinator: the leader of its partition of __offsets in one epoch."""
+
+    group_id: str
+    leader_epoch: int | None
+
+
+class _TxnOffsetCommitProgress(NamedTuple):
+    """The coordinator to which a connection's producer must send offsets, and the one that it has reached last."""
+
+    pending: _GroupCoordinatorEpoch | None = None
+    """Of the offsets of the open transaction, when they were added."""
+    reached: _GroupCoordinatorEpoch | None = None
+    """The same of the last offsets that have arrived. The producer knows the way to this one."""
+    has_arrived: Callable[[], bool] | None = None
+    """Whether the pending offsets have. None: that cannot be told."""
+
+    def now(self) -> "_TxnOffsetCommitProgress":
+        """Return it with what has happened since."""
+        return (
+            _TxnOffsetCommitProgress(self.pending, self.pending)
+            if self.has_arrived is not None and self.has_arrived()
+            else self
+        )
+
+
+_OFFSETS = StateKey[_TxnOffsetCommitProgress]()
+
+
+def offsets_added(
+    connection: ConnectionState, version: int, group_id: str, image: MetadataImage, is_registered: Callable[[], bool]
+) -> None:
+    """Note an AddOffsetsToTxn that was granted. `is_registered` tells whether the group is a part of the transaction.
+
+    If it is already, that says nothing about these offsets.
+    """
+    if version == LIBRDKAFKA_VERSION:
+        reached = connection.state.get_or_create(_OFFSETS, _TxnOffsetCommitProgress).now().reached
+        has_arrived = None if is_registered() else is_registered
+        connection.state[_OFFSETS] = _TxnOffsetCommitProgress(_coordinator(group_id, image), reached, has_arrived)
+
+
+def transaction_ends(connection: ConnectionState) -> None:
+    """Note an EndTxn, before it is carried out."""
+    offsets = connection.state.get(_OFFSETS)
+    if offsets is not None:
+        connection.state[_OFFSETS] = _TxnOffsetCommitProgress(reached=offsets.now().reached)
+
+
+def is_stuck(connection: ConnectionState, idle_s: float, image: MetadataImage) -> bool:
+    """Return whether the producer is silent after adding offsets, and may know only a former coordinator for them."""
+    offsets = connection.state.get(_OFFSETS)
+    if offsets is None or offsets.pending is None or idle_s < STUCK_S:
+        return False
+    return _coordinator(offsets.pending.group_id, image) != offsets.now().reached
+
+
+def _coordinator(group_id: str, image: MetadataImage) -> _GroupCoordinatorEpoch:
+    partition = image.offsets_partition(group_id)
+    return _GroupCoordinatorEpoch(group_id, None if partition is None else partition.leader_epoch)
 
 
 APIS = (
-    Api(
+    KafkaApi(
         24,
         "AddPartitionsToTxn",
         0,
@@ -169,6 +529,8 @@ APIS = (
         ADD_PARTITIONS_TO_TXN_RESPONSE,
         add_partitions,
     ),
-    Api(25, "AddOffsetsToTxn", 0, 4, ADD_OFFSETS_TO_TXN_REQUEST, ADD_OFFSETS_TO_TXN_RESPONSE, add_offsets),
-    Api(26, "EndTxn", 0, 5, END_TXN_REQUEST, END_TXN_RESPONSE, end),
+    KafkaApi(25, "AddOffsetsToTxn", 0, 4, ADD_OFFSETS_TO_TXN_REQUEST, ADD_OFFSETS_TO_TXN_RESPONSE, add_offsets),
+    KafkaApi(26, "EndTxn", 0, 5, END_TXN_REQUEST, END_TXN_RESPONSE, end),
+    KafkaApi(22, "InitProducerId", 0, 5, INIT_PRODUCER_ID_REQUEST, INIT_PRODUCER_ID_RESPONSE, init_producer_id),
+    KafkaApi(28, "TxnOffsetCommit", 0, 5, TXN_OFFSET_COMMIT_REQUEST, TXN_OFFSET_COMMIT_RESPONSE, txn_offset_commit),
 )

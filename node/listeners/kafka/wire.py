@@ -1,8 +1,8 @@
 """The basic types of Kafka's wire protocol, for the generated code in `messages/`.
 
 A reader takes the frame and a position, and returns the value and the next position. Nothing is allocated for a size
-or count that is larger than what is left of the frame; whatever does not fit raises MalformedError, struct.error or
-IndexError, which `Layouts.read` turns into the first. A writer appends to an `Out`.
+or count that is larger than what is left of the frame; whatever does not fit raises KafkaDecodeError,
+struct.error or IndexError, which `MessageCodec.read` turns into the first. A writer appends to a `WriteBuffer`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -19,11 +19,11 @@ _INT32 = Struct(">i")
 _MAX_VARINT = 2**32 - 1
 
 
-class MalformedError(ValueError):
-    """The bytes are not a message of this version."""
+class KafkaDecodeError(ValueError):
+    """Bytes that are not a message of this version."""
 
 
-class Out(bytearray):
+class WriteBuffer(bytearray):
     """A message being written. Record batches are not copied into it: `cuts` says which buffers belong where."""
 
     def __init__(self) -> None:
@@ -41,23 +41,26 @@ class Out(bytearray):
         return [*found, view[begin:]]
 
 
-class Layouts(NamedTuple, Generic[Message]):
-    """How one message is read or written, by version."""
+class MessageCodec(NamedTuple, Generic[Message]):
+    """The readers and writers of one message, by version."""
 
     message: type[Message]
     flexible: int
     """The first version with compact types and tagged fields, or a large number."""
     readers: Mapping[int, Reader[Message]]
-    writers: Mapping[int, Callable[[Out, Message], None]]
+    writers: Mapping[int, Callable[[WriteBuffer, Message], None]]
 
     def read(self, version: int, frame: memoryview, position: int = 0) -> Message:
-        """Return the message at `position`. Bytes behind it are ignored, as Kafka does. Raises MalformedError."""
+        """Return the message at `position`. Bytes behind it are ignored, as Kafka does.
+
+        Raises KafkaDecodeError.
+        """
         try:
             message, end = self.readers[version](frame, position)
-        except (MalformedError, error, IndexError, UnicodeDecodeError) as problem:
-            raise MalformedError(f"no {self.message.__name__} of version {version}: {problem}") from problem
+        except (KafkaDecodeError, error, IndexError, UnicodeDecodeError) as problem:
+            raise KafkaDecodeError(f"no {self.message.__name__} of version {version}: {problem}") from problem
         if end > len(frame):
-            raise MalformedError(f"{self.message.__name__} is cut off")
+            raise KafkaDecodeError(f"{self.message.__name__} is cut off")
         return message
 
 
@@ -80,9 +83,9 @@ def get_varint(frame: memoryview, at: int) -> tuple[int, int]:
             break
         shift += 7
         if shift > 28:
-            raise MalformedError("a varint has more than five bytes")
+            raise KafkaDecodeError("a varint has more than five bytes")
     if value > _MAX_VARINT:
-        raise MalformedError("a varint has more than 32 bits")
+        raise KafkaDecodeError("a varint has more than 32 bits")
     return value, at
 
 
@@ -95,10 +98,10 @@ def put_varint(out: bytearray, value: int) -> None:
 
 
 def _fits(size: int, frame: memoryview, at: int) -> int:
-    """Return `size`, of something that must be there. Raises MalformedError."""
+    """Return `size`, of something that must be there. Raises KafkaDecodeError."""
     if 0 <= size <= len(frame) - at:
         return size
-    raise MalformedError(
+    raise KafkaDecodeError(
         "null, where a value must be" if size == -1 else f"a size of {size}, and {len(frame) - at} left"
     )
 
@@ -250,7 +253,7 @@ def put_cndata(out: bytearray, value: Buffer | None) -> None:
         put_cdata(out, value)
 
 
-def put_nrecords(out: Out, value: Sequence[Buffer] | None) -> None:
+def put_nrecords(out: WriteBuffer, value: Sequence[Buffer] | None) -> None:
     """Write the size of record batches, and note where they belong."""
     if value is None:
         out += b"\xff\xff\xff\xff"
@@ -260,7 +263,7 @@ def put_nrecords(out: Out, value: Sequence[Buffer] | None) -> None:
         out.cuts.append((len(out), value))
 
 
-def put_cnrecords(out: Out, value: Sequence[Buffer] | None) -> None:
+def put_cnrecords(out: WriteBuffer, value: Sequence[Buffer] | None) -> None:
     """Write the compact size of record batches, and note where they belong."""
     if value is None:
         out.append(0)
@@ -296,9 +299,9 @@ def put_ccount(out: bytearray, size: int) -> None:
 
 
 def get_items(frame: memoryview, at: int, size: int, read: Reader[Item]) -> tuple[list[Item], int]:
-    """Read the items of an array. Raises MalformedError for a null one."""
+    """Read the items of an array. Raises KafkaDecodeError for a null one."""
     if size < 0:
-        raise MalformedError("null, where an array must be")
+        raise KafkaDecodeError("null, where an array must be")
     found: list[Item] = []
     append = found.append
     for _ in range(size):
@@ -311,7 +314,7 @@ def get_numbers(frame: memoryview, at: int, size: int, kind: str, width: int) ->
     """Read an array of numbers of `width` bytes, which `kind` names as in `struct`."""
     end = at + _fits(size, frame, at) * width
     if end > len(frame):
-        raise MalformedError(f"{size} numbers, and {len(frame) - at} bytes left")
+        raise KafkaDecodeError(f"{size} numbers, and {len(frame) - at} bytes left")
     return list(unpack_from(f">{size}{kind}", frame, at)), end
 
 

@@ -1,20 +1,48 @@
-"""Writes the node's metrics as Prometheus reads them, and answers probes.
-
-The values are taken on the event loop, which owns them, and at most once a second, however many ask. Writing them as
-text takes longer, so a thread does it.
-"""
+"""The port for metrics and health probes."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 
 from prometheus_client import Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from penstock.node.listeners.metrics.process import process
-from penstock.node.network.http.pages import Page
-from penstock.node.process.clock import loop_s
+from penstock.node.listeners.metrics.families import (
+    ClusterMetrics,
+    ClusterMetricsSource,
+    EventLoopLagMonitor,
+    certificate_metrics,
+    connection_metrics,
+    group_metrics,
+    health_metrics,
+    limit_metrics,
+    process_metrics,
+    store_metrics,
+    traffic_metrics,
+    transaction_metrics,
+)
+from penstock.node.listeners.metrics.group_lags import GroupLagMonitor
+from penstock.node.network.http_server import HttpPage
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.parts.groups import ConsumerGroupSubsystem
+from penstock.node.parts.health import HealthSubsystem
+from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
+from penstock.node.parts.transactions import TransactionSubsystem
+from penstock.node.process.clock import loop_s, wall_ms
+from penstock.node.process.usage import StoreUsage
+from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage.durations import DurationHistogram
+
+# ---- the pages
+#
+# The values are taken on the event loop, which owns them, and at most once a second, however many ask. Writing them
+# as text takes longer, so a thread does it.
 
 FRESH_S = 1.0
 """Values are shown again for this long."""
@@ -22,7 +50,7 @@ FRESH_S = 1.0
 Source = Callable[[], Iterable[Metric]]
 
 
-class _Taken(Collector):
+class _MetricsSnapshot(Collector):
     """Values that were taken already."""
 
     def __init__(self, metrics: Sequence[Metric]) -> None:
@@ -32,8 +60,11 @@ class _Taken(Collector):
         return iter(self._metrics)
 
 
-class Exporter:
-    """`sources` are called on the event loop, `slow` ones in a thread. `refresh` comes before both."""
+class PrometheusExporter:
+    """The page of metrics in Prometheus's format.
+
+    `sources` are called on the event loop, `slow` ones in a thread. `refresh` comes before both.
+    """
 
     def __init__(
         self,
@@ -43,12 +74,12 @@ class Exporter:
     ) -> None:
         self._refresh = refresh
         self._sources = sources
-        self._slow = (*slow, process)
+        self._slow = (*slow, process_metrics)
         self._taken: list[Metric] = []
         self._taken_s = float("-inf")
         self._turn = asyncio.Lock()
 
-    async def page(self, accept: str) -> Page:
+    async def page(self, accept: str) -> HttpPage:
         """Return all metrics, in the format that the header `Accept` prefers."""
         async with self._turn:
             if loop_s() - self._taken_s >= FRESH_S:
@@ -61,21 +92,117 @@ class Exporter:
                 self._taken += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
                 self._taken_s = loop_s()
             encode, media_type = choose_encoder(accept)
-            return Page(200, await asyncio.to_thread(encode, _Taken(self._taken)), media_type)
+            return HttpPage(200, await asyncio.to_thread(encode, _MetricsSnapshot(self._taken)), media_type)
 
 
-class Probes:
-    """`is_serving`: whether clients can use the node now."""
+class HealthProbes:
+    """The probes of liveness and readiness. `is_serving`: whether clients can use the node now."""
 
     def __init__(self, is_serving: Callable[[], bool]) -> None:
         self._is_serving = is_serving
 
-    async def live(self, _: str) -> Page:
+    async def live(self, _: str) -> HttpPage:
         """Answer, which shows that the event loop runs. A node that cannot go on ends by itself."""
-        return Page(200, b"live\n")
+        return HttpPage(200, b"live\n")
 
-    async def ready(self, _: str) -> Page:
+    async def ready(self, _: str) -> HttpPage:
         """Say whether to send clients here."""
         if self._is_serving():
-            return Page(200, b"ready\n")
-        return Page(503, b"not ready: the node starts, stops, or has no contact with the controller\n")
+            return HttpPage(200, b"ready\n")
+        return HttpPage(503, b"not ready: the node starts, stops, or has no contact with the controller\n")
+
+
+# ---- the listener
+
+_log = logging.getLogger("penstock.node.listeners.metrics_port")
+
+
+@dataclass(frozen=True, slots=True)
+class MetricsDependencies:
+    """The parts of the node that the metrics are about."""
+
+    config: NodeConfig
+    cluster_id: str
+    view: MetadataCache
+    controller: Callable[[], int | None]
+    term: Callable[[], int]
+    """Of the controller."""
+    is_serving: Callable[[], bool]
+    replicas: ReplicaManager
+    groups: ConsumerGroupSubsystem
+    transactions: TransactionSubsystem
+    store_usage: Callable[[], StoreUsage]
+    commits: DurationHistogram
+    tls: ClientListenerTls | None
+    health: HealthSubsystem
+
+
+class MetricsListener:
+    """The HTTP listener for metrics and health probes. Create it in the running loop."""
+
+    def __init__(self, parts: MetricsDependencies, address: Endpoint) -> None:
+        config, view = parts.config, parts.view
+        self._lag = EventLoopLagMonitor()
+        self._group_lags = GroupLagMonitor(
+            config.node_id, lambda: view.image, parts.groups.coordinators, parts.groups.leaders
+        )
+        self._cluster = ClusterMetrics(
+            ClusterMetricsSource(
+                config.node_id,
+                parts.cluster_id,
+                config.rack,
+                view,
+                parts.controller,
+                parts.term,
+                parts.is_serving,
+                parts.replicas.partitions,
+            )
+        )
+        coordinators = parts.transactions.coordinators
+        exporter = PrometheusExporter(
+            (
+                self._cluster.metrics,
+                partial(traffic_metrics, parts.replicas.counters, parts.commits),
+                lambda: group_metrics(self._group_lags),
+                lambda: transaction_metrics(
+                    [state for one in coordinators.all() for state in one.unfinished()], wall_ms()
+                ),
+                lambda: store_metrics(parts.store_usage()),
+                self._lag.metrics,
+                lambda: health_metrics(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
+                lambda: limit_metrics(parts.health.counts()),
+                partial(certificate_metrics, parts.health.certificates),
+            ),
+            slow=(partial(connection_metrics, _ports(config)),),
+            refresh=self._group_lags.refresh,
+        )
+        probes = HealthProbes(parts.is_serving)
+        pages = {METRICS: exporter.page, LIVE: probes.live, READY: probes.ready}
+        self._listener = page_listener(pages, address, parts.tls)
+        self._measuring: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Open the port. Raises OSError."""
+        await self._listener.start()
+        _log.info("metrics are served at %s/metrics", self._listener.url)
+        self._measuring = asyncio.get_running_loop().create_task(self._lag.run())
+
+    async def stop(self, grace_s: float) -> None:
+        """Close the port, after requests are answered or this time is over."""
+        await self._listener.stop(grace_s)
+        if self._measuring is not None:
+            self._measuring.cancel()
+        self._group_lags.close()
+        self._cluster.close()
+
+
+def _ports(config: NodeConfig) -> dict[str, int]:
+    listeners = {
+        "client": config.client_listen,
+        "peer": config.peer_listen,
+        "kafka": config.kafka_listen,
+        "schemas": config.schemas_listen,
+        "metrics": config.metrics_listen,
+        "console": config.console_listen,
+    }
+    return {name: endpoint.port for name, endpoint in listeners.items() if endpoint is not None}

@@ -1,12 +1,41 @@
-"""Builds metrics of prometheus_client from rows. A metric without rows is shown too, so that its name is known."""
+"""All metric families of a node: the name, labels and help text of each, and where its values come from."""
 
+import asyncio
 import re
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import accumulate
 
+from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
-from penstock.storage.durations import BOUNDS_S, Durations
+from penstock import __version__, _system
+from penstock.node.coordinators.group.membership.core import group_state
+from penstock.node.coordinators.transaction.states import TransactionMetadata
+from penstock.node.listeners.metrics.group_lags import MAX_GROUPS, GroupLagMonitor
+from penstock.node.listeners.metrics.partition_counts import (
+    OFFLINE,
+    UNDER_MIN_ISR,
+    PartitionChangeCounter,
+    problem_counts,
+)
+from penstock.node.network.tls.credentials import CertificateFiles
+from penstock.node.partitions import Partition
+from penstock.node.process.clock import loop_s
+from penstock.node.process.counters import NodeCounters
+from penstock.node.process.usage import StoreUsage, open_files
+from penstock.protocol.count_limits import Count
+from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage.durations import BOUNDS_S, DurationHistogram
+from penstock.v1 import common_pb2
+from penstock.v1 import group_service_pb2 as pb
+from penstock.v1.cluster_service_pb2 import HealthProblem
+
+# ---- families from rows
+#
+# A metric without rows is shown too, so that its name is known.
 
 Rows = Iterable[tuple[Sequence[str], float]]
 """Values of the labels, and the value."""
@@ -46,9 +75,312 @@ def counter(name: str, text: str, labels: Sequence[str], rows: Rows) -> CounterM
     return family
 
 
-def histogram(name: str, text: str, durations: Durations) -> HistogramMetricFamily:
+def histogram(name: str, text: str, durations: DurationHistogram) -> HistogramMetricFamily:
     """Return durations in seconds."""
     bounds = [*map(str, BOUNDS_S), "+Inf"]
     return HistogramMetricFamily(
         name, text, buckets=list(zip(bounds, accumulate(durations.counts), strict=True)), sum_value=durations.total_s
     )
+
+
+# ---- the cluster and its partitions
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterMetricsSource:
+    """The parts of the node from which the cluster's metrics are read."""
+
+    node_id: int
+    cluster_id: str
+    rack: str
+    view: MetadataCache
+    controller: Callable[[], int | None]
+    term: Callable[[], int]
+    is_serving: Callable[[], bool]
+    partitions: Callable[[], Iterable[Partition]]
+
+
+class ClusterMetrics:
+    """The metrics of the node's role and its partitions. Changes are counted from its creation on."""
+
+    def __init__(self, place: ClusterMetricsSource) -> None:
+        self._place = place
+        self._changes = PartitionChangeCounter(place.node_id)
+        self._counted_image = EMPTY_IMAGE
+        self._counted_as_controller = False
+        self._problems: Counter[str] = Counter()
+        """Of that image, because counting takes a while where there are many partitions."""
+        self.close = place.view.subscribe(self._changes.on_view)
+
+    def metrics(self) -> Iterator[Metric]:
+        """Return the present values."""
+        place, image = self._place, self._place.view.image
+        controller = place.controller()
+        info = (place.cluster_id, str(place.node_id), place.rack, __version__)
+        yield gauge("penstock_node_info", "Always 1", ("cluster_id", "node_id", "rack", "version"), [(info, 1)])
+        yield GaugeMetricFamily("penstock_serving", "1 while the node serves clients", place.is_serving())
+        yield GaugeMetricFamily("penstock_controller", "1 if this node is the controller", controller == place.node_id)
+        yield GaugeMetricFamily(
+            "penstock_controller_known", "1 if this node knows a controller", controller is not None
+        )
+        text = "Of the controller. It rises with each election of one"
+        yield GaugeMetricFamily("penstock_controller_term", text, place.term())
+        yield GaugeMetricFamily("penstock_metadata_version", "Of the metadata that the node has applied", image.version)
+        yield from self._replicas()
+        if place.is_serving():  # otherwise the metadata may be old, and nobody knows what is true
+            yield from self._state(image, is_controller=controller == place.node_id)
+        yield from self._changes_so_far()
+
+    def _replicas(self) -> Iterator[Metric]:
+        roles = Counter(partition.role.value for partition in self._place.partitions())
+        text = "Replicas on this node. Idle ones wait for a leader"
+        names = {"leader": "leading", "follower": "following", "idle": "idle", "entering": "entering"}
+        yield gauge("penstock_replicas", text, ("role",), [((name,), roles[role]) for name, role in names.items()])
+
+    def _state(self, image: MetadataImage, *, is_controller: bool) -> Iterator[Metric]:
+        fenced = sum(node.fenced for node in image.nodes.values())
+        rows = [(("serving",), len(image.nodes) - fenced), (("fenced",), fenced)]
+        yield gauge("penstock_nodes", "Nodes of the cluster, as this one knows them", ("state",), rows)
+        problems = self._problems_of(image, is_controller=is_controller)
+        for name, count, text in (
+            ("under_replicated", problems.total() - problems[OFFLINE], "that this node leads and that lack a replica"),
+            ("under_min_isr", problems[UNDER_MIN_ISR], "of these that refuse writes, for lack of in-sync replicas"),
+            ("offline", problems[OFFLINE], "without a leader. Only the controller counts them"),
+        ):
+            yield GaugeMetricFamily(f"penstock_partitions_{name}", f"Partitions {text}", count)
+
+    def _problems_of(self, image: MetadataImage, *, is_controller: bool) -> Counter[str]:
+        if self._counted_image is not image or self._counted_as_controller is not is_controller:
+            self._counted_image, self._counted_as_controller = image, is_controller
+            self._problems = problem_counts(image, self._place.node_id, is_controller=is_controller)
+        return self._problems
+
+    def _changes_so_far(self) -> Iterator[Metric]:
+        changes = self._changes
+        yield CounterMetricFamily("penstock_leader_elections", "Leaderships that this node got", changes.elections)
+        text = "Times that the in-sync replicas of a partition that this node leads"
+        yield CounterMetricFamily("penstock_isr_shrinks", f"{text} lost one", changes.isr_shrinks)
+        yield CounterMetricFamily("penstock_isr_expansions", f"{text} gained one", changes.isr_expansions)
+
+
+# ---- traffic, requests and durations since the node's start
+
+_TOPIC = ("topic",)
+_CALL = ("protocol", "call")
+
+
+def traffic_metrics(counters: NodeCounters, commits: DurationHistogram) -> Iterator[Metric]:
+    """`commits`: how long commits of the store took."""
+    yield from _topics(counters)
+    yield from _requests(counters)
+    yield histogram(
+        "penstock_produce_latency_seconds",
+        "From the arrival of a batch until it is acknowledged, for acks ALL and LEADER",
+        counters.acknowledging,
+    )
+    yield histogram(
+        "penstock_replication_latency_seconds",
+        "From the moment in which a batch is durable on its leader until all in-sync replicas have it",
+        counters.replicating,
+    )
+    yield histogram(
+        "penstock_store_commit_duration_seconds",
+        "Commits of the store, with their fsync at durability commit. All waiting batches share one",
+        commits,
+    )
+
+
+def _topics(counters: NodeCounters) -> Iterator[Metric]:
+    texts = {
+        "received_batches": "Batches appended by this node as a leader",
+        "received_records": "Records appended by this node as a leader",
+        "received_bytes": "Bytes of the batches appended by this node as a leader, as the client compressed them",
+        "sent_records": "Records sent to consumers",
+        "sent_bytes": "Bytes of the batches sent to consumers",
+    }
+    topics = list(counters.topics.items())
+    for what, text in texts.items():
+        rows = [((name,), getattr(counted, what)) for name, counted in topics]
+        yield counter(f"penstock_topic_{what}", text, _TOPIC, rows)
+
+
+def _requests(counters: NodeCounters) -> Iterator[Metric]:
+    yield counter(
+        "penstock_requests", "Requests and streams of clients that have begun", _CALL, counters.requests.items()
+    )
+    yield gauge(
+        "penstock_requests_in_progress",
+        "Requests and streams that have not ended. Each producer, consumer and group member has a stream",
+        _CALL,
+        counters.running.items(),
+    )
+    yield counter(
+        "penstock_request_errors",
+        "Errors that clients got, also for single batches and partitions, with the reason or Kafka's code",
+        (*_CALL, "reason"),
+        counters.errors.items(),
+    )
+    yield counter(
+        "penstock_coordinator_restarts",
+        "Coordinators that began again after an unexpected error. The log has the error",
+        _TOPIC,
+        [((topic,), count) for topic, count in counters.restarts.items()],
+    )
+
+
+# ---- the groups and transactions that this node coordinates
+
+_GROUP_STATES = {
+    "empty": pb.GROUP_STATE_EMPTY,
+    "rebalancing": pb.GROUP_STATE_REBALANCING,
+    "stable": pb.GROUP_STATE_STABLE,
+}
+_GROUP_TOPIC = ("group", "topic")
+
+
+def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
+    """Members, and lag as it was measured last."""
+    coordinated = lags.groups()
+    states = Counter(map(group_state, coordinated))
+    rows = [((name,), states[state]) for name, state in _GROUP_STATES.items()]
+    yield gauge("penstock_groups", "Consumer groups that this node coordinates", ("state",), rows)
+    shown = coordinated[:MAX_GROUPS]
+    members = [((one.group_id,), len(one.members)) for one in shown]
+    yield gauge("penstock_group_members", "Members of a consumer group", ("group",), members)
+    found = lags.shown(shown)
+    text = "Records of a topic that a consumer group has not read yet"
+    records = [((group_id, lag.topic), lag.records) for group_id, lag in found]
+    yield gauge("penstock_group_lag_records", text, _GROUP_TOPIC, records)
+    text = "Age of the oldest record of a topic that a consumer group has not read yet"
+    seconds = [((group_id, lag.topic), lag.seconds) for group_id, lag in found]
+    yield gauge("penstock_group_lag_seconds", text, _GROUP_TOPIC, seconds)
+
+
+def transaction_metrics(unfinished: Iterable[TransactionMetadata], now_ms: int) -> Iterator[Metric]:
+    """`unfinished`: those that have not ended everywhere. `now_ms`: wall time."""
+    opened_ms, ending_ms = [], []
+    for state in unfinished:
+        if state.is_decided:
+            ending_ms.append(now_ms - state.updated_ms)
+        else:
+            opened_ms.append(now_ms - state.started_ms)
+    rows = [(("open",), len(opened_ms)), (("ending",), len(ending_ms))]
+    yield gauge("penstock_transactions", "Transactions that this node coordinates", ("state",), rows)
+    text = "Age of the oldest open transaction. Readers of committed records wait for it"
+    yield GaugeMetricFamily("penstock_transaction_open_seconds", text, max(opened_ms, default=0) / 1000)
+    text = "Longest time since the end of a transaction that some partition or group cannot show yet"
+    yield GaugeMetricFamily("penstock_transaction_ending_seconds", text, max(ending_ms, default=0) / 1000)
+
+
+# ---- health, limits and certificates
+
+
+def health_metrics(problems: Sequence[HealthProblem]) -> Iterator[Metric]:
+    """Return how many problems and warnings there are of each reason, and the age of the oldest."""
+    counts = Counter(problem.reason for problem in problems)
+    ages_ms: Counter[str] = Counter()
+    for problem in problems:
+        ages_ms[problem.reason] = max(ages_ms[problem.reason], problem.age_ms)
+    text = "Problems and warnings of this node; on the controller also those of the cluster"
+    yield gauge("penstock_health_problems", text, ("reason",), [((reason,), n) for reason, n in counts.items()])
+    rows = [((reason,), age_ms / 1000) for reason, age_ms in ages_ms.items()]
+    yield gauge("penstock_health_problem_seconds", "For how long the oldest of them has lasted", ("reason",), rows)
+
+
+def limit_metrics(counts: Sequence[Count]) -> Iterator[Metric]:
+    """Return the counts that have a limit, and their limits."""
+    used = [((count.limit.label,), count.used) for count in counts]
+    yield gauge("penstock_limit_used", "A count that has a limit; the highest, if many have it", ("limit",), used)
+    most = [((count.limit.label,), count.most) for count in counts]
+    yield gauge("penstock_limit_max", "The limit of that count", ("limit",), most)
+
+
+def certificate_metrics(files: Iterable[CertificateFiles]) -> Iterator[Metric]:
+    """Return the ends of the certificates that are in use."""
+    ends = {str(path): one.ends.timestamp() for used in files for path, one in used.in_use().validities.items()}
+    rows = [((path,), end_s) for path, end_s in ends.items()]
+    yield gauge("penstock_certificate_end_time_seconds", "When a certificate that is in use ends", ("file",), rows)
+
+
+# ---- the event loop, the store and connections
+
+LOOK_S = 1.0
+"""How often the event loop's lag is measured."""
+_STORE_STATES = {
+    "ok": common_pb2.STORE_STATE_OK,
+    "nearly_full": common_pb2.STORE_STATE_NEARLY_FULL,
+    "full": common_pb2.STORE_STATE_FULL,
+}
+
+
+def store_metrics(usage: StoreUsage) -> Iterator[Metric]:
+    """How full the store is."""
+    for name, text, value in (
+        (
+            "store_used_bytes",
+            "Size of the data in the store. Appends are refused when it reaches the capacity",
+            usage.used_bytes,
+        ),
+        ("store_capacity_bytes", "Capacity of the store", usage.capacity_bytes),
+        ("store_disk_bytes", "Size of the store's files on disk", usage.disk_bytes),
+        ("store_free_bytes", "Free space on the store's file system", usage.free_bytes),
+        (
+            "retention_paused",
+            "1 while nothing is deleted by age or compacted, because the node's clock may be wrong",
+            usage.retention_paused,
+        ),
+    ):
+        yield GaugeMetricFamily(f"penstock_{name}", text, value)
+    rows = [((name,), usage.state == state) for name, state in _STORE_STATES.items()]
+    yield gauge("penstock_store_state", "1 for the store's present state", ("state",), rows)
+
+
+class EventLoopLagMonitor:
+    """A monitor of how late the event loop runs what is due. All clients wait for so long."""
+
+    def __init__(self) -> None:
+        self._lateness = DurationHistogram()
+
+    async def run(self) -> None:
+        """Measure until cancelled."""
+        while True:
+            due_s = loop_s() + LOOK_S
+            await asyncio.sleep(LOOK_S)
+            self._lateness.add(max(0.0, loop_s() - due_s))
+
+    def metrics(self) -> Iterator[Metric]:
+        """Return what was measured."""
+        text = "How late the node's event loop runs what is due, measured once a second"
+        yield histogram("penstock_event_loop_lag_seconds", text, self._lateness)
+
+
+def connection_metrics(ports: Mapping[str, int]) -> Iterator[Metric]:
+    """Return the open connections of each listener. Reads files, so it is for a thread. Only on Linux."""
+    found = _system.established_by_port()
+    rows = [] if found is None else [((name,), found[port]) for name, port in ports.items()]
+    yield gauge("penstock_connections", "Open TCP connections of a listener", ("listener",), rows)
+
+
+# ---- the process
+#
+# The names are those of all of Prometheus's clients. Only on Linux.
+#
+# Reads nothing but the files of the process itself. A service of systemd may see no others, not even /proc/stat,
+# which `prometheus_client.ProcessCollector` cannot do without.
+
+
+def process_metrics() -> Iterator[Metric]:
+    """Return processor time, memory and open files. Reads files, so it is for a thread."""
+    figures = _system.process_figures()
+    if figures is None:
+        return
+    yield CounterMetricFamily("process_cpu_seconds_total", "Processor time", figures.cpu_s)
+    files, most_files = open_files()
+    for name, text, value in (
+        ("resident_memory_bytes", "Memory in use", figures.resident_bytes),
+        ("virtual_memory_bytes", "Address space", figures.virtual_bytes),
+        ("start_time_seconds", "Unix time of the start", figures.started_s),
+        ("open_fds", "Open files and connections", files),
+        ("max_fds", "Limit of open files and connections", most_files),
+    ):
+        yield GaugeMetricFamily(f"process_{name}", text, value)

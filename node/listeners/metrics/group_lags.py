@@ -10,17 +10,17 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
-from penstock.node.coordinators.group.local_coordinators import LocalCoordinators
+from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.process.clock import loop_s, wall_ms
-from penstock.node.process.pace import Pace
-from penstock.node.services.group_lag import add_lag
-from penstock.node.services.group_messages import partition_rows
-from penstock.node.services.leader_offsets import LeaderOffsets
+from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
+from penstock.node.services.coordination.group_lag import add_lag
+from penstock.node.services.coordination.group_messages import partition_rows
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.image import GroupInfo, MetadataImage
+from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.listeners.metrics.group_lags")
 
 ROUND_S = 10.0
 """Shortest time from the begin of one round to the next."""
@@ -36,7 +36,7 @@ WAIT_S = 3.0
 
 
 class TopicLag(NamedTuple):
-    """How far a group is behind in a topic."""
+    """A group's lag in one topic."""
 
     topic: str
     records: int
@@ -45,11 +45,15 @@ class TopicLag(NamedTuple):
     """Age of the oldest record that the group has not read."""
 
 
-class GroupLags:
-    """Loop thread only."""
+class GroupLagMonitor:
+    """The latest measured lag of the groups that this node coordinates. Loop thread only."""
 
     def __init__(
-        self, node_id: int, image: Callable[[], MetadataImage], coordinators: LocalCoordinators, leaders: LeaderOffsets
+        self,
+        node_id: int,
+        image: Callable[[], MetadataImage],
+        coordinators: LocalGroupCoordinators,
+        leaders: LeaderOffsetFetcher,
     ) -> None:
         self._node_id = node_id
         self._image = image
@@ -60,7 +64,7 @@ class GroupLags:
         """For each group when it was measured, and the result."""
         self._round: asyncio.Task[None] | None = None
 
-    def groups(self) -> list[GroupInfo]:
+    def groups(self) -> list[ConsumerGroupMetadata]:
         """Return the groups that this node coordinates."""
         return sorted(self._image().groups_led_by(self._node_id), key=attrgetter("group_id"))
 
@@ -72,7 +76,7 @@ class GroupLags:
         if self._round is not None and not self._round.done():
             await asyncio.wait([self._round], timeout=WAIT_S)
 
-    def shown(self, groups: Iterable[GroupInfo]) -> list[tuple[str, TopicLag]]:
+    def shown(self, groups: Iterable[ConsumerGroupMetadata]) -> list[tuple[str, TopicLag]]:
         """Return the latest figures of these groups, for topics that are still there."""
         topics = {topic.name for topic in self._image().topics.values()}
         measured = ((one.group_id, self._measured.get(one.group_id, (0.0, []))[1]) for one in groups)
@@ -87,7 +91,7 @@ class GroupLags:
         present = [group.group_id for group in self.groups()[:MAX_GROUPS]]
         former, self._measured = self._measured, {}
         self._measured = {group_id: former[group_id] for group_id in present if group_id in former}
-        left, pace = ROUND_PARTITIONS, Pace()
+        left, pace = ROUND_PARTITIONS, LoopWorkBudget()
         for group_id in sorted(present, key=lambda group_id: self._measured.get(group_id, (0.0, []))[0]):
             if left <= 0:
                 return

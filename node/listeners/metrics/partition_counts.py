@@ -6,7 +6,7 @@ controller if it has no leader.
 
 from collections import Counter
 
-from penstock.node.services.health import partition_problem
+from penstock.node.services.health.problems import partition_problem
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo
 
 OFFLINE, UNDER_MIN_ISR = "OFFLINE_PARTITION", "UNDER_MIN_ISR"
@@ -23,8 +23,8 @@ def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -
     return found
 
 
-class PartitionChanges:
-    """Counts what has changed since it was created."""
+class PartitionChangeCounter:
+    """A counter of the changes of partitions in the metadata, from its creation on."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from penstock.node.process.counters import GRPC, Counters
+from penstock.node.process.counters import GRPC, NodeCounters
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -16,10 +16,13 @@ if TYPE_CHECKING:
 _SERVICES = "/penstock.v1."
 
 
-class RequestCounter(grpc.aio.ServerInterceptor):
-    """Must stand behind the interceptor that maps errors, and before all others, so that it sees their errors."""
+class GrpcRequestCounter(grpc.aio.ServerInterceptor):
+    """The gRPC interceptor that counts calls and their errors.
 
-    def __init__(self, counters: Counters) -> None:
+    It must stand behind the interceptor that maps errors, and before all others, so that it sees their errors.
+    """
+
+    def __init__(self, counters: NodeCounters) -> None:
         self._counters = counters
 
     async def intercept_service(

@@ -1,26 +1,221 @@
-"""What listeners and gRPC's channels need for TLS, from files that may be replaced at any time."""
+"""The TLS credentials of listeners and of gRPC's channels, which can be replaced while the node runs."""
 
+import contextlib
 import copy
+import datetime as dt
+import logging
 import ssl
-from typing import Self
+import threading
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple, Self
 
 import grpc
 
-from penstock.node.network.tls.files import CertificateFiles, Identity, Paths
-from penstock.node.settings.tls import ClientTls, PeerTls
+from penstock import _system
+from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings
+from penstock.protocol.certificate import first_of_pem, problem_of_authorities, problem_of_chain, read, split_pem
+from penstock.protocol.text_files import FileError, read_pem
+
+# ---- certificate, key and CA, read again when their files were replaced
+#
+# Whoever needs them asks at each handshake. Files that do not fit together, or that are being written, leave the
+# former ones in use. gRPC asks on threads of its own, so everything here is thread-safe.
+
+_log = logging.getLogger("penstock.node.network.tls.files")
+
+_REASONS = {"KEY_VALUES_MISMATCH": "is not the key of"}
 
 
-class ClientSecurity:
+class CertificateFileError(Exception):
+    """A certificate, key or CA that cannot be used. The message names the file and the problem."""
+
+
+class CertificatePaths(NamedTuple):
+    """The paths of a certificate, its key and the CA."""
+
+    certificate: Path
+    key: Path
+    ca: Path | None
+    """Who signs the certificates of the other side."""
+
+
+class CertificateValidity(NamedTuple):
+    """The period in which the certificates of a file are accepted."""
+
+    begins: dt.datetime
+    ends: dt.datetime
+
+
+class CertificateStatus(NamedTuple):
+    """The validity of the certificates in use, and why newer files were refused, if they were."""
+
+    validities: Mapping[Path, CertificateValidity]
+    """Of its certificate, and then of its CA."""
+    refusal: str
+    """Why the files cannot be used as they are now. Empty: they can."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class LoadedCertificates:
+    """The contents of the files at one time, and the TLS contexts made of them."""
+
+    certificate: bytes
+    key: bytes
+    ca: bytes | None
+    context: ssl.SSLContext
+    """For listeners of asyncio."""
+    optional: ssl.SSLContext
+    """For those of them where clients without a certificate are let in, too."""
+    validities: Mapping[Path, CertificateValidity]
+
+
+_Signature = tuple[tuple[int, int, int], ...]
+"""Of each file, what changes when it is replaced."""
+
+
+class CertificateFiles:
+    """A listener's certificate files, and their latest usable contents."""
+
+    def __init__(self, paths: CertificatePaths, showing: ssl.VerifyMode = ssl.CERT_REQUIRED) -> None:
+        """Read the files. `showing`: whether clients of asyncio's listeners show a certificate; without a CA none does.
+
+        Raises CertificateFileError.
+        """
+        self._paths = paths
+        self._showing = showing if paths.ca is not None else ssl.CERT_NONE
+        self._lock = threading.Lock()
+        self._refusal = ""
+        self._seen = self._signature()
+        self._identity = self._read()
+        self._report()
+
+    @property
+    def current(self) -> LoadedCertificates:
+        """What to use for the next handshake. It is the same object until the files were replaced."""
+        with self._lock:
+            try:
+                self._renew()
+            except CertificateFileError as error:
+                self._refusal = str(error)
+            return self._identity
+
+    def in_use(self) -> CertificateStatus:
+        """Look at the files, and say what holds for the next handshake."""
+        return CertificateStatus(self.current.validities, self._refusal)
+
+    def _renew(self) -> None:
+        signature = self._signature()
+        if signature == self._seen:
+            return
+        self._seen = signature
+        identity = self._read()
+        if self._signature() != signature:
+            self._seen = ()  # written at this moment: the next handshake looks again
+            return
+        self._identity, self._refusal = identity, ""
+        self._report()
+
+    def _report(self) -> None:
+        path = self._paths.certificate
+        _log.info("the certificate %s is in use; it ends at %s", path, self._identity.validities[path].ends)
+
+    def _signature(self) -> _Signature:
+        try:
+            states = [path.stat() for path in self._paths if path is not None]
+        except OSError as error:
+            raise _unreadable(error) from error
+        return tuple((state.st_ctime_ns, state.st_size, state.st_ino) for state in states)
+
+    def _read(self) -> LoadedCertificates:
+        paths = self._paths
+        try:
+            certificate, key = read_pem(paths.certificate), read_pem(paths.key)
+            ca = None if paths.ca is None else read_pem(paths.ca)
+        except FileError as error:
+            raise CertificateFileError(str(error)) from error
+        if not (chain := _validities(certificate)):
+            raise CertificateFileError(f"{paths.certificate} has no certificate in PEM")
+        if problem := problem_of_chain(certificate):
+            raise CertificateFileError(f"{paths.certificate} {problem}")
+        if self._showing is ssl.CERT_REQUIRED and (problem := problem_of_authorities(ca or b"")):
+            raise CertificateFileError(f"{paths.ca} {problem}")  # else it may be for other clients than gRPC's
+        validities = {paths.certificate: min(chain, key=_end)}  # all of a chain must hold
+        try:
+            context, optional = (_context(paths, key, showing) for showing in (self._showing, _optional(self._showing)))
+        except (OSError, FileError) as error:  # they are read once more, and may be gone by now
+            raise CertificateFileError(f"{paths.certificate} or its key or CA cannot be read: {error}") from error
+        if paths.ca is not None and (authorities := _validities(ca or b"")):
+            validities.setdefault(paths.ca, max(authorities, key=_end))  # while a CA is replaced, the file has both
+        return LoadedCertificates(certificate, key, ca, context, optional, validities)
+
+
+def _optional(showing: ssl.VerifyMode) -> ssl.VerifyMode:
+    return ssl.CERT_OPTIONAL if showing is ssl.CERT_REQUIRED else showing
+
+
+def _context(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as for gRPC, a CA that is trusted need not be a root
+    _load(context, paths, key)
+    context.verify_mode = showing
+    return context
+
+
+def _load(context: ssl.SSLContext, paths: CertificatePaths, key: bytes) -> None:
+    if b"PRIVATE KEY-----" not in key:
+        raise CertificateFileError(f"{paths.key} has no key in PEM")
+    if b"ENCRYPTED" in key:
+        raise CertificateFileError(f"{paths.key} is encrypted; a node has no password for it")
+    try:
+        with _system.private_file(read_pem(paths.certificate)) as chain, _system.private_file(key) as private:
+            context.load_cert_chain(chain, private)
+    except ssl.SSLError as error:
+        reason = _REASONS.get(error.reason, "cannot be used with")
+        raise CertificateFileError(f"{paths.key} {reason} {paths.certificate}: {error}") from error
+    if paths.ca is None:
+        return
+    try:
+        with _system.private_file(read_pem(paths.ca)) as authorities:
+            context.load_verify_locations(authorities)
+    except ssl.SSLError as error:
+        raise CertificateFileError(f"{paths.ca} has no certificates in PEM: {error}") from error
+
+
+def _validities(pem: bytes) -> list[CertificateValidity]:
+    """Leave out what cannot be read here: whether a file can be used is for OpenSSL to say."""
+    found = []
+    for single in split_pem(pem):
+        with contextlib.suppress(ValueError, IndexError, StopIteration):
+            certificate = read(first_of_pem(single))
+            found.append(CertificateValidity(certificate.begins, certificate.ends))
+    return found
+
+
+def _end(validity: CertificateValidity) -> dt.datetime:
+    return validity.ends
+
+
+def _unreadable(error: OSError) -> CertificateFileError:
+    return CertificateFileError(f"{error.filename} cannot be read: {error.strerror}")
+
+
+# ---- for listeners and channels
+
+
+class ClientListenerTls:
     """TLS of the listeners for clients."""
 
-    def __init__(self, settings: ClientTls) -> None:
-        """Read the certificate. Raises CertificateError."""
+    def __init__(self, settings: ClientTlsSettings) -> None:
+        """Read the certificate. Raises CertificateFileError."""
         self.must_show = settings.client_certificates == "required"
         """Whether clients of asyncio's listeners must show a certificate."""
         self.admits_all = False
         """Whether they let in clients without one nevertheless, and check `must_show` themselves."""
         showing = ssl.CERT_REQUIRED if self.must_show else ssl.CERT_OPTIONAL
-        self.files = CertificateFiles(Paths(settings.certificate, settings.key, settings.client_ca), showing)
+        self.files = CertificateFiles(CertificatePaths(settings.certificate, settings.key, settings.client_ca), showing)
         self.plaintext = settings.plaintext
         """Whether clients without TLS are served too."""
         self._is_required = settings.client_ca is not None and settings.client_certificates != "none"
@@ -41,16 +236,16 @@ class ClientSecurity:
         return _server_credentials(self.files, is_required=self._is_required)
 
 
-class PeerSecurity:
+class InterNodeTls:
     """TLS between nodes."""
 
-    def __init__(self, settings: PeerTls) -> None:
-        """Read the certificate. Raises CertificateError."""
-        self.files = CertificateFiles(Paths(settings.certificate, settings.key, settings.ca))
+    def __init__(self, settings: PeerTlsSettings) -> None:
+        """Read the certificate. Raises CertificateFileError."""
+        self.files = CertificateFiles(CertificatePaths(settings.certificate, settings.key, settings.ca))
         self._connects = settings.mode != "accepted"
         self.plaintext = settings.plaintext
         """Whether peers without TLS are served too."""
-        self._made_of: Identity | None = None
+        self._made_of: LoadedCertificates | None = None
         self._made: grpc.ChannelCredentials
 
     def server(self) -> grpc.ServerCredentials:
@@ -90,5 +285,5 @@ def _server_credentials(files: CertificateFiles, *, is_required: bool) -> grpc.S
     )
 
 
-def _configuration(identity: Identity) -> grpc.ServerCertificateConfiguration:
+def _configuration(identity: LoadedCertificates) -> grpc.ServerCertificateConfiguration:
     return grpc.ssl_server_certificate_configuration([(identity.key, identity.certificate)], identity.ca)

@@ -1,14 +1,192 @@
-"""A port for the protocols of asyncio, with TLS or without."""
+"""A listening port, with TLS or without: its sockets, and each connection until its handshake is done."""
 
 import asyncio
+import contextlib
+import logging
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from penstock.node.network.tls.acceptor import BACKLOG, Acceptor
-from penstock.node.network.tls.credentials import ClientSecurity
-from penstock.node.network.tls.opening import Opening
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.network.tls.protocol_detection import DetectedProtocol, opening_of
+from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.settings.config import Endpoint
+from penstock.protocol.address import Address, unmapped
+
+# ---- sockets
+#
+# On `[::]` they serve both families of addresses, as gRPC's do, or IPv4 where there is no other.
+
+BACKLOG = 1_024
+
+
+def listening_sockets(address: Address) -> list[socket.socket]:
+    """Take the port at all addresses of a host. The sockets do not block. Raises OSError."""
+    is_any = address.is_wildcard and ":" in address.host
+    has_both = is_any and socket.has_dualstack_ipv6()
+    host = "0.0.0.0" if is_any and not has_both else address.host  # noqa: S104  the setting asks for all addresses
+    found = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    ports: list[socket.socket] = []
+    try:
+        for family, place in dict.fromkeys((family, place) for family, _, _, _, place in found):
+            if family == socket.AF_INET6 and len(found) > 1 and not _has_ipv6():
+                continue  # `localhost` has this address even where IPv6 is turned off
+            ports.append(socket.create_server(place, family=family, backlog=BACKLOG, dualstack_ipv6=has_both))
+            ports[-1].settimeout(0)
+    except OSError:
+        for port in ports:
+            port.close()
+        raise
+    if not ports:
+        raise OSError(f"{address.host} has only IPv6 addresses, and this machine has no IPv6")
+    return ports
+
+
+def _has_ipv6() -> bool:
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::1", 0))
+    except OSError:
+        return False
+    return True
+
+
+# ---- accepting
+#
+# Connections that have not begun, or whose handshake is not done, are limited in number and time. Above the number,
+# others wait, and the oldest is closed for them when it has had its time. So silent clients keep nobody out for long.
+# Of many clients that come at once, one begins in each turn of the loop, because a handshake takes milliseconds of
+# it.
+
+_log = logging.getLogger("penstock.node.network.tls.acceptor")
+
+MAX_BEGINNING = 500
+OPENING_S = 10.0
+"""Longest time until the client's first message is there."""
+LEAST_OPENING_S = 3.0
+"""A client has at least this time, also while others wait: its first message may be on its way."""
+ACCEPT_AGAIN_S = 0.1
+"""Pause after an error, such as too many open files."""
+MAX_HELLO_BYTES = 5 + (1 << 14)
+"""The largest record of TLS."""
+LOOK_AGAIN_S = 0.01
+"""Pause while the rest of a client's first message is on its way."""
+
+Serve = Callable[[socket.socket, DetectedProtocol], Awaitable[None]]
+
+
+class ConnectionAcceptor:
+    """An acceptor that peeks at the first bytes of each connection before it hands it on. Loop thread only."""
+
+    def __init__(self, endpoint: Endpoint, serve: Serve) -> None:
+        """Take the port. Clients can connect, but are served from `start` on. Raises OSError.
+
+        `serve` takes a connection of which nothing was read, and returns when it has begun. It may raise OSError.
+        """
+        self._serve = serve
+        self._sockets = listening_sockets(endpoint)
+        self._accepting: list[asyncio.Task[None]] = []
+        self._beginning: dict[asyncio.Task[None], float] = {}  # and since when
+        self._has_room = asyncio.Event()
+        self._complaints = RateLimitedLogger(_log)
+        self._turn = asyncio.Lock()
+        """Whoever has it begins, and passes it on in the loop's next turn."""
+
+    def start(self) -> None:
+        """Begin to accept connections."""
+        loop = asyncio.get_running_loop()
+        self._accepting = [loop.create_task(self._accept(port)) for port in self._sockets]
+
+    def close(self) -> None:
+        """Close the port, and the connections that have not begun."""
+        for task in (*self._accepting, *self._beginning):
+            task.cancel()
+        for port in self._sockets:
+            for task in self._accepting[:1]:
+                task.get_loop().remove_reader(port)  # before another socket gets its number
+            port.close()
+
+    async def _accept(self, port: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            await self._next_turn()  # behind those who wait to begin, so that they are never many
+            try:
+                connection, address = await loop.sock_accept(port)
+            except OSError as error:
+                self._complaints.say(f"cannot accept a connection: {error.strerror}")
+                await asyncio.sleep(ACCEPT_AGAIN_S)
+                continue
+            try:
+                await self._make_room()
+            except asyncio.CancelledError:
+                connection.close()
+                raise
+            task = loop.create_task(self._begin(connection, unmapped(str(address[0]))))
+            self._beginning[task] = loop.time()
+            task.add_done_callback(self._end)
+
+    async def _make_room(self) -> None:
+        """Wait until another connection may begin."""
+        while len(self._beginning) >= MAX_BEGINNING:
+            oldest, since_s = next(iter(self._beginning.items()))
+            left_s = since_s + LEAST_OPENING_S - asyncio.get_running_loop().time()
+            if left_s <= 0:
+                oldest.cancel()
+            self._has_room.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(left_s if left_s > 0 else None):
+                    await self._has_room.wait()
+
+    def _end(self, task: asyncio.Task[None]) -> None:
+        """A connection has begun, or will not."""
+        del self._beginning[task]
+        self._has_room.set()
+
+    async def _begin(self, connection: socket.socket, host: str) -> None:
+        with contextlib.ExitStack() as unserved:
+            unserved.callback(connection.close)
+            try:
+                async with asyncio.timeout(OPENING_S):
+                    opening = await _opening(connection)
+                if opening is not None:
+                    await self._next_turn()
+                    await self._serve(connection, opening)
+                    unserved.pop_all()
+            except OSError as error:
+                self._complaints.say(f"no connection with a client at {host}: {str(error) or type(error).__name__}")
+
+    async def _next_turn(self) -> None:
+        """Wait until it is this task's turn."""
+        async with self._turn:
+            await asyncio.sleep(0)
+
+
+async def _opening(connection: socket.socket) -> DetectedProtocol | None:
+    """Wait until it is known how a connection begins. None: it has ended."""
+    while True:
+        await _readable(connection)
+        data = connection.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
+        if not data or (opening := opening_of(data)) is not None:
+            return opening if data else None
+        await asyncio.sleep(LOOK_AGAIN_S)
+
+
+async def _readable(connection: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+    readable = loop.create_future()
+    loop.add_reader(connection, _set, readable)
+    try:
+        await readable
+    finally:
+        loop.remove_reader(connection)
+
+
+def _set(readable: "asyncio.Future[None]") -> None:
+    if not readable.done():
+        readable.set_result(None)
+
+
+# ---- a port for the protocols of asyncio
 
 HANDSHAKE_S = 10.0
 SHUTDOWN_S = 5.0
@@ -18,7 +196,7 @@ NewProtocol = Callable[[], asyncio.BaseProtocol]
 ServeHttp2 = Callable[[socket.socket], Awaitable[None]]
 
 
-class Port(Protocol):
+class ListeningPort(Protocol):
     """A port that is open."""
 
     def close(self) -> None:
@@ -26,30 +204,32 @@ class Port(Protocol):
 
 
 async def open_port(
-    endpoint: Endpoint, new_protocol: NewProtocol, tls: ClientSecurity | None, serve_http2: ServeHttp2 | None = None
-) -> Port:
+    endpoint: Endpoint, new_protocol: NewProtocol, tls: ClientListenerTls | None, serve_http2: ServeHttp2 | None = None
+) -> ListeningPort:
     """Open a port whose connections get a protocol each, which begins after the handshake. Raises OSError.
 
     `serve_http2` takes the connections whose clients want HTTP/2 over TLS, before anything was read of them.
     """
     if tls is None:
         loop = asyncio.get_running_loop()
+        if endpoint.is_wildcard:  # asyncio would serve only IPv6 on [::]
+            return await loop.create_server(new_protocol, sock=listening_sockets(endpoint)[0], backlog=BACKLOG)
         return await loop.create_server(new_protocol, endpoint.host, endpoint.port, backlog=BACKLOG)
 
-    async def serve(connection: socket.socket, opening: Opening) -> None:
-        if opening is Opening.TLS_HTTP2 and serve_http2 is not None:
+    async def serve(connection: socket.socket, opening: DetectedProtocol) -> None:
+        if opening is DetectedProtocol.TLS_HTTP2 and serve_http2 is not None:
             await serve_http2(connection)
-        elif opening is Opening.PLAIN and not tls.plaintext:
+        elif opening is DetectedProtocol.PLAIN and not tls.plaintext:
             raise ConnectionRefusedError("it uses no TLS")
         else:
-            await _begin(connection, new_protocol, None if opening is Opening.PLAIN else tls)
+            await _begin(connection, new_protocol, None if opening is DetectedProtocol.PLAIN else tls)
 
-    acceptor = Acceptor(endpoint, serve)
+    acceptor = ConnectionAcceptor(endpoint, serve)
     acceptor.start()
     return acceptor
 
 
-async def _begin(connection: socket.socket, new_protocol: NewProtocol, tls: ClientSecurity | None) -> None:
+async def _begin(connection: socket.socket, new_protocol: NewProtocol, tls: ClientListenerTls | None) -> None:
     loop = asyncio.get_running_loop()
     if tls is None:
         await loop.connect_accepted_socket(new_protocol, connection)

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
-from penstock.node.cluster.clock_trust import ClockTrust
+from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.partitions import Partition
-from penstock.node.partitions.cleanup.retention import Choice, Retention, choose
+from penstock.node.partitions.cleanup.policy import RetentionDecision, RetentionPolicy, choose_log_start
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.storage import BatchSummary, Log, PartitionKey, StorageError
 
-LOG = logging.getLogger(__name__)
+LOG = logging.getLogger("penstock.node.partitions.cleanup.cleaner")
 AT_ONCE = 4_096
 """The log start moves by at most this many batches. The rest follows at the next check."""
 LOGS_AT_ONCE = 16
@@ -32,10 +32,10 @@ LOOK_MS = 60_000
 
 
 @dataclass(slots=True)
-class _Known:
-    """What is known about a log under these settings."""
+class _NextRetentionCheck:
+    """The time and size at which a log must be checked again under these settings."""
 
-    retention: Retention
+    retention: RetentionPolicy
     due_ms: int | None = 0
     """Wall time at which the first batch must go."""
     due_bytes: int | None = 0
@@ -43,17 +43,17 @@ class _Known:
     """Monotonic time before which the log is not checked again."""
 
 
-class _Due(NamedTuple):
+class _DueRetentionCheck(NamedTuple):
     """A log that waits to be read, and the times at which it was found due."""
 
     partition: Partition
     log: Log
-    known: _Known
+    known: _NextRetentionCheck
     now_ms: int
     wall_ms: int | None
 
 
-class WallClock(NamedTuple):
+class RetentionClock(NamedTuple):
     """The wall clock, in ms since the Unix epoch, and whether it may decide which records are old (rule 30)."""
 
     now_ms: Callable[[], int]
@@ -61,14 +61,16 @@ class WallClock(NamedTuple):
     """Judges the clock as it is at the call."""
 
     @classmethod
-    def judged_by(cls, trust: ClockTrust, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]) -> "WallClock":
-        """Return the wall clock of a node."""
+    def judged_by(
+        cls, trust: ClockSkewDetector, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]
+    ) -> "RetentionClock":
+        """Return the wall clock of a node, from its machine's clocks."""
 
         def is_trusted() -> bool:
             trust.observe(wall_ms(), monotonic_ms())
             return trust.trusted
 
-        return cls(wall_ms, is_trusted)
+        return cls(lambda: trust.corrected(wall_ms(), monotonic_ms()), is_trusted)
 
     def trusted_ms(self) -> int | None:
         """Return the time, if it may decide what is old. It is read first, so no jump comes between verdict and use."""
@@ -76,14 +78,14 @@ class WallClock(NamedTuple):
         return now_ms if self.is_trusted() else None
 
 
-class Cleaner:
-    """Created by the broker, which calls `tick` every few hundred ms."""
+class RetentionCleaner:
+    """The deleter of old records in the logs that this node leads. The broker calls `tick` every few hundred ms."""
 
     def __init__(
         self,
         partitions: Callable[[], Iterable[Partition]],
         image: Callable[[], MetadataImage],
-        wall: WallClock,
+        wall: RetentionClock,
         is_serving: Callable[[], bool],
     ) -> None:
         """`is_serving`: whether this node has a session with the controller. Otherwise nothing is deleted (rule 22)."""
@@ -92,10 +94,10 @@ class Cleaner:
         self._wall = wall
         self._is_serving = is_serving
         self._topics: Mapping[bytes, TopicInfo] = {}
-        self._limited: dict[bytes, Retention] = {}
+        self._limited: dict[bytes, RetentionPolicy] = {}
         """By topic id: the topics of `_topics` that have a retention."""
-        self._known: dict[PartitionKey, _Known] = {}
-        self._due: dict[PartitionKey, _Due] = {}
+        self._known: dict[PartitionKey, _NextRetentionCheck] = {}
+        self._due: dict[PartitionKey, _DueRetentionCheck] = {}
         self._worker: asyncio.Task[None] | None = None
         self._pausing = 0
 
@@ -119,7 +121,7 @@ class Cleaner:
                 continue
             known = former.get(partition.key)
             if known is None or known.retention != retention:
-                known = _Known(retention)
+                known = _NextRetentionCheck(retention)
             self._known[partition.key] = known
             self._look(partition, known, now_ms, wall_ms)
         if self._due and (self._worker is None or self._worker.done()):
@@ -132,7 +134,7 @@ class Cleaner:
         found = {topic_id: retention_of(topic.config) for topic_id, topic in topics.items()}
         self._limited = {topic_id: retention for topic_id, retention in found.items() if not retention.is_unlimited}
 
-    def _look(self, partition: Partition, known: _Known, now_ms: int, wall_ms: int | None) -> None:
+    def _look(self, partition: Partition, known: _NextRetentionCheck, now_ms: int, wall_ms: int | None) -> None:
         key, log = partition.key, partition.shell.log
         if log is None or now_ms < known.again_ms or key in self._due:
             return
@@ -143,7 +145,7 @@ class Cleaner:
         if by_time or by_size:
             self._pausing += 1
             known.again_ms = now_ms + min(max(AGAIN_MS, self._pausing * PAUSE_FOR_EACH_MS), LONGEST_PAUSE_MS)
-            self._due[key] = _Due(partition, log, known, now_ms, wall_ms)
+            self._due[key] = _DueRetentionCheck(partition, log, known, now_ms, wall_ms)
 
     async def _work(self) -> None:
         """Read the due logs in one thread, a few at a time.
@@ -163,17 +165,17 @@ class Cleaner:
                 if choice is not None and self._still_holds(due.partition.key, due.known.retention):
                     _apply(due, choice)
 
-    def _still_holds(self, key: PartitionKey, retention: Retention) -> bool:
+    def _still_holds(self, key: PartitionKey, retention: RetentionPolicy) -> bool:
         """Whether what was decided before reading may be done now. Any time can have passed meanwhile (rule 22)."""
         topic = self._image().topics.get(key.topic_id)
         return self._is_serving() and topic is not None and retention_of(topic.config) == retention
 
 
-def _choose(due: _Due, mark: int) -> Choice | None:
+def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
     """Determine which batches must go. Runs in another thread. None: the log cannot be read now."""
 
-    def look(size_bytes: int, batches: Iterator[BatchSummary]) -> Choice:
-        return choose(islice(batches, AT_ONCE), size_bytes, mark, due.known.retention, due.wall_ms)
+    def look(size_bytes: int, batches: Iterator[BatchSummary]) -> RetentionDecision:
+        return choose_log_start(islice(batches, AT_ONCE), size_bytes, mark, due.known.retention, due.wall_ms)
 
     try:
         return due.log.look_at_oldest(mark, look, merged=True)
@@ -182,7 +184,7 @@ def _choose(due: _Due, mark: int) -> Choice | None:
         return None
 
 
-def _apply(due: _Due, choice: Choice) -> None:
+def _apply(due: _DueRetentionCheck, choice: RetentionDecision) -> None:
     """Move the log start behind the batches that go, and note when to check again."""
     known, start = due.known, choice.log_start_offset
     if start is not None and start > due.partition.log_start_offset:
@@ -194,7 +196,7 @@ def _apply(due: _Due, choice: Choice) -> None:
         known.again_ms = due.now_ms + LOOK_MS
 
 
-def retention_of(config: TopicConfig) -> Retention:
+def retention_of(config: TopicConfig) -> RetentionPolicy:
     """Return a topic's retention. It is unlimited if the topic is only compacted, or being restored."""
     is_limited = config.deletes and not config.restoring
-    return Retention(config.retention_time_ms, config.retention_bytes) if is_limited else Retention(None, 0)
+    return RetentionPolicy(config.retention_time_ms, config.retention_bytes) if is_limited else RetentionPolicy(None, 0)

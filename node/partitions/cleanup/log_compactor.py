@@ -11,14 +11,18 @@ the next one starts from the beginning.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Sequence
+import os
+import subprocess
+import sys
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from pathlib import Path
+from typing import NamedTuple, Protocol
 
+from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.node.partitions import Partition
-from penstock.node.partitions.cleanup.cleaner import WallClock, retention_of
-from penstock.node.partitions.cleanup.compaction_process import Planner
-from penstock.node.partitions.cleanup.schedule import Candidate, due_logs
+from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
+from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
 from penstock.storage import (
     Compact,
@@ -31,10 +35,16 @@ from penstock.storage import (
     StorageError,
     Write,
 )
-from penstock.storage.apply_compaction import from_offset
-from penstock.storage.compaction_run import Task
+from penstock.storage.changes import from_offset
+from penstock.storage.compaction import CompactionParameters
+from penstock.storage.compactor import LENGTH
 
-LOG = logging.getLogger(__name__)
+PROCESS_LOG = logging.getLogger("penstock.node.partitions.cleanup.compaction_process")
+LOG = logging.getLogger("penstock.node.partitions.cleanup.log_compactor")
+
+MAX_FRAME_BYTES = 1 << 30
+AHEAD_BYTES = 4 * 1024 * 1024
+"""The process plans this far ahead while the node writes."""
 GROUP_BYTES = 512 * 1024
 GROUP_WRITES = 16
 GROUP_OFFSETS = 1024
@@ -42,20 +52,168 @@ GROUP_OFFSETS = 1024
 MAX_REST_S = 1.0
 
 
+class PlannedCompactionWrite(NamedTuple):
+    """One write of a compaction, in order. The other fields are set with the last one: see CompactionSummary."""
+
+    write: Compact
+    last: bool = False
+    records: int = 0
+    keys: int = 0
+    due_ms: int | None = None
+    is_partial: bool = False
+
+
+class CompactionPlanner(Protocol):
+    """The interface of what plans compactions, one at a time."""
+
+    def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
+        """Yield the writes in order. Raises StaleCompactionError, DamagedStoreError, StorageError."""
+        ...
+
+    async def close(self) -> None:
+        """Release what was kept for further compactions. It may be used again."""
+        ...
+
+
+class CompactionProcess:
+    """A planner with a process, which begins with the first compaction, and ends with one that is not completed."""
+
+    def __init__(self, store_path: Path) -> None:
+        self._store_path = store_path
+        self._process: subprocess.Popen[bytes] | None = None
+        self._frames: _CompactorOutputPipe | None = None
+
+    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
+        """See CompactionPlanner."""
+        is_answered = False
+        try:
+            stream = await self._ask(_request(self._store_path, log, task))
+            while not is_answered:
+                planned = _planned(log, await _frame(stream))
+                is_answered = planned.last
+                yield planned
+        finally:
+            if not is_answered:
+                await self.close()
+
+    async def _ask(self, request: bytes) -> asyncio.StreamReader:
+        if self._process is None or self._frames is None:
+            self._process = _started()
+            self._frames = await _reader(self._process)
+        if self._process.stdin is not None:
+            with contextlib.suppress(BrokenPipeError):  # it has ended; reading its answer will fail
+                # Much smaller than a pipe's buffer, so this does not block.
+                os.write(self._process.stdin.fileno(), LENGTH.pack(len(request)) + request)
+        return self._frames.stream
+
+    async def close(self) -> None:
+        """End the process, if there is one."""
+        process, frames, self._process, self._frames = self._process, self._frames, None, None
+        if frames is not None:
+            frames.transport.close()
+        if process is not None:
+            process.kill()
+            if process.stdin is not None:
+                process.stdin.close()
+            await asyncio.to_thread(process.wait)
+
+
+def _request(store_path: Path, log: Log, task: CompactionParameters) -> bytes:
+    return pb.CompactionRequest(
+        store_path=str(store_path),
+        local_id=log.local,
+        now_ms=task.now_ms,
+        delete_retention_ms=task.delete_retention_ms,
+        min_lag_ms=task.min_lag_ms,
+        passed_offset=task.passed_offset,
+        max_key_bytes=task.max_key_bytes,
+        retention_ms=task.retention_ms,
+    ).SerializeToString()
+
+
+def _started() -> subprocess.Popen[bytes]:
+    """Start the process with the subprocess module, on the loop's thread.
+
+    The event loop's own function (uvloop) forks. With gRPC's threads and fork handlers that fails now and then: a
+    signal ends the child before it has become another program. The subprocess module uses vfork where the system
+    supports it. It must be called on a thread that lives as long as the node, because the child ends with that thread.
+    """
+    command = [sys.executable, "-P", "-m", "penstock.storage.compactor"]
+    try:
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603  ours
+    except OSError as error:
+        raise StorageError(f"cannot start the compaction process: {error}") from error
+
+
+class _CompactorOutputPipe(NamedTuple):
+    """The pipe from which the answers of the process are read."""
+
+    stream: asyncio.StreamReader
+    transport: asyncio.ReadTransport
+
+
+async def _reader(process: subprocess.Popen[bytes]) -> _CompactorOutputPipe:
+    loop = asyncio.get_running_loop()
+    stream = asyncio.StreamReader(AHEAD_BYTES // 2)  # it stops reading at twice its limit
+    transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stream), process.stdout)
+    return _CompactorOutputPipe(stream, transport)
+
+
+async def _frame(stream: asyncio.StreamReader) -> pb.CompactionFrame:
+    try:
+        (length,) = LENGTH.unpack(await stream.readexactly(LENGTH.size))
+        if length > MAX_FRAME_BYTES:
+            raise StorageError(f"the compaction process sent a frame of {length} bytes, more than {MAX_FRAME_BYTES}")
+        return pb.CompactionFrame.FromString(await stream.readexactly(length))
+    except asyncio.IncompleteReadError as error:
+        raise StorageError("the compaction process ended early; its errors are in this node's log") from error
+
+
+def _planned(log: Log, frame: pb.CompactionFrame) -> PlannedCompactionWrite:
+    kind = frame.WhichOneof("kind")
+    if kind == "step":
+        return PlannedCompactionWrite(_write_of(log, frame.step))
+    if kind == "end":
+        end = frame.end
+        # This write replaces no batch. It is placed at its own offset, which is in the log whatever was trimmed since.
+        at = end.cleaned_offset
+        write = Compact(log, (end.data_id, end.cuts), at, at, (), (), cleaned_offset=at)
+        due_ms = end.due_ms if end.HasField("due_ms") else None
+        return PlannedCompactionWrite(write, True, end.records_read, end.keys, due_ms, end.partial)  # noqa: FBT003  a NamedTuple
+    failure = frame.failure
+    if failure.damaged:
+        raise DamagedStoreError(failure.message)
+    if failure.stale:
+        raise StaleCompactionError(failure.message)
+    raise StorageError(f"a compaction failed: {failure.message or 'for an unknown reason'}")
+
+
+def _write_of(log: Log, step: pb.CompactionStep) -> Compact:
+    return Compact(
+        log,
+        (step.data_id, step.cuts),
+        step.start_offset,
+        step.end_offset,
+        tuple((batch.base_offset, batch.payload_crc) for batch in step.replaced),
+        tuple((row.base_offset, row.row) for row in step.rows),
+        step.tombstones_below,
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class CompactionLimits:
-    """Named limits."""
+    """The limits of time and memory for compactions."""
 
     interval_ms: int
     """Time between two checks of the logs."""
     key_bytes: int
     """Memory for the keys of one compaction."""
     internal_bytes: int = 0
-    """See Candidate.least_dirty_bytes, for internal topics."""
+    """See CompactionCandidate.least_dirty_bytes, for internal topics."""
 
 
 @dataclass(slots=True)
-class _Past:
+class _LastCompaction:
     """The result of a log's last compaction."""
 
     ended_s: float
@@ -66,23 +224,23 @@ class _Past:
     was_partial: bool
 
 
-class _Ended(NamedTuple):
-    """See compaction_run.End."""
+class _CompactionResult(NamedTuple):
+    """The part of a CompactionSummary that says when the log is due again."""
 
     due_ms: int | None = None
     is_partial: bool = False
 
 
-class Compactor:
-    """Created and run by the broker."""
+class LogCompactor:
+    """The task that compacts this node's logs, one at a time. Created and run by the broker."""
 
     def __init__(
         self,
         partitions: Callable[[], Iterable[Partition]],
         image: Callable[[], MetadataImage],
         submit: Callable[[Write], None],
-        planner: Planner,
-        wall: WallClock,
+        planner: CompactionPlanner,
+        wall: RetentionClock,
         limits: CompactionLimits,
     ) -> None:
         self._partitions = partitions
@@ -91,7 +249,7 @@ class Compactor:
         self._planner = planner
         self._wall = wall
         self._limits = limits
-        self._past: dict[PartitionKey, _Past] = {}
+        self._past: dict[PartitionKey, _LastCompaction] = {}
         self._waiting_since: dict[PartitionKey, int | None] = {}
         """Since when tombstones wait, in logs that were not compacted since the node started."""
         self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
@@ -150,7 +308,7 @@ class Compactor:
     async def _take_up(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
         """Compact one log, and note the result."""
         cleaned, replaced = log.state.cleaned_offset, self._replaced
-        ended = _Ended()
+        ended = _CompactionResult()
         passed = partition.passed_offset
         try:
             ended = await self._compact(partition, log, config, now_ms, passed)
@@ -162,7 +320,7 @@ class Compactor:
             did = (cleaned, replaced) != (log.state.cleaned_offset, self._replaced)
             passed = min(passed, partition.passed_offset)  # less now, if it stopped because of a replica
             now_s = asyncio.get_running_loop().time()
-            self._past[partition.key] = _Past(now_s, not did, ended.due_ms, passed, ended.is_partial)
+            self._past[partition.key] = _LastCompaction(now_s, not did, ended.due_ms, passed, ended.is_partial)
 
     def _compacted(self) -> list[tuple[Partition, TopicConfig, bool]]:
         """Return the partitions of this node whose topic is compacted now, and whether it is internal."""
@@ -179,7 +337,9 @@ class Compactor:
             del self._waiting_since[key]
         return found
 
-    async def _candidate(self, partition: Partition, config: TopicConfig, *, internal: bool) -> Candidate | None:
+    async def _candidate(
+        self, partition: Partition, config: TopicConfig, *, internal: bool
+    ) -> CompactionCandidate | None:
         log = partition.shell.log
         if log is None:
             return None
@@ -194,7 +354,7 @@ class Compactor:
         except StorageError:  # the log was dropped meanwhile
             return None
         idle_s = None if past is None else asyncio.get_running_loop().time() - past.ended_s
-        return Candidate(
+        return CompactionCandidate(
             partition.key,
             log.state.size_bytes,
             dirty,
@@ -219,9 +379,11 @@ class Compactor:
             return None
         return past.tombstones_due_ms
 
-    async def _compact(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int, passed: int) -> _Ended:
+    async def _compact(
+        self, partition: Partition, log: Log, config: TopicConfig, now_ms: int, passed: int
+    ) -> _CompactionResult:
         """Compact one log. Raises StorageError."""
-        task = Task(
+        task = CompactionParameters(
             now_ms,
             config.delete_retention_ms,
             config.min_compaction_lag_ms,
@@ -240,11 +402,13 @@ class Compactor:
                 is_wide = item.write.end - group[0].start >= GROUP_OFFSETS
                 if item.last or is_wide or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
                     if not await self._write_what_is_left(partition, log, group):
-                        return _Ended(task.now_ms)  # tombstones are due, and go when every replica has passed them
+                        return _CompactionResult(
+                            task.now_ms
+                        )  # tombstones are due, and go when every replica has passed them
                     group, size = [], 0
                 end = item if item.last else None
         if end is None:
-            return _Ended()
+            return _CompactionResult()
         after = log.state
         LOG.info(
             "partition %s: compacted up to offset %d in %.1f s; kept %d of %d records, %d of %d bytes (read %d keys)",
@@ -257,7 +421,7 @@ class Compactor:
             before.size_bytes,
             end.keys,
         )
-        return _Ended(end.due_ms, end.is_partial)
+        return _CompactionResult(end.due_ms, end.is_partial)
 
     async def _write_what_is_left(self, partition: Partition, log: Log, group: Sequence[Compact]) -> bool:
         """Like `_write`, for what lies from the log's first batch on.

@@ -9,17 +9,17 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from penstock.node.partitions.replication.events import NO_EPOCH, InvariantViolationError
+from penstock.node.partitions.replication.events import NO_EPOCH, FollowerPosition, InvariantViolationError
 
 
-class EpochEnd(NamedTuple):
+class LeaderEpochEnd(NamedTuple):
     """A leader epoch and the offset after its last record."""
 
     leader_epoch: int
     end_offset: int
 
 
-class EpochTable:
+class LeaderEpochCache:
     """The log's epochs with their start offsets, and the log end."""
 
     __slots__ = ("_epochs", "_starts", "log_end_offset")
@@ -35,7 +35,7 @@ class EpochTable:
         """The leader epoch of the last record, or -1."""
         return self._epochs[-1] if self._epochs else NO_EPOCH
 
-    def end_of(self, asked: int) -> EpochEnd | None:
+    def end_of(self, asked: int) -> LeaderEpochEnd | None:
         """Return the largest epoch that is not above `asked`, and where it ends (rule 2).
 
         None: there is no such epoch.
@@ -44,7 +44,7 @@ class EpochTable:
         if i < 0:
             return None
         end = self._starts[i + 1] if i + 1 < len(self._starts) else self.log_end_offset
-        return EpochEnd(self._epochs[i], end)
+        return LeaderEpochEnd(self._epochs[i], end)
 
     def epoch_below(self, offset: int) -> int:
         """Return the leader epoch of the last record below `offset`, or -1."""
@@ -80,7 +80,7 @@ class EpochTable:
 class LogBounds:
     """The log's offsets as the cores see them. Invariants: first <= start <= durable end <= log end; HW <= log end."""
 
-    epochs: EpochTable
+    epochs: LeaderEpochCache
     log_start_offset: int
     durable_end: int
     high_watermark: int
@@ -105,3 +105,49 @@ class LogBounds:
         self.durable_end = min(self.durable_end, end_offset)
         self.high_watermark = min(self.high_watermark, end_offset)
         self.log_start_offset = min(self.log_start_offset, end_offset)
+
+
+# ---- Compares a follower's log with its leader's, when the follower opens a session (rules 2, 3, 19, 28).
+
+
+def divergence(log: LogBounds, position: FollowerPosition) -> LeaderEpochEnd | None:
+    """Return where the follower's log must be cut. None: it is a prefix of the leader's `log`.
+
+    Epoch -1 in the result: the follower has nothing that can be compared and must start again at the log start.
+    """
+    start_again = LeaderEpochEnd(NO_EPOCH, log.first_offset)
+    if position.fetch_offset < log.first_offset or _lacks_tombstones(log, position):
+        return start_again
+    if position.last_epoch == NO_EPOCH:
+        return None if position.fetch_offset == log.first_offset else start_again
+    found = log.epochs.end_of(position.last_epoch)
+    if found is None:
+        return start_again
+    return None if _is_within(found, position) else found
+
+
+def agrees(log: LogBounds, position: FollowerPosition) -> bool:
+    """Whether a log that was a prefix of the leader's when its session opened still is.
+
+    It may end below the leader's present log start, and lack tombstones that are removed here: what counts is what was
+    sent, and the follower will have it.
+    """
+    if position.fetch_offset <= log.first_offset:
+        return True
+    if position.last_epoch == log.epochs.last_epoch:  # nearly always
+        return position.fetch_offset <= log.log_end_offset
+    found = log.epochs.end_of(position.last_epoch)
+    return found is not None and _is_within(found, position)
+
+
+def _is_within(found: LeaderEpochEnd, position: FollowerPosition) -> bool:
+    return found.leader_epoch == position.last_epoch and position.fetch_offset <= found.end_offset
+
+
+def _lacks_tombstones(log: LogBounds, position: FollowerPosition) -> bool:
+    """Whether one of both logs may have records whose tombstones were removed from the other one (rule 19).
+
+    No member of the ISR or ELR has such a low end.
+    """
+    below = max(log.tombstones_below, position.tombstones_below)
+    return position.fetch_offset < below and position.tombstones_below != log.tombstones_below

@@ -17,8 +17,8 @@ class InvariantViolationError(Exception):
     """The code has broken a rule of replication. This replica must stop."""
 
 
-class SessionKey(NamedTuple):
-    """Identifies one session: one follower fetching one partition in one stream (rule 11).
+class ReplicaSessionKey(NamedTuple):
+    """The identity of a session: one follower fetching one partition in one stream (rule 11).
 
     Keys of one follower compare in the order in which the sessions were opened. `node_epoch`: the follower's
     registration; `stream_number`: its stream to this leader; `slot`: the partition's number in that stream.
@@ -29,8 +29,8 @@ class SessionKey(NamedTuple):
     slot: int
 
 
-class Position(NamedTuple):
-    """How far a follower's log reaches (rule 3).
+class FollowerPosition(NamedTuple):
+    """The extent of a follower's log (rule 3).
 
     Everything below `fetch_offset` is durable on the follower (rule 10).
     """
@@ -45,7 +45,7 @@ class Position(NamedTuple):
     """The log start that the leader has announced in this session (rule 22)."""
 
 
-class PartitionView(NamedTuple):
+class LeaderAndIsr(NamedTuple):
     """The partition's metadata as this node knows it. `leader_node_epoch`: the registration that may lead (rule 26)."""
 
     leader: int
@@ -55,11 +55,12 @@ class PartitionView(NamedTuple):
     isr: frozenset[int]
     leader_node_epoch: int
     min_insync_replicas: int
+    """The topic's, plus the members of `isr` that do not count as copies: see `PartitionInfo.copies`."""
     elr: frozenset[int] = frozenset()
 
 
-class RefusalKind(Enum):
-    """Why the leader refuses to open a session, or ends one."""
+class ReplicaSessionRefusal(Enum):
+    """The reason why the leader refuses to open a session, or ends one."""
 
     NOT_LEADER = 1
     NOT_REPLICA = 2
@@ -69,7 +70,7 @@ class RefusalKind(Enum):
 
 
 class AppendRefusal(Enum):
-    """Why the leader core accepts no append at the moment."""
+    """The reason why the leader core accepts no append at the moment."""
 
     NOT_LEADER = "this node does not lead the partition"
     RESIGNED = "the leader has resigned after a failed write and waits for a new election"
@@ -80,57 +81,58 @@ class AppendRefusal(Enum):
 # ---- outputs of the leader core
 
 
-class Advance(NamedTuple):  # not a dataclass: the hot path makes many
-    """The high watermark or the log start moved."""
+class WatermarkAdvanced(NamedTuple):  # not a dataclass: the hot path makes many
+    """The notice that the high watermark or the log start moved."""
 
     high_watermark: int
 
 
 @dataclass(frozen=True, slots=True)
-class Align:
-    """The logs agree: send this follower batches from `next_offset` on, and the high watermark."""
+class StartReplicating:
+    """An order to send a follower, whose log agrees, batches from `next_offset` on, and the high watermark."""
 
     follower: int
-    session: SessionKey
+    session: ReplicaSessionKey
     next_offset: int
 
 
 @dataclass(frozen=True, slots=True)
-class Diverge:
-    """Tell the follower where `leader_epoch` ends in the leader's log, so that it can truncate its own.
+class SendDivergingEpoch:
+    """An order to tell the follower where `leader_epoch` ends in the leader's log, so that it can truncate.
 
-    Like SendSeed, this is an order: it answers the opening of a session, and a Refuse follows that ends the session.
+    Like SendLogStartState, this is an order: it answers the opening of a session, and a RefuseReplicaSession follows
+    that ends the session.
     """
 
     follower: int
-    session: SessionKey
+    session: ReplicaSessionKey
     leader_epoch: int
     end_offset: int
 
 
 @dataclass(frozen=True, slots=True)
-class SendSeed:
-    """Send the follower the state at the leader's log start. It drops its log and starts there (rules 14, 28)."""
+class SendLogStartState:
+    """An order to send the seed: the state at the leader's log start, where the follower starts anew (rules 14, 28)."""
 
     follower: int
-    session: SessionKey
+    session: ReplicaSessionKey
 
 
 @dataclass(frozen=True, slots=True)
-class Remind:
-    """Tell the follower the log start again: it has not moved its own, although it could."""
+class ResendLogStart:
+    """An order to tell the follower the log start again: it has not moved its own, although it could."""
 
     follower: int
-    session: SessionKey
+    session: ReplicaSessionKey
 
 
 @dataclass(frozen=True, slots=True)
-class Refuse:
-    """Refuse to open a session, or end it."""
+class RefuseReplicaSession:
+    """An order to refuse to open a session, or to end it."""
 
     follower: int
-    session: SessionKey
-    reason: RefusalKind
+    session: ReplicaSessionKey
+    reason: ReplicaSessionRefusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,15 +152,15 @@ class IsrProposal:
 
 
 @dataclass(frozen=True, slots=True)
-class Propose:
-    """Send this ISR change to the controller."""
+class ProposeIsrChange:
+    """An order to send this ISR change to the controller."""
 
     proposal: IsrProposal
 
 
 @dataclass(frozen=True, slots=True)
-class Resign:
-    """Ask the controller to elect a new leader. This leadership appends nothing more (rule 26)."""
+class ResignLeadership:
+    """An order to ask the controller for a new leader. This leadership appends nothing more (rule 26)."""
 
     leader_epoch: int
 
@@ -167,30 +169,30 @@ class Resign:
 
 
 @dataclass(frozen=True, slots=True)
-class SendOpen:
-    """Send the leader a request to open this session."""
+class OpenReplicaSession:
+    """An order to send the leader a request to open this session."""
 
-    session: SessionKey
-    position: Position
+    session: ReplicaSessionKey
+    position: FollowerPosition
 
 
 class SendFetch(NamedTuple):  # not a dataclass: the hot path makes many
-    """Send a fetch. It also acknowledges everything below its offset as durable."""
+    """An order to send a fetch, which also acknowledges everything below its offset as durable."""
 
-    session: SessionKey
-    position: Position
+    session: ReplicaSessionKey
+    position: FollowerPosition
 
 
 @dataclass(frozen=True, slots=True)
-class Leave:
-    """The session has ended and its slot is closed. `retry`: open a new session, after a pause unless `at_once`."""
+class CloseReplicaSession:
+    """An order to close the slot of a session that has ended. `retry`: open another, after a pause unless `at_once`."""
 
-    session: SessionKey
+    session: ReplicaSessionKey
     retry: bool
     at_once: bool = False
 
 
-class Span(NamedTuple):
+class BatchOffsetRange(NamedTuple):
     """Offsets and leader epoch of one received batch."""
 
     base_offset: int
@@ -198,31 +200,31 @@ class Span(NamedTuple):
     leader_epoch: int
 
 
-class WriteAppend(NamedTuple):  # not a dataclass: the hot path makes many
-    """Append the received batches and report the outcome."""
+class WriteFetchedBatches(NamedTuple):  # not a dataclass: the hot path makes many
+    """An order to append the received batches and report the outcome."""
 
     leader_epoch: int
 
 
 @dataclass(frozen=True, slots=True)
-class WriteTruncate:
-    """Truncate the log durably and report the outcome."""
+class WriteLogTruncation:
+    """An order to truncate the log durably and report the outcome."""
 
     leader_epoch: int
     end_offset: int
 
 
 @dataclass(frozen=True, slots=True)
-class WriteReset:
-    """Drop the log and start again at `start_offset` with the received seed, durably; report the outcome."""
+class WriteLogReset:
+    """An order to drop the log, start again at `start_offset` with the received seed, durably, and report that."""
 
     leader_epoch: int
     start_offset: int
 
 
 @dataclass(frozen=True, slots=True)
-class WriteStart:
-    """Move the log start durably (rule 22) and report the outcome."""
+class WriteLogStart:
+    """An order to move the log start durably (rule 22) and report the outcome."""
 
     leader_epoch: int
     log_start_offset: int
@@ -232,59 +234,59 @@ class WriteStart:
 
 
 @dataclass(frozen=True, slots=True)
-class WriteActIn:
-    """Record durably that the replica acts in this epoch. The outcome is reported after those of all earlier writes."""
+class WriteLeaderEpoch:
+    """An order to record durably that the replica acts in this epoch. It is reported after all earlier writes."""
 
     leader_epoch: int
 
 
 @dataclass(frozen=True, slots=True)
-class WriteCheckpoint:
-    """Write the high watermark to the store."""
+class WriteHighWatermark:
+    """An order to write the high watermark to the store."""
 
     high_watermark: int
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
-    """The role has ended. Appends that are still waiting have an unknown outcome."""
+class ReplicaRoleEnded:
+    """The notice that the role has ended. Appends that are still waiting have an unknown outcome."""
 
 
 @dataclass(frozen=True, slots=True)
-class Lead:
-    """This node leads the partition from now on."""
+class BecomeLeader:
+    """The notice that this node leads the partition from now on."""
 
     leader_epoch: int
 
 
 @dataclass(frozen=True, slots=True)
-class Follow:
-    """This node follows `leader` from now on. The shell must give the core a session with it."""
+class BecomeFollower:
+    """The notice that this node follows `leader` from now on. The shell must give the core a session with it."""
 
     leader: int
     leader_epoch: int
 
 
 Output = (
-    Advance
-    | Align
-    | Diverge
-    | SendSeed
-    | Remind
-    | Refuse
-    | Propose
-    | Resign
-    | SendOpen
+    WatermarkAdvanced
+    | StartReplicating
+    | SendDivergingEpoch
+    | SendLogStartState
+    | ResendLogStart
+    | RefuseReplicaSession
+    | ProposeIsrChange
+    | ResignLeadership
+    | OpenReplicaSession
     | SendFetch
-    | Leave
-    | WriteAppend
-    | WriteTruncate
-    | WriteReset
-    | WriteStart
-    | WriteActIn
-    | WriteCheckpoint
-    | Ended
-    | Lead
-    | Follow
+    | CloseReplicaSession
+    | WriteFetchedBatches
+    | WriteLogTruncation
+    | WriteLogReset
+    | WriteLogStart
+    | WriteLeaderEpoch
+    | WriteHighWatermark
+    | ReplicaRoleEnded
+    | BecomeLeader
+    | BecomeFollower
 )
 Outputs = list[Output]

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import Position, SessionKey
+from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.wire import (
     REQUESTS,
@@ -22,8 +22,8 @@ from penstock.node.partitions.replication.wire import (
     SEED_CREDIT,
     SERVICE,
     SLOTS_PER_STREAM,
-    Fetches,
-    Pushed,
+    ReplicateRequestFields,
+    ReplicateResponseFields,
     position_message,
     producers_of,
     seed_of,
@@ -32,7 +32,7 @@ from penstock.node.partitions.replication.wire import (
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.storage import PartitionKey
 
-LOG = logging.getLogger(__name__)
+LOG = logging.getLogger("penstock.node.partitions.replication.fetcher")
 FIRST_PAUSE_MS = 20
 LAST_PAUSE_MS = 1_000
 REOPEN_FIRST_MS = 10
@@ -42,8 +42,8 @@ CREDIT_STEP = 8
 """Credit is sent in a message of its own once an eighth of the window has been used up."""
 
 
-class FetcherDependencies(Protocol):
-    """What the fetcher needs from its node."""
+class ReplicaFetcherDependencies(Protocol):
+    """The part of the node that the fetchers need."""
 
     node_id: int
     cluster_id: str
@@ -63,26 +63,30 @@ class FetcherDependencies(Protocol):
         ...
 
 
-class LeaderLink:
+class ReplicaFetcher:
     """The stream to one leader node, and the partitions that are followed there."""
 
     def __init__(
-        self, dependencies: FetcherDependencies, leader: int, rng: random.Random, next_stream_number: Callable[[], int]
+        self,
+        dependencies: ReplicaFetcherDependencies,
+        leader: int,
+        rng: random.Random,
+        next_stream_number: Callable[[], int],
     ) -> None:
         self.leader = leader
         self._dependencies = dependencies
         self._rng = rng
         self._next_stream_number = next_stream_number
         self._members: dict[PartitionKey, ReplicaShell] = {}
-        self._slots: dict[int, tuple[ReplicaShell, SessionKey]] = {}
+        self._slots: dict[int, tuple[ReplicaShell, ReplicaSessionKey]] = {}
         self._numbers: dict[ReplicaShell, set[int]] = {}
         """Of each replica's slots."""
         self._reopen_ms: dict[PartitionKey, int] = {}
         self._opened: dict[PartitionKey, float] = {}
         self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}
         self._closes: list[int] = []
-        self._opens: dict[int, tuple[PartitionKey, Position]] = {}
-        self._fetches: dict[int, Position] = {}
+        self._opens: dict[int, tuple[PartitionKey, FollowerPosition]] = {}
+        self._fetches: dict[int, FollowerPosition] = {}
         self._credit = {False: 0, True: 0}
         self._seed_credit = 0
         self._node_epoch = 0
@@ -112,7 +116,7 @@ class LeaderLink:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._dependencies.fatal(error)
 
-    def leave(self, replica: ReplicaShell, session: SessionKey, *, retry: bool, at_once: bool = False) -> None:
+    def leave(self, replica: ReplicaShell, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False) -> None:
         """The session has ended. With `retry`, open a new one, after a pause unless `at_once`.
 
         The pause doubles from session to session. It is reset after a session that lasted longer than the pause. That
@@ -169,7 +173,7 @@ class LeaderLink:
             self._call.cancel()  # all partitions are opened again in a new stream, which begins with the first slot
             return
         self._last_slot += 1
-        session = SessionKey(self._node_epoch, self._stream_number, self._last_slot)
+        session = ReplicaSessionKey(self._node_epoch, self._stream_number, self._last_slot)
         self._slots[self._last_slot] = (replica, session)
         self._numbers.setdefault(replica, set()).add(self._last_slot)
         self._opened[replica.key] = asyncio.get_running_loop().time()
@@ -192,14 +196,14 @@ class LeaderLink:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    # ---- messages to the leader (this class is the replica shell's LeaderLink)
+    # ---- messages to the leader (this class is the replica shell's FetchSender)
 
-    def send_open(self, session: SessionKey, key: PartitionKey, position: Position) -> None:
+    def send_open(self, session: ReplicaSessionKey, key: PartitionKey, position: FollowerPosition) -> None:
         """Ask the leader to open a session for the partition."""
         self._opens[session.slot] = (key, position)
         self._changed.set()
 
-    def send_fetch(self, session: SessionKey, position: Position) -> None:
+    def send_fetch(self, session: ReplicaSessionKey, position: FollowerPosition) -> None:
         """Send a fetch. If the opening or an earlier fetch of the session has not been sent yet, this replaces it."""
         if session.slot in self._opens:
             self._opens[session.slot] = (self._opens[session.slot][0], position)
@@ -282,7 +286,7 @@ class LeaderLink:
         )
         await call.write(request.SerializeToString())
 
-    async def _exchange(self, call: Call, first: tuple[Pushed, pb.ReplicateResponse]) -> None:
+    async def _exchange(self, call: Call, first: tuple[ReplicateResponseFields, pb.ReplicateResponse]) -> None:
         self._connected = True
         for replica in list(self._members.values()):
             self._connect(replica)
@@ -312,7 +316,9 @@ class LeaderLink:
     def _message(self) -> bytes:
         closes, opens, fetches, credit = self._closes, self._opens, self._fetches, self._credit
         self._closes, self._opens, self._fetches, self._credit = [], {}, {}, {False: 0, True: 0}
-        message = REQUESTS.write(Fetches(self._node_epoch, list(fetches.items()), credit[False], credit[True]))
+        message = REQUESTS.write(
+            ReplicateRequestFields(self._node_epoch, list(fetches.items()), credit[False], credit[True])
+        )
         if not closes and not opens and not self._seed_credit:
             return message
         rest = pb.ReplicateRequest(closes=closes, seed_credit=self._seed_credit)
@@ -338,7 +344,7 @@ class LeaderLink:
 
     # ---- messages from the leader
 
-    def _take(self, pushed: Pushed, whole: pb.ReplicateResponse | None) -> None:
+    def _take(self, pushed: ReplicateResponseFields, whole: pb.ReplicateResponse | None) -> None:
         slots = self._slots
         for number, cold, batches in pushed.appends:
             if (known := slots.get(number)) is not None:
@@ -369,15 +375,15 @@ class LeaderLink:
                 known[0].on_refused(known[1])
 
 
-class Fetcher:
+class ReplicaFetcherManager:
     """The streams to all leaders, by node id."""
 
-    def __init__(self, dependencies: FetcherDependencies, rng: random.Random) -> None:
+    def __init__(self, dependencies: ReplicaFetcherDependencies, rng: random.Random) -> None:
         self._dependencies = dependencies
         self._rng = rng
         self._streams = 0
-        self._links: dict[int, LeaderLink] = {}
-        self._of: dict[PartitionKey, LeaderLink] = {}
+        self._links: dict[int, ReplicaFetcher] = {}
+        self._of: dict[PartitionKey, ReplicaFetcher] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
 
     def follow(self, replica: ReplicaShell, leader: int) -> None:
@@ -385,7 +391,7 @@ class Fetcher:
         self.unfollow(replica)
         link = self._links.get(leader)
         if link is None:
-            link = self._links[leader] = LeaderLink(self._dependencies, leader, self._rng, self._next_stream_number)
+            link = self._links[leader] = ReplicaFetcher(self._dependencies, leader, self._rng, self._next_stream_number)
         self._of[replica.key] = link
         link.add_replica(replica)
 
@@ -395,7 +401,7 @@ class Fetcher:
         if link is not None:
             link.drop(replica)
 
-    def leave(self, replica: ReplicaShell, session: SessionKey, *, retry: bool, at_once: bool = False) -> None:
+    def leave(self, replica: ReplicaShell, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False) -> None:
         """A session has ended. With `retry`, open a new one, after a pause unless `at_once`."""
         link = self._of.get(replica.key)
         if link is None:
@@ -419,7 +425,7 @@ class Fetcher:
             replica.disconnect()
             self.follow(replica, leader)
 
-    def _close(self, link: LeaderLink) -> None:
+    def _close(self, link: ReplicaFetcher) -> None:
         task = asyncio.create_task(link.close())
         self._closing[task] = None
         task.add_done_callback(self._closing.pop)

@@ -15,25 +15,25 @@ Every state changes to IDLE when the session breaks.
 from collections.abc import Sequence
 from enum import Enum
 
-from penstock.node.partitions.replication.epochs import EpochTable, LogBounds
+from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.node.partitions.replication.events import (
-    Leave,
+    BatchOffsetRange,
+    CloseReplicaSession,
+    FollowerPosition,
+    OpenReplicaSession,
     Outputs,
-    Position,
+    ReplicaSessionKey,
     SendFetch,
-    SendOpen,
-    SessionKey,
-    Span,
-    WriteAppend,
-    WriteReset,
-    WriteStart,
-    WriteTruncate,
+    WriteFetchedBatches,
+    WriteLogReset,
+    WriteLogStart,
+    WriteLogTruncation,
 )
 from penstock.protocol.tuples import new
 
 
 class FollowerState(Enum):
-    """See the table in the module's docstring."""
+    """The state of a follower's session with its leader. The module's docstring has the transitions."""
 
     IDLE = "idle"
     OPENING = "opening"
@@ -41,13 +41,16 @@ class FollowerState(Enum):
 
 
 class FollowerCore:
-    """Created once the epoch's ActIn is durable and all earlier writes have finished."""
+    """The state machine of a partition's follower in one leader epoch.
+
+    Created once the epoch is durably recorded and all earlier writes have finished.
+    """
 
     def __init__(self, leader: int, leader_epoch: int, log: LogBounds) -> None:
         self.leader = leader
         self.leader_epoch = leader_epoch
         self.state = FollowerState.IDLE
-        self.session: SessionKey | None = None
+        self.session: ReplicaSessionKey | None = None
         self._log = log
         self._writes = 0
         self._sent_end = -1
@@ -67,7 +70,7 @@ class FollowerCore:
 
     # ---- the session
 
-    def connect(self, session: SessionKey) -> Outputs:
+    def connect(self, session: ReplicaSessionKey) -> Outputs:
         """The stream to the leader is up, and `session` is this partition's new session in it."""
         self.session = session
         self.state = FollowerState.OPENING
@@ -82,7 +85,7 @@ class FollowerCore:
         self.passed_offset = 0
         return []
 
-    def on_refused(self, session: SessionKey) -> Outputs:
+    def on_refused(self, session: ReplicaSessionKey) -> Outputs:
         """The leader refused to open the session. Its metadata or ours is out of date."""
         return self._leave() if self._is_current(session) else []
 
@@ -91,30 +94,30 @@ class FollowerCore:
             return []
         self.state = FollowerState.FETCHING
         self._has_fetched = False
-        return [SendOpen(self.session, self._position())]
+        return [OpenReplicaSession(self.session, self._position())]
 
     def _leave(self, *, at_once: bool = False) -> Outputs:
         if self.session is None:
             return []
         session = self.session
         self.disconnect()
-        return [Leave(session, retry=True, at_once=at_once)]
+        return [CloseReplicaSession(session, retry=True, at_once=at_once)]
 
-    def _is_current(self, session: SessionKey) -> bool:
+    def _is_current(self, session: ReplicaSessionKey) -> bool:
         """Whether this is the current session (rule 11)."""
         return session == self.session
 
-    def _accepts(self, session: SessionKey) -> bool:
+    def _accepts(self, session: ReplicaSessionKey) -> bool:
         return self._is_current(session) and self.state is FollowerState.FETCHING
 
     # ---- fetching
 
-    def _position(self) -> Position:
+    def _position(self) -> FollowerPosition:
         self._sent_end = end = self._ackable_end()
         log = self._log
         last_epoch = log.epochs.epoch_below(end)
         fields = (self.leader_epoch, end, last_epoch, log.log_start_offset, log.tombstones_below, self._accepted_start)
-        return new(Position, fields)
+        return new(FollowerPosition, fields)
 
     def _fetch(self) -> Outputs:
         if self.session is None or self.state is not FollowerState.FETCHING:
@@ -131,8 +134,8 @@ class FollowerCore:
 
     # ---- messages from the leader
 
-    def on_batches(self, session: SessionKey, spans: Sequence[Span]) -> Outputs:
-        """Batches arrived. The output WriteAppend means that all of them must be written."""
+    def on_batches(self, session: ReplicaSessionKey, spans: Sequence[BatchOffsetRange]) -> Outputs:
+        """Batches arrived. The output WriteFetchedBatches means that all of them must be written."""
         if not self._accepts(session):
             return []
         if not self._continues(spans):
@@ -141,9 +144,9 @@ class FollowerCore:
             self._log.epochs.append_epoch(leader_epoch, base_offset, end_offset)
         self._writes += 1
         self._follow_mark()
-        return [new(WriteAppend, (self.leader_epoch,)), *self._follow_start()]
+        return [new(WriteFetchedBatches, (self.leader_epoch,)), *self._follow_start()]
 
-    def _continues(self, spans: Sequence[Span]) -> bool:
+    def _continues(self, spans: Sequence[BatchOffsetRange]) -> bool:
         """Whether the batches continue the log without gaps, in epochs that neither fall nor exceed the leader's."""
         epochs = self._log.epochs
         end, epoch = epochs.log_end_offset, epochs.last_epoch
@@ -155,7 +158,7 @@ class FollowerCore:
 
     def on_progress(
         self,
-        session: SessionKey,
+        session: ReplicaSessionKey,
         high_watermark: int,
         log_start_offset: int,
         passed_offset: int = 0,
@@ -186,7 +189,7 @@ class FollowerCore:
         if start <= max(log.log_start_offset, self._asked_start):
             return []
         self._asked_start = start
-        return [WriteStart(self.leader_epoch, start)]
+        return [WriteLogStart(self.leader_epoch, start)]
 
     def on_start_moved(self) -> Outputs:
         """The new log start is durable, or moving it failed. Tell the leader, which asks again."""
@@ -198,7 +201,7 @@ class FollowerCore:
         if self._leader_mark > log.high_watermark:
             log.high_watermark = max(log.high_watermark, min(self._leader_mark, log.log_end_offset))
 
-    def on_divergence(self, session: SessionKey, leader_epoch: int, end_offset: int) -> Outputs:
+    def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> Outputs:
         """The logs diverge before our fetch offset. Truncate and open again, until they agree (rules 1, 2)."""
         if not self._accepts(session):
             return []
@@ -207,7 +210,7 @@ class FollowerCore:
         end = self._cut_point(leader_epoch, end_offset)
         self._writes += 1
         self._cut_end = end
-        return [WriteTruncate(self.leader_epoch, end), *self._leave(at_once=True)]
+        return [WriteLogTruncation(self.leader_epoch, end), *self._leave(at_once=True)]
 
     def _is_due(self) -> bool:
         """Whether an order is about this log as it is now (rule 43).
@@ -224,7 +227,11 @@ class FollowerCore:
         return max(self._log.first_offset, min(end_offset, own_end, self._log.log_end_offset))
 
     def on_seed(
-        self, session: SessionKey, start_offset: int, epochs: tuple[tuple[int, int], ...], tombstones_below: int = 0
+        self,
+        session: ReplicaSessionKey,
+        start_offset: int,
+        epochs: tuple[tuple[int, int], ...],
+        tombstones_below: int = 0,
     ) -> Outputs:
         """Nothing in this log can be compared with the leader's.
 
@@ -236,7 +243,7 @@ class FollowerCore:
             return self._leave()
         self._writes += 1
         self._seed = (start_offset, epochs, tombstones_below)
-        return [WriteReset(self.leader_epoch, start_offset), *self._leave(at_once=True)]
+        return [WriteLogReset(self.leader_epoch, start_offset), *self._leave(at_once=True)]
 
     # ---- outcomes of writes, in order
 
@@ -273,7 +280,7 @@ class FollowerCore:
 
     def _start_again(self, start_offset: int, epochs: tuple[tuple[int, int], ...], tombstones_below: int) -> None:
         log = self._log
-        log.epochs = EpochTable(epochs, start_offset)
+        log.epochs = LeaderEpochCache(epochs, start_offset)
         log.first_offset = log.log_start_offset = log.durable_end = log.high_watermark = start_offset
         log.tombstones_below = tombstones_below
 

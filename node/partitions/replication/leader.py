@@ -8,37 +8,158 @@ order to drop records answers the opening of a session, and ends the session (ru
 epoch, so no progress survives it (rules 4, 11). The core never sees a payload, a clock or a socket.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from penstock.node.partitions.replication.comparison import agrees, divergence
-from penstock.node.partitions.replication.epochs import EpochEnd, LogBounds
+from penstock.node.partitions.replication.epochs import LeaderEpochEnd, LogBounds, agrees, divergence
 from penstock.node.partitions.replication.events import (
     NO_EPOCH,
-    Advance,
-    Align,
     AppendRefusal,
-    Diverge,
+    FollowerPosition,
     InvariantViolationError,
     IsrProposal,
+    LeaderAndIsr,
     Outputs,
-    PartitionView,
-    Position,
-    Propose,
-    RefusalKind,
-    Refuse,
-    Remind,
-    Resign,
-    SendSeed,
-    SessionKey,
-    WriteStart,
+    ProposeIsrChange,
+    RefuseReplicaSession,
+    ReplicaSessionKey,
+    ReplicaSessionRefusal,
+    ResendLogStart,
+    ResignLeadership,
+    SendDivergingEpoch,
+    SendLogStartState,
+    StartReplicating,
+    WatermarkAdvanced,
+    WriteLogStart,
 )
-from penstock.node.partitions.replication.log_start import LogStart
-from penstock.node.partitions.replication.progress import NO_SESSION, Progress
 from penstock.protocol.tuples import new
+
+NO_SESSION = ReplicaSessionKey(-1, -1, -1)
 
 
 @dataclass(slots=True)
-class _Change:
+class FollowerProgress:
+    """A leader's knowledge of one follower during one leadership.
+
+    All fields except the lag window belong to one session, and are reset when the next one opens (rule 11).
+    """
+
+    window_ms: int
+    """When the lag window began (rule 29)."""
+    window_end: int
+    """Log end at the start of the window."""
+    session: ReplicaSessionKey = NO_SESSION
+    aligned: bool = False
+    """The session was opened with a log that is a prefix of the leader's, and has not been ended. Otherwise the leader
+    counts and sends nothing (rule 43)."""
+    acked: int = -1
+    """Durable log end of the follower. Valid only while `aligned`."""
+    next_offset: int = 0
+    """First offset that has not been handed to the follower's stream."""
+    log_start_offset: int = -1
+    """Durable log start of the follower."""
+    accepted_start: int = -1
+    """The announced log start to which the follower has agreed (rule 22)."""
+    unreachable: bool = False
+    """The follower's address refuses connections."""
+
+    def open(self, session: ReplicaSessionKey) -> None:
+        """Begin a session and forget what the previous one reported."""
+        self.session = session
+        self.aligned = False
+        self.acked = -1
+        self.next_offset = 0
+        self.log_start_offset = self.accepted_start = -1
+        self.unreachable = False
+
+    def align(self, fetch_offset: int) -> None:
+        """The logs agree: send from here on."""
+        self.aligned = True
+        self.next_offset = fetch_offset
+
+    def count(self, fetch_offset: int) -> None:
+        """Count a fetch offset as acknowledged."""
+        self.acked = fetch_offset
+        self.next_offset = max(self.next_offset, fetch_offset)
+
+    def cut(self, log_end: int) -> None:
+        """The leader's log has become shorter. Nothing beyond its end is sent, or waited for (rule 29)."""
+        self.next_offset = min(self.next_offset, log_end)
+        self.window_end = min(self.window_end, log_end)
+
+    def end(self) -> None:
+        """Nothing more of this session counts. A later one must open."""
+        self.aligned = False
+        self.acked = -1
+
+    def is_at(self, log_end: int) -> bool:
+        """Whether the follower has the whole log, and had it when the lag window began."""
+        return self.aligned and not self.unreachable and self.acked >= log_end == self.window_end
+
+    def lags(self, now_ms: int, log_end: int, lag_max_ms: int) -> bool:
+        """Whether the follower has failed for `lag_max_ms` to reach the log end of the window's start (rule 29)."""
+        if self.unreachable:
+            return True
+        if self.aligned and self.acked >= self.window_end:
+            self.window_end = log_end
+            self.window_ms = now_ms
+            return False
+        return now_ms - self.window_ms >= lag_max_ms
+
+
+class LogStartTracker:
+    """The three offsets by which a leader moves the start of its log (rule 22), and what was confirmed to callers.
+
+        announced   the leader wants the log to begin here
+        agreed      everybody who may lead next still follows this leader, and has heard of it: now all delete
+        moved       the leader's own log begins there, durably; the followers report theirs
+
+    So a leader that was replaced without knowing it deletes nothing, and nobody deletes because of it.
+    """
+
+    def __init__(self, log: LogBounds) -> None:
+        self._log = log
+        self._asked = -1
+        """The new log start, while it is being written."""
+        self.announced = self.agreed = self.trimmed = log.log_start_offset
+        """`trimmed`: log start that was confirmed to a caller, in this leadership or before. A replica must have it
+        before it joins the ISR."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether this log begins where it is to begin."""
+        return self._log.log_start_offset >= self.announced
+
+    def announce(self, log_start_offset: int) -> bool:
+        """Let the log begin here, or at the high watermark if that is lower. Return whether it has moved."""
+        start = min(log_start_offset, self._log.high_watermark)
+        if start <= self.announced:
+            return False
+        self.announced = start
+        return True
+
+    def agree(self, accepted: Iterable[int]) -> bool:
+        """Take note of how far those who may lead next have accepted the announced start. Return whether it moved."""
+        start = min([self.announced, *accepted])
+        if start <= self.agreed:
+            return False
+        self.agreed = start
+        return True
+
+    def next_move(self) -> int | None:
+        """Return where this log must begin, or None if it does or is about to."""
+        if self.agreed <= max(self._log.log_start_offset, self._asked):
+            return None
+        self._asked = self.agreed
+        return self.agreed
+
+    def on_moved(self) -> None:
+        """The write has ended, successfully or not."""
+        self._asked = -1
+
+
+@dataclass(slots=True)
+class _PendingIsrChange:
     """The ISR change in progress, and the additions that the controller refused for good."""
 
     pending: IsrProposal | None = None
@@ -47,9 +168,12 @@ class _Change:
 
 
 class LeaderCore:
-    """Created once the epoch's ActIn is durable and all earlier writes have finished."""
+    """The state machine of a partition's leader in one leader epoch.
 
-    def __init__(self, node_id: int, view: PartitionView, log: LogBounds, lag_max_ms: int, now_ms: int) -> None:
+    Created once the epoch is durably recorded and all earlier writes have finished.
+    """
+
+    def __init__(self, node_id: int, view: LeaderAndIsr, log: LogBounds, lag_max_ms: int, now_ms: int) -> None:
         if log.log_end_offset != log.durable_end:
             raise InvariantViolationError("a leadership began before all earlier writes had finished")
         self.node_id = node_id
@@ -60,13 +184,13 @@ class LeaderCore:
         self._view = view
         self._log = log
         self._lag_max_ms = lag_max_ms
-        self._start = LogStart(log)
+        self._start = LogStartTracker(log)
         self._removing_below = 0
         """While a write that removes tombstones is in progress: they are below this offset (rule 19)."""
         self._pushed_end = log.log_end_offset
         self._lost: set[int] = set()
-        self._change = _Change()
-        self._progress: dict[int, Progress] = {}
+        self._change = _PendingIsrChange()
+        self._progress: dict[int, FollowerProgress] = {}
         self._meet_replicas(now_ms)
 
     # ---- questions
@@ -139,7 +263,7 @@ class LeaderCore:
             return AppendRefusal.NOT_ENOUGH_REPLICAS
         return None
 
-    def next_push(self, follower: int, session: SessionKey) -> int | None:
+    def next_push(self, follower: int, session: ReplicaSessionKey) -> int | None:
         """Return the first offset to send to this follower. None: the session is not aligned, or has ended."""
         progress = self._progress.get(follower)
         if progress is None or progress.session != session or not progress.aligned:
@@ -157,7 +281,7 @@ class LeaderCore:
         epochs.append_epoch(self.leader_epoch, base, base + record_count)
         return base
 
-    def on_pushed(self, follower: int, session: SessionKey, end_offset: int) -> None:
+    def on_pushed(self, follower: int, session: ReplicaSessionKey, end_offset: int) -> None:
         """Batches up to `end_offset` were handed to a stream, so a follower may have them (rule 26)."""
         progress = self._progress[follower]
         if progress.session == session:
@@ -177,15 +301,17 @@ class LeaderCore:
             progress.cut(end)
         if self._was_pushed_beyond(end) and not self.resigned:
             self.resigned = True  # rule 26: resign before anything else is appended
-            return [Resign(self.leader_epoch)]
+            return [ResignLeadership(self.leader_epoch)]
         return []
 
     # ---- removal of old records
 
     def move_start(self, log_start_offset: int) -> Outputs:
         """Begin to move the log start for retention or a trim, at most to the high watermark."""
-        news: Outputs = [Advance(self._log.high_watermark)] if self._start.announce(log_start_offset) else []
-        return news + self._settle_start()
+        announced: Outputs = (
+            [WatermarkAdvanced(self._log.high_watermark)] if self._start.announce(log_start_offset) else []
+        )
+        return announced + self._settle_start()
 
     def _settle_start(self) -> Outputs:
         """Let all logs begin where everybody who may lead next has agreed to (rule 22).
@@ -196,9 +322,9 @@ class LeaderCore:
             return []
         others = [self._progress.get(node) for node in self._members() if node != self.node_id]
         accepted = (-1 if progress is None else progress.accepted_start for progress in others)
-        outputs: Outputs = [Advance(self._log.high_watermark)] if self._start.agree(accepted) else []
+        outputs: Outputs = [WatermarkAdvanced(self._log.high_watermark)] if self._start.agree(accepted) else []
         start = self._start.next_move()
-        return outputs if start is None else [*outputs, WriteStart(self.leader_epoch, start)]
+        return outputs if start is None else [*outputs, WriteLogStart(self.leader_epoch, start)]
 
     def _take_over_start(self) -> Outputs:
         """A follower has a higher log start than was announced: a former leader's ISR had agreed to it (rule 22).
@@ -214,7 +340,7 @@ class LeaderCore:
         """The start of this log has moved, or could not be moved."""
         self._start.on_moved()
         first = self._log.first_offset
-        outputs: Outputs = [Advance(self._log.high_watermark)]
+        outputs: Outputs = [WatermarkAdvanced(self._log.high_watermark)]
         for node, progress in self._progress.items():
             if progress.aligned and progress.next_offset < first:  # it needs what is gone
                 outputs += self._end_session(node, progress)
@@ -237,19 +363,19 @@ class LeaderCore:
 
     # ---- followers
 
-    def on_open(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         """A follower opens a session."""
         progress = self._progress.get(follower)
         if progress is None:
-            return [Refuse(follower, session, RefusalKind.NOT_REPLICA)]
+            return [RefuseReplicaSession(follower, session, ReplicaSessionRefusal.NOT_REPLICA)]
         if position.leader_epoch != self.leader_epoch:  # rule 3: stale is fenced
-            return [Refuse(follower, session, RefusalKind.NOT_LEADER)]
+            return [RefuseReplicaSession(follower, session, ReplicaSessionRefusal.NOT_LEADER)]
         if session <= progress.session:  # rule 11: this open belongs to an earlier session and arrived late
             return []
         progress.open(session)
         return self._begin(follower, progress, position)
 
-    def on_fetch(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         """A later fetch of a session, which is an acknowledgement."""
         progress = self._progress.get(follower)
         if progress is None or not self._is_current(progress, session, position):
@@ -268,11 +394,11 @@ class LeaderCore:
         progress.unreachable = True
         return self._shrink({follower})
 
-    def _is_current(self, progress: Progress, session: SessionKey, position: Position) -> bool:
+    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
         """Whether a message belongs to this leadership and the current session (rules 3, 11)."""
         return progress.session == session and position.leader_epoch == self.leader_epoch
 
-    def _begin(self, follower: int, progress: Progress, position: Position) -> Outputs:
+    def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         """A session opens. If the logs do not agree, answer with an order, and end the session (rules 2, 43)."""
         outputs: Outputs = []
         if follower in self._view.isr and position.fetch_offset < self._log.high_watermark:
@@ -283,17 +409,17 @@ class LeaderCore:
         answer = self._start_again(follower, position) or self._agreement(position)
         if answer is None:
             progress.align(position.fetch_offset)
-            outputs.append(Align(follower, progress.session, position.fetch_offset))
+            outputs.append(StartReplicating(follower, progress.session, position.fetch_offset))
             return outputs + self._count(progress, position)
         if not self._relies_on(follower, answer.end_offset):
             outputs.append(_order(follower, progress.session, answer))
         return outputs + self._end_session(follower, progress)
 
-    def _agreement(self, position: Position) -> EpochEnd | None:
-        """Compare the logs. See `comparison.divergence`."""
+    def _agreement(self, position: FollowerPosition) -> LeaderEpochEnd | None:
+        """Compare the logs. See `epochs.divergence`."""
         return divergence(self._log, position)
 
-    def _start_again(self, follower: int, position: Position) -> EpochEnd | None:
+    def _start_again(self, follower: int, position: FollowerPosition) -> LeaderEpochEnd | None:
         """Give a replica back what it has deleted and others keep (rule 22).
 
         Only members of the ISR and ELR can have a log start that this leader does not know of: the ISR had agreed to it
@@ -301,7 +427,7 @@ class LeaderCore:
         """
         if position.log_start_offset <= self._start.announced or follower in self._members():
             return None
-        return EpochEnd(NO_EPOCH, self._log.first_offset)
+        return LeaderEpochEnd(NO_EPOCH, self._log.first_offset)
 
     def _relies_on(self, follower: int, end_offset: int) -> bool:
         """Whether committed records from `end_offset` on may be safe only because this follower has them.
@@ -310,12 +436,12 @@ class LeaderCore:
         """
         return end_offset < self._log.high_watermark and follower in self._members()
 
-    def _end_session(self, follower: int, progress: Progress) -> Outputs:
+    def _end_session(self, follower: int, progress: FollowerProgress) -> Outputs:
         """Count and send nothing more. The follower opens a new session, and tells where it is then (rule 43)."""
         progress.end()
-        return [Refuse(follower, progress.session, RefusalKind.SESSION_OVER)]
+        return [RefuseReplicaSession(follower, progress.session, ReplicaSessionRefusal.SESSION_OVER)]
 
-    def _count(self, progress: Progress, position: Position) -> Outputs:
+    def _count(self, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         """The follower's log is a prefix of this one, up to its fetch offset, which is an acknowledgement."""
         start = position.log_start_offset
         progress.log_start_offset = start
@@ -345,7 +471,7 @@ class LeaderCore:
                 return []
             mark = min(mark, progress.acked)
         self._log.high_watermark = mark
-        return [new(Advance, (mark,))]
+        return [new(WatermarkAdvanced, (mark,))]
 
     def _counted(self) -> frozenset[int]:
         """The members of the committed and the pending ISR.
@@ -372,7 +498,7 @@ class LeaderCore:
 
     # ---- ISR
 
-    def on_view(self, view: PartitionView, now_ms: int) -> Outputs:
+    def on_view(self, view: LeaderAndIsr, now_ms: int) -> Outputs:
         """The partition's metadata changed within the same leadership."""
         if view.leader_epoch != self.leader_epoch:
             raise InvariantViolationError("the leader received metadata of another leader epoch")
@@ -395,9 +521,9 @@ class LeaderCore:
         end = self._log.log_end_offset
         known = self._progress
         others = [node for node in self._view.replicas if node != self.node_id]
-        self._progress = {node: known.get(node) or Progress(now_ms, end) for node in others}
+        self._progress = {node: known.get(node) or FollowerProgress(now_ms, end) for node in others}
         return [
-            Refuse(node, progress.session, RefusalKind.NOT_REPLICA)
+            RefuseReplicaSession(node, progress.session, ReplicaSessionRefusal.NOT_REPLICA)
             for node, progress in known.items()
             if node not in self._progress and progress.session != NO_SESSION
         ]
@@ -420,7 +546,7 @@ class LeaderCore:
         Called every few hundred ms.
         """
         if self.resigned:
-            return [Resign(self.leader_epoch)]
+            return [ResignLeadership(self.leader_epoch)]
         end = self._log.log_end_offset
         lagging = set()
         for node, progress in self._progress.items():
@@ -435,13 +561,13 @@ class LeaderCore:
         """Tell the log start again to whoever could have moved its own, and has not: its write may have failed."""
         start = self._start.agreed
         return [
-            Remind(node, progress.session)
+            ResendLogStart(node, progress.session)
             for node, progress in self._progress.items()
             if progress.aligned and progress.log_start_offset < start <= progress.acked
         ]
 
     @property
-    def is_calm(self) -> bool:
+    def is_quiescent(self) -> bool:
         """Whether `tick` has nothing to do until something else happens: all replicas have the whole log."""
         end = self._log.log_end_offset
         for progress in self._progress.values():
@@ -476,7 +602,7 @@ class LeaderCore:
                     return self._propose(self._view.isr | {node}, ((node, node_epoch),), ())
         return []
 
-    def _may_join(self, progress: Progress) -> bool:
+    def _may_join(self, progress: FollowerProgress) -> bool:
         """Whether a replica may join the ISR.
 
         It must have reached the start of this epoch and the high watermark (rule 6), and have moved its log start
@@ -487,7 +613,7 @@ class LeaderCore:
             return False
         return progress.acked >= needed
 
-    def _node_epoch_counted(self, progress: Progress) -> int:
+    def _node_epoch_counted(self, progress: FollowerProgress) -> int:
         """Return the node epoch of the fetch that qualified the replica, never the one in the metadata (rule 7)."""
         return progress.session.node_epoch
 
@@ -496,10 +622,10 @@ class LeaderCore:
         members = tuple(sorted(isr))
         proposal = IsrProposal(self.node_id, self.leader_epoch, epoch, members, node_epochs, lost)
         self._change.pending = proposal
-        return [Propose(proposal)]
+        return [ProposeIsrChange(proposal)]
 
 
-def _order(follower: int, session: SessionKey, answer: EpochEnd) -> Diverge | SendSeed:
+def _order(follower: int, session: ReplicaSessionKey, answer: LeaderEpochEnd) -> SendDivergingEpoch | SendLogStartState:
     if answer.leader_epoch == NO_EPOCH:
-        return SendSeed(follower, session)
-    return Diverge(follower, session, answer.leader_epoch, answer.end_offset)
+        return SendLogStartState(follower, session)
+    return SendDivergingEpoch(follower, session, answer.leader_epoch, answer.end_offset)

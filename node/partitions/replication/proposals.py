@@ -14,7 +14,7 @@ from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.protocol.connecting import Outage
 from penstock.protocol.errors import PenstockError
 
-LOG = logging.getLogger(__name__)
+LOG = logging.getLogger("penstock.node.partitions.replication.proposals")
 RETRY_PAUSE_MS = 200
 CHANGES_PER_REQUEST = 1_000
 
@@ -31,8 +31,8 @@ _BY_VIEW = {
 """After these answers, the metadata shows whether the change was applied."""
 
 
-class Proposals:
-    """The node's queue of changes, and the task that sends them."""
+class AlterPartitionManager:
+    """The node's queue of ISR changes and resignations, and the task that sends them to the controller."""
 
     def __init__(self, alter: Alter, fatal: Callable[[BaseException], None]) -> None:
         self._alter = alter

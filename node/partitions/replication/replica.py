@@ -6,9 +6,9 @@ finished (rule 26). The replica never acts in a lower leader epoch than the last
 an epoch that was granted to its current node_epoch.
 
     from        to              when
-    any         ENTERING        the metadata makes this node leader or follower in a new leader epoch (WriteActIn)
-    ENTERING    LEADING         ActIn is durable, and this node leads the epoch
-    ENTERING    FOLLOWING       ActIn is durable, and another node leads the epoch
+    any         ENTERING        the metadata makes this node leader or follower in a new epoch (WriteLeaderEpoch)
+    ENTERING    LEADING         that is durable, and this node leads the epoch
+    ENTERING    FOLLOWING       that is durable, and another node leads the epoch
     any         IDLE            there is no leader, or it is this node in an epoch granted to another registration
 """
 
@@ -19,26 +19,26 @@ from penstock.node.partitions.replication.epochs import LogBounds
 from penstock.node.partitions.replication.events import (
     NO_LEADER,
     AppendRefusal,
-    Ended,
-    Follow,
-    Lead,
-    Leave,
+    BatchOffsetRange,
+    BecomeFollower,
+    BecomeLeader,
+    CloseReplicaSession,
+    FollowerPosition,
+    LeaderAndIsr,
     Outputs,
-    PartitionView,
-    Position,
-    RefusalKind,
-    Refuse,
-    SessionKey,
-    Span,
-    WriteActIn,
-    WriteCheckpoint,
+    RefuseReplicaSession,
+    ReplicaRoleEnded,
+    ReplicaSessionKey,
+    ReplicaSessionRefusal,
+    WriteHighWatermark,
+    WriteLeaderEpoch,
 )
 from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore
 
 
-class Role(Enum):
-    """See the table in the module's docstring."""
+class ReplicaRole(Enum):
+    """The role of a replica in its partition. The module's docstring has the transitions."""
 
     IDLE = "idle"
     ENTERING = "entering"
@@ -47,18 +47,21 @@ class Role(Enum):
 
 
 class ReplicaCore:
-    """Takes events and returns outputs. The shell performs these in order and reports the outcome of every Write*."""
+    """The state machine of one replica's role, around the core of a leader or a follower.
+
+    Takes events and returns outputs. The shell performs these in order and reports the outcome of every Write*.
+    """
 
     leader_type: type[LeaderCore] = LeaderCore
     follower_type: type[FollowerCore] = FollowerCore
 
     def __init__(self, node_id: int, log: LogBounds, acted_epoch: int, lag_max_ms: int) -> None:
         self.node_id = node_id
-        self.role = Role.IDLE
+        self.role = ReplicaRole.IDLE
         self.log = log
         self.leader: LeaderCore | None = None
         self.follower: FollowerCore | None = None
-        self.view: PartitionView | None = None
+        self.view: LeaderAndIsr | None = None
         self.acted_epoch = acted_epoch
         """Highest leader epoch in which the replica acted, as recorded durably."""
         self._lag_max_ms = lag_max_ms
@@ -66,25 +69,25 @@ class ReplicaCore:
         self._recovering = False
         self._checkpointed = log.high_watermark
         self._act_again = False
-        self._early_opens: dict[int, tuple[SessionKey, Position]] = {}
+        self._early_opens: dict[int, tuple[ReplicaSessionKey, FollowerPosition]] = {}
 
     # ---- roles
 
-    def on_view(self, view: PartitionView, node_epoch: int, now_ms: int) -> Outputs:
+    def on_view(self, view: LeaderAndIsr, node_epoch: int, now_ms: int) -> Outputs:
         """The metadata changed. The caller must wait until it includes the registration of `node_epoch` (rule 26)."""
         if self._is_stale(view):
             return []
         same = self.view is not None and self.view.leader_epoch == view.leader_epoch
         self.view = view
-        if same and self.role is Role.LEADING and self.leader is not None:
+        if same and self.role is ReplicaRole.LEADING and self.leader is not None:
             return self.leader.on_view(view, now_ms)
-        if same and self.role in {Role.FOLLOWING, Role.ENTERING}:
+        if same and self.role in {ReplicaRole.FOLLOWING, ReplicaRole.ENTERING}:
             return []
         outputs = self._end_role()
         if view.leader == NO_LEADER or (view.leader == self.node_id and not self._is_granted(view, node_epoch)):
             return outputs + self._review_early_opens()
-        self.role = Role.ENTERING
-        return [*outputs, WriteActIn(view.leader_epoch), *self._review_early_opens()]
+        self.role = ReplicaRole.ENTERING
+        return [*outputs, WriteLeaderEpoch(view.leader_epoch), *self._review_early_opens()]
 
     def on_acted(self, leader_epoch: int, log: LogBounds | None, now_ms: int) -> Outputs:
         """The ActIn of `leader_epoch` and all earlier writes are durable; `log` was read again.
@@ -94,7 +97,7 @@ class ReplicaCore:
         if log is not None:
             self.acted_epoch = max(self.acted_epoch, leader_epoch)
         view = self.view
-        if self.role is not Role.ENTERING or view is None or view.leader_epoch != leader_epoch:
+        if self.role is not ReplicaRole.ENTERING or view is None or view.leader_epoch != leader_epoch:
             return []
         if log is None:
             self._act_again = True
@@ -104,35 +107,35 @@ class ReplicaCore:
         self._appends, self._recovering = 0, False
         return self._lead(view, now_ms) if view.leader == self.node_id else self._follow(view)
 
-    def _lead(self, view: PartitionView, now_ms: int) -> Outputs:
-        self.role = Role.LEADING
+    def _lead(self, view: LeaderAndIsr, now_ms: int) -> Outputs:
+        self.role = ReplicaRole.LEADING
         self.leader = self.leader_type(self.node_id, view, self.log, self._lag_max_ms, now_ms)
-        return [Lead(view.leader_epoch), *self.leader.on_durable(), *self._review_early_opens()]
+        return [BecomeLeader(view.leader_epoch), *self.leader.on_durable(), *self._review_early_opens()]
 
-    def _follow(self, view: PartitionView) -> Outputs:
-        self.role = Role.FOLLOWING
+    def _follow(self, view: LeaderAndIsr) -> Outputs:
+        self.role = ReplicaRole.FOLLOWING
         self.follower = self.follower_type(view.leader, view.leader_epoch, self.log)
-        return [Follow(view.leader, view.leader_epoch)]
+        return [BecomeFollower(view.leader, view.leader_epoch)]
 
     def close(self) -> Outputs:
         """The partition no longer belongs to this node, or the node is stopping."""
         return self._end_role()
 
     def _end_role(self) -> Outputs:
-        outputs: Outputs = [Ended()] if self.role in {Role.LEADING, Role.FOLLOWING} else []
+        outputs: Outputs = [ReplicaRoleEnded()] if self.role in {ReplicaRole.LEADING, ReplicaRole.FOLLOWING} else []
         if self.follower is not None and self.follower.session is not None:
-            outputs.append(Leave(self.follower.session, retry=False))
-        self.role, self.leader, self.follower = Role.IDLE, None, None
+            outputs.append(CloseReplicaSession(self.follower.session, retry=False))
+        self.role, self.leader, self.follower = ReplicaRole.IDLE, None, None
         self._act_again = False
         return outputs
 
-    def _is_stale(self, view: PartitionView) -> bool:
+    def _is_stale(self, view: LeaderAndIsr) -> bool:
         """Whether the epoch is lower than the last one acted in (rule 26), or the metadata is older than ours."""
         if view.leader_epoch < self.acted_epoch:
             return True
         return self.view is not None and view.partition_epoch < self.view.partition_epoch
 
-    def _is_granted(self, view: PartitionView, node_epoch: int) -> bool:
+    def _is_granted(self, view: LeaderAndIsr, node_epoch: int) -> bool:
         """Whether the epoch was granted to this node's current registration (rule 26)."""
         return view.leader_node_epoch == node_epoch
 
@@ -141,13 +144,13 @@ class ReplicaCore:
         outputs: Outputs = []
         if self._act_again and self.view is not None:
             self._act_again = False
-            outputs.append(WriteActIn(self.view.leader_epoch))
+            outputs.append(WriteLeaderEpoch(self.view.leader_epoch))
         if self.leader is not None:
             outputs += self.leader.tick(now_ms)
         mark = min(self.log.high_watermark, self.log.durable_end)
-        if checkpoint and mark != self._checkpointed and self.role is not Role.ENTERING:
+        if checkpoint and mark != self._checkpointed and self.role is not ReplicaRole.ENTERING:
             self._checkpointed = mark
-            outputs.append(WriteCheckpoint(mark))
+            outputs.append(WriteHighWatermark(mark))
         return outputs
 
     @property
@@ -156,9 +159,9 @@ class ReplicaCore:
         return self.leader is not None or self._act_again
 
     @property
-    def is_calm(self) -> bool:
+    def is_quiescent(self) -> bool:
         """Whether `tick` has nothing to do but a checkpoint until something else happens, however long that takes."""
-        return not self._act_again and (self.leader is None or self.leader.is_calm)
+        return not self._act_again and (self.leader is None or self.leader.is_quiescent)
 
     @property
     def has_checkpoint(self) -> bool:
@@ -216,7 +219,7 @@ class ReplicaCore:
 
     # ---- followers of this replica
 
-    def on_open(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         """A follower opens a session. If it knows a newer epoch than this node does, the open waits (rule 3)."""
         if self.leader is not None and position.leader_epoch <= self.leader.leader_epoch:
             return self.leader.on_open(follower, session, position)
@@ -224,7 +227,7 @@ class ReplicaCore:
             self._early_opens[follower] = (session, position)
         return self._review_early_opens()
 
-    def on_fetch(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         """A follower fetches in a session."""
         return self.leader.on_fetch(follower, session, position) if self.leader is not None else []
 
@@ -237,21 +240,21 @@ class ReplicaCore:
             if self.leader is not None:
                 outputs += self.leader.on_open(follower, session, position)
             else:
-                outputs.append(Refuse(follower, session, RefusalKind.NOT_LEADER))
+                outputs.append(RefuseReplicaSession(follower, session, ReplicaSessionRefusal.NOT_LEADER))
         return outputs
 
     def _is_early(self, leader_epoch: int) -> bool:
         if self.view is None or leader_epoch > self.view.leader_epoch:
             return True
-        entering = self.role is Role.ENTERING and self.view.leader == self.node_id
+        entering = self.role is ReplicaRole.ENTERING and self.view.leader == self.node_id
         return entering and leader_epoch == self.view.leader_epoch
 
     # ---- the leader of this replica
 
-    def connect(self, session: SessionKey) -> Outputs:
+    def connect(self, session: ReplicaSessionKey) -> Outputs:
         """A new session in the stream to the leader.
 
-        The shell calls this after Follow and after each Leave with retry.
+        The shell calls this after BecomeFollower and after each CloseReplicaSession with retry.
         """
         return self.follower.connect(session) if self.follower is not None else []
 
@@ -259,13 +262,13 @@ class ReplicaCore:
         """The stream to the leader broke."""
         return self.follower.disconnect() if self.follower is not None else []
 
-    def on_batches(self, session: SessionKey, spans: Sequence[Span]) -> Outputs:
+    def on_batches(self, session: ReplicaSessionKey, spans: Sequence[BatchOffsetRange]) -> Outputs:
         """See FollowerCore."""
         return self.follower.on_batches(session, spans) if self.follower is not None else []
 
     def on_progress(
         self,
-        session: SessionKey,
+        session: ReplicaSessionKey,
         high_watermark: int,
         log_start_offset: int,
         passed_offset: int = 0,
@@ -276,21 +279,25 @@ class ReplicaCore:
             return []
         return self.follower.on_progress(session, high_watermark, log_start_offset, passed_offset, announced_start)
 
-    def on_divergence(self, session: SessionKey, leader_epoch: int, end_offset: int) -> Outputs:
+    def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> Outputs:
         """See FollowerCore."""
         if self.follower is None:
             return []
         return self.follower.on_divergence(session, leader_epoch, end_offset)
 
     def on_seed(
-        self, session: SessionKey, start_offset: int, epochs: tuple[tuple[int, int], ...], tombstones_below: int = 0
+        self,
+        session: ReplicaSessionKey,
+        start_offset: int,
+        epochs: tuple[tuple[int, int], ...],
+        tombstones_below: int = 0,
     ) -> Outputs:
         """See FollowerCore."""
         if self.follower is None:
             return []
         return self.follower.on_seed(session, start_offset, epochs, tombstones_below)
 
-    def on_refused(self, session: SessionKey) -> Outputs:
+    def on_refused(self, session: ReplicaSessionKey) -> Outputs:
         """See FollowerCore."""
         return self.follower.on_refused(session) if self.follower is not None else []
 
@@ -326,7 +333,7 @@ class ReplicaCore:
         return self.leader.move_start(log_start_offset) if self.leader is not None else []
 
     def on_start_moved(self, log_start_offset: int, first_offset: int) -> Outputs:
-        """A WriteStart has finished, successfully or not.
+        """A WriteLogStart has finished, successfully or not.
 
         The arguments are the durable log start and first batch now.
         """

@@ -6,45 +6,45 @@ leader. Runs in the loop thread only.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import Any, ClassVar
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, ClassVar, Protocol, TypeVar
 
-from penstock.node.partitions.replication.epochs import EpochTable, LogBounds
+from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.node.partitions.replication.events import (
-    Advance,
-    Align,
-    Diverge,
-    Ended,
-    Follow,
+    BecomeFollower,
+    BecomeLeader,
+    CloseReplicaSession,
+    FollowerPosition,
     InvariantViolationError,
     IsrProposal,
-    Lead,
-    Leave,
+    LeaderAndIsr,
+    OpenReplicaSession,
     Output,
     Outputs,
-    PartitionView,
-    Position,
-    Propose,
-    RefusalKind,
-    Refuse,
-    Remind,
-    Resign,
+    ProposeIsrChange,
+    RefuseReplicaSession,
+    ReplicaRoleEnded,
+    ReplicaSessionKey,
+    ReplicaSessionRefusal,
+    ResendLogStart,
+    ResignLeadership,
+    SendDivergingEpoch,
     SendFetch,
-    SendOpen,
-    SendSeed,
-    SessionKey,
-    WriteActIn,
-    WriteAppend,
-    WriteCheckpoint,
-    WriteReset,
-    WriteStart,
-    WriteTruncate,
+    SendLogStartState,
+    StartReplicating,
+    WatermarkAdvanced,
+    WriteFetchedBatches,
+    WriteHighWatermark,
+    WriteLeaderEpoch,
+    WriteLogReset,
+    WriteLogStart,
+    WriteLogTruncation,
 )
-from penstock.node.partitions.replication.ports import FollowerSlot, LeaderLink, Owner, ReplicaDependencies
 from penstock.node.partitions.replication.replica import ReplicaCore
-from penstock.node.partitions.replication.retention_pause import RetentionPause
-from penstock.node.partitions.replication.tail import Tail
+from penstock.node.partitions.replication.tail import LogTailCache, TailCacheBudget
 from penstock.node.partitions.replication.wire import SeedProducers, Stored, batches_of, size_of
+from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.tuples import new
 from penstock.storage import (
@@ -67,35 +67,212 @@ from penstock.storage import (
 )
 from penstock.storage.errors import AppendFailedError
 
-LOG = logging.getLogger(__name__)
+LOG = logging.getLogger("penstock.node.partitions.replication.shell")
+
+ReplicaT_contra = TypeVar("ReplicaT_contra", contravariant=True)
+"""The type of the shell, which passes itself to its dependencies."""
+MAX_RETENTION_PAUSE_MS = 600_000
+
+
+class FollowerSessionSender(Protocol):
+    """This partition's slot in the stream to one follower (see `source`)."""
+
+    follower: int
+    session: ReplicaSessionKey
+
+    def wake(self) -> None:
+        """Check whether there is something to send."""
+        ...
+
+    def advanced(self) -> None:
+        """Tell the follower that the high watermark or the log start has moved."""
+        ...
+
+    def passed(self, offset: int) -> None:
+        """Tell the follower what every replica has passed, unless it knows."""
+        ...
+
+    def diverge(self, leader_epoch: int, end_offset: int) -> None:
+        """Tell the follower where the logs diverge."""
+        ...
+
+    def seed(self) -> None:
+        """Send the state at the log start, so that the follower can start there. That ends the session."""
+        ...
+
+    def remind(self) -> None:
+        """Tell the log start again."""
+        ...
+
+    def refuse(self, reason: ReplicaSessionRefusal) -> None:
+        """Send a refusal and close the slot."""
+        ...
+
+
+class FetchSender(Protocol):
+    """The stream to this replica's leader (see `fetcher`)."""
+
+    def send_open(self, session: ReplicaSessionKey, key: PartitionKey, position: FollowerPosition) -> None:
+        """Ask the leader to open a session for the partition."""
+        ...
+
+    def send_fetch(self, session: ReplicaSessionKey, position: FollowerPosition) -> None:
+        """Send a fetch. If an earlier one of the session has not been sent yet, this one replaces it."""
+        ...
+
+    def return_credit(self, size: int, *, cold: bool) -> None:
+        """Return credit for received bytes that have been processed, so that the leader may send as many more."""
+        ...
+
+    def return_seed_credit(self) -> None:
+        """A portion of a seed has been processed, so that the leader may send another."""
+        ...
+
+
+class ReplicaDependencies(Protocol[ReplicaT_contra]):
+    """The part of the node that a replica needs."""
+
+    node_id: int
+    tail_budget: TailCacheBudget
+    lag_max_ms: int
+    registrar: TransactionRegistrar
+
+    def submit(self, write: Write) -> None:
+        """Queue a write. Its outcome is reported to `on_outcome`."""
+        ...
+
+    def now_ms(self) -> int:
+        """Return the monotonic time."""
+        ...
+
+    def store_is_full(self) -> bool:
+        """Whether this node's store refuses appends because it is full."""
+        ...
+
+    def durability_of(self, nodes: frozenset[int]) -> int:
+        """Return the weakest v1.Durability of these nodes."""
+        ...
+
+    def propose(self, replica: ReplicaT_contra, proposal: IsrProposal) -> None:
+        """Send an ISR change to the controller, repeatedly, until it is applied or refused."""
+        ...
+
+    def resign(self, replica: ReplicaT_contra, leader_epoch: int) -> None:
+        """Ask the controller to elect another leader."""
+        ...
+
+    def follow(self, replica: ReplicaT_contra, leader: int) -> None:
+        """Open a session for the replica in the stream to `leader`."""
+        ...
+
+    def leave(
+        self, replica: ReplicaT_contra, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False
+    ) -> None:
+        """End the session. With `retry`, open a new one, after a pause unless `at_once`."""
+        ...
+
+    async def read_cold(self, log: Log, start: int, end: int, max_bytes: int) -> list[LogBatch]:
+        """Read a log from the store without blocking the event loop."""
+        ...
+
+    async def read_decided(
+        self, log: Log, start: int, end: int, max_bytes: int
+    ) -> tuple[list[LogBatch], frozenset[int]]:
+        """Like `read_cold`. Also return the base offsets of the batches that are part of aborted transactions."""
+        ...
+
+
+class ReplicaListener(Protocol):
+    """The partition, which the shell informs about changes."""
+
+    @property
+    def name(self) -> str:
+        """How messages name the partition."""
+        ...
+
+    def advanced(self) -> None:
+        """The high watermark, the durable end or the log start has moved."""
+        ...
+
+    def role_began(self) -> None:
+        """The replica leads or follows now."""
+        ...
+
+    def role_ended(self) -> None:
+        """The replica no longer leads or follows."""
+        ...
+
+    def append_failed(self, error: StorageError, *, pushed: bool) -> None:
+        """A write of this leader failed. `pushed`: followers may have received the batches that were cut."""
+        ...
+
+
+class RetentionPause:
+    """A pause of one partition's retention while a seed is on its way (rule 14).
+
+    A seed is for one log start. If retention moved the start more often than a seed takes, no replica would ever begin.
+    Invariant: retention does not wait longer than MAX_RETENTION_PAUSE_MS at a time, whatever followers do. Then it
+    works for as long.
+    """
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self._seeds = 0
+        self._until_ms: int | None = None
+        self._waits_since_ms: int | None = None
+
+    @contextmanager
+    def seeding(self) -> Iterator[None]:
+        """Enclose a seed. Its follower then gets as long again, to copy the records that have become due meanwhile."""
+        began_ms = self._now_ms()
+        self._seeds += 1
+        try:
+            yield
+        finally:
+            self._seeds -= 1
+        until_ms = 2 * self._now_ms() - began_ms
+        self._until_ms = until_ms if self._until_ms is None else max(self._until_ms, until_ms)
+
+    def holds(self) -> bool:
+        """Retention wants to move the log start. Return whether it must wait."""
+        now_ms = self._now_ms()
+        if self._waits_since_ms is None:
+            self._waits_since_ms = now_ms
+        is_wanted = self._seeds > 0 or (self._until_ms is not None and now_ms < self._until_ms)
+        if is_wanted and now_ms < self._waits_since_ms + 2 * MAX_RETENTION_PAUSE_MS:
+            return now_ms < self._waits_since_ms + MAX_RETENTION_PAUSE_MS
+        self._until_ms = self._waits_since_ms = None
+        return False
 
 
 class ReplicaShell:
-    """Passes events to the core and performs its outputs through a table of handlers."""
+    """The IO of one replica: it passes events to the core and performs its outputs through a table of handlers."""
 
     core_type: type[ReplicaCore] = ReplicaCore
 
-    def __init__(self, key: PartitionKey, dependencies: "ReplicaDependencies[ReplicaShell]", owner: Owner) -> None:
+    def __init__(
+        self, key: PartitionKey, dependencies: "ReplicaDependencies[ReplicaShell]", owner: ReplicaListener
+    ) -> None:
         self.key = key
         self.node_id = dependencies.node_id
         self.log: Log | None = None
         self.core: ReplicaCore | None = None
-        self.tail = Tail(dependencies.tail_budget, 0)
+        self.tail = LogTailCache(dependencies.tail_budget, 0)
         self.failed = False
         """A rule of replication was broken. The replica does nothing more until the node restarts."""
         self.retention_pause = RetentionPause(dependencies.now_ms)
         self._dependencies = dependencies
         self._owner = owner
-        self._slots: dict[int, tuple[FollowerSlot, int]] = {}
+        self._slots: dict[int, tuple[FollowerSessionSender, int]] = {}
         """For each follower its newest slot, and the leader epoch for which that was opened."""
-        self._link: LeaderLink | None = None
+        self._link: FetchSender | None = None
         self._received: tuple[LogBatch, ...] = ()
-        self._credits: deque[tuple[LeaderLink, int, bool]] = deque()
-        self._seed: tuple[ReplicaSeed, SessionKey, int] | None = None
+        self._credits: deque[tuple[FetchSender, int, bool]] = deque()
+        self._seed: tuple[ReplicaSeed, ReplicaSessionKey, int] | None = None
         """The seed that the core is being asked about, its session, and the number of its portions."""
         self._portions = 0
         """Of a seed, in the present session."""
-        self._staging: list[LeaderLink] = []
+        self._staging: list[FetchSender] = []
         """For each portion that is being written: who gets its credit back."""
         self._done = 0
         self._failures = 0
@@ -108,10 +285,10 @@ class ReplicaShell:
         append."""
         self._owner_notified = False
         """Whether the owner was already notified of the latest progress."""
-        self.is_calm = False
+        self.is_quiescent = False
         """Time changes nothing here, so `tick` only writes checkpoints."""
-        self.on_stir: Callable[[], None] = lambda: None
-        """Called when something happens and the replica was calm."""
+        self.on_wake: Callable[[], None] = lambda: None
+        """Called when something happens and the replica was quiescent."""
 
     @property
     def name(self) -> str:
@@ -136,17 +313,17 @@ class ReplicaShell:
         try:
             for output in step(core):
                 self._HANDLERS[type(output)](self, output)
-            if self.is_calm and core.is_timed:
-                self._stir()
+            if self.is_quiescent and core.is_timed:
+                self._wake()
         except InvariantViolationError:
             LOG.exception(
                 "partition %s: a rule of replication was broken; this replica stops until the node restarts", self.name
             )
             self.stop()
 
-    def _stir(self) -> None:
-        self.is_calm = False
-        self.on_stir()
+    def _wake(self) -> None:
+        self.is_quiescent = False
+        self.on_wake()
 
     def stop(self) -> None:
         """Stop for good. Appends that are still waiting get an unknown outcome."""
@@ -178,7 +355,7 @@ class ReplicaShell:
     def _bounds(self, log: Log) -> LogBounds:
         state = log.state
         start, end = state.log_start_offset, state.log_end_offset
-        epochs = EpochTable(log.epochs(), end)
+        epochs = LeaderEpochCache(log.epochs(), end)
         mark = min(state.high_watermark, end)
         return LogBounds(epochs, start, end, mark, state.first_offset, state.tombstones_below)
 
@@ -187,13 +364,13 @@ class ReplicaShell:
 
     # ---- metadata
 
-    def on_view(self, view: PartitionView, node_epoch: int) -> None:
+    def on_view(self, view: LeaderAndIsr, node_epoch: int) -> None:
         """The metadata changed, and it includes this node's registration."""
         self.run(lambda core: core.on_view(view, node_epoch, self._dependencies.now_ms()))
 
     def tick(self, now_ms: int, *, checkpoint: bool = True) -> None:
         """Called every few hundred ms. With `checkpoint`, write the high watermark if it has moved."""
-        if self.is_calm and not (checkpoint and self.core is not None and self.core.has_checkpoint):
+        if self.is_quiescent and not (checkpoint and self.core is not None and self.core.has_checkpoint):
             return
         self.run(lambda core: core.tick(now_ms, checkpoint=checkpoint))
         passed = 0 if self.core is None or self.core.leader is None else self.core.passed_offset
@@ -201,7 +378,7 @@ class ReplicaShell:
             self._passed = passed
             for slot, _ in self._slots.values():
                 slot.passed(passed)
-        self.is_calm = self.core is not None and self.core.is_calm
+        self.is_quiescent = self.core is not None and self.core.is_quiescent
 
     def move_start(self, log_start_offset: int) -> None:
         """As leader, move the log start, at most to the high watermark."""
@@ -211,8 +388,8 @@ class ReplicaShell:
 
     def append_batch(self, batch: LogBatch) -> None:
         """Write a batch whose offsets the core has assigned, and send it to the followers at the same time."""
-        if self.is_calm:
-            self._stir()
+        if self.is_quiescent:
+            self._wake()
         self.tail.add_batch(batch)
         self._dependencies.submit(new(Append, (self._log(), batch.leader_epoch, (batch,))))
         for slot, _ in self._slots.values():
@@ -309,7 +486,7 @@ class ReplicaShell:
     def _on_staged(self, write: StageSeed, outcome: Outcome) -> None:
         if self._staging:
             self._staging.pop(0).return_seed_credit()
-        if outcome.error is not None and isinstance(write.seed_id, SessionKey):
+        if outcome.error is not None and isinstance(write.seed_id, ReplicaSessionKey):
             LOG.warning("partition %s: cannot store a portion of the leader's seed: %s", self.name, outcome.error)
             self.on_refused(write.seed_id)
 
@@ -322,18 +499,18 @@ class ReplicaShell:
 
     # ---- this replica's followers
 
-    def on_open(self, slot: FollowerSlot, position: Position) -> None:
+    def on_open(self, slot: FollowerSessionSender, position: FollowerPosition) -> None:
         """A follower opens a session."""
         known = self._slots.get(slot.follower)
         if known is None or known[0].session < slot.session:
             self._slots[slot.follower] = (slot, position.leader_epoch)
         self.run(lambda core: core.on_open(slot.follower, slot.session, position))
 
-    def on_fetch(self, slot: FollowerSlot, position: Position) -> None:
+    def on_fetch(self, slot: FollowerSessionSender, position: FollowerPosition) -> None:
         """A follower fetches, which also acknowledges."""
         self.run(lambda core: core.on_fetch(slot.follower, slot.session, position))
 
-    def on_closed(self, slot: FollowerSlot) -> None:
+    def on_closed(self, slot: FollowerSessionSender) -> None:
         """The slot was closed and nothing more is sent to it. What the follower acknowledged remains valid."""
         known = self._slots.get(slot.follower)
         if known is not None and known[0] is slot:
@@ -347,12 +524,16 @@ class ReplicaShell:
         """The follower's address refuses connections."""
         self.run(lambda core: [] if core.leader is None else core.leader.on_unreachable(follower))
 
-    def _to_slot(self, out: Align | Diverge | SendSeed | Remind | Refuse, act: Callable[[FollowerSlot], None]) -> None:
+    def _to_slot(
+        self,
+        out: StartReplicating | SendDivergingEpoch | SendLogStartState | ResendLogStart | RefuseReplicaSession,
+        act: Callable[[FollowerSessionSender], None],
+    ) -> None:
         known = self._slots.get(out.follower)
         if known is not None and known[0].session == out.session:
             act(known[0])
 
-    def _advance(self, _: Advance) -> None:
+    def _advance(self, _: WatermarkAdvanced) -> None:
         self._owner_notified = True
         for known in self._slots.values():
             known[0].advanced()
@@ -360,7 +541,7 @@ class ReplicaShell:
 
     # ---- this replica's leader
 
-    def connect(self, link: LeaderLink, session: SessionKey) -> None:
+    def connect(self, link: FetchSender, session: ReplicaSessionKey) -> None:
         """Use a new session in the stream to the leader."""
         self._link = link
         self._discard_portions()
@@ -373,22 +554,29 @@ class ReplicaShell:
         self.run(lambda core: core.disconnect())
 
     def on_progress(
-        self, session: SessionKey, high_watermark: int, log_start_offset: int, passed_offset: int, announced_start: int
+        self,
+        session: ReplicaSessionKey,
+        high_watermark: int,
+        log_start_offset: int,
+        passed_offset: int,
+        announced_start: int,
     ) -> None:
         """See FollowerCore.on_progress."""
         self.run(
             lambda core: core.on_progress(session, high_watermark, log_start_offset, passed_offset, announced_start)
         )
 
-    def on_divergence(self, session: SessionKey, leader_epoch: int, end_offset: int) -> None:
+    def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> None:
         """The leader reported where the logs diverge."""
         self.run(lambda core: core.on_divergence(session, leader_epoch, end_offset))
 
-    def on_refused(self, session: SessionKey) -> None:
+    def on_refused(self, session: ReplicaSessionKey) -> None:
         """The leader refused the session."""
         self.run(lambda core: core.on_refused(session))
 
-    def on_batches(self, link: LeaderLink, session: SessionKey, stored: Sequence[Stored], *, cold: bool) -> None:
+    def on_batches(
+        self, link: FetchSender, session: ReplicaSessionKey, stored: Sequence[Stored], *, cold: bool
+    ) -> None:
         """Batches arrived from the leader."""
         if not stored:
             return
@@ -408,7 +596,7 @@ class ReplicaShell:
                 self._credits.pop()
                 link.return_credit(size, cold=cold)
 
-    def on_seed_portion(self, link: LeaderLink, session: SessionKey, producers: SeedProducers) -> None:
+    def on_seed_portion(self, link: FetchSender, session: ReplicaSessionKey, producers: SeedProducers) -> None:
         """Producers of a seed arrived. They wait in the store, and the core hears only of the seed itself."""
         follower = None if self.core is None else self.core.follower
         if follower is None or follower.session != session:
@@ -424,22 +612,22 @@ class ReplicaShell:
             self._portions = 0
             self._submit(DiscardSeed(self._log()))
 
-    def on_seed(self, session: SessionKey, seed: ReplicaSeed, portions: int = 0) -> None:
+    def on_seed(self, session: ReplicaSessionKey, seed: ReplicaSeed, portions: int = 0) -> None:
         """The leader asks this replica to drop its log and start from a seed, and the portions that came before it."""
         self._seed = (seed, session, portions)
         epochs = tuple((entry.leader_epoch, entry.start_offset) for entry in seed.epochs)
         self.run(lambda core: core.on_seed(session, seed.start_offset, epochs, seed.tombstones_below))
 
-    def _lead(self, _: Lead) -> None:
+    def _lead(self, _: BecomeLeader) -> None:
         self._log().is_cached = True
         self._owner.role_began()
 
-    def _follow(self, out: Follow) -> None:
+    def _follow(self, out: BecomeFollower) -> None:
         self._log().is_cached = False
         self._owner.role_began()
         self._dependencies.follow(self, out.leader)
 
-    def _send_open(self, out: SendOpen) -> None:
+    def _send_open(self, out: OpenReplicaSession) -> None:
         if self._link is not None:
             self._link.send_open(out.session, self.key, out.position)
 
@@ -447,27 +635,27 @@ class ReplicaShell:
         if self._link is not None:
             self._link.send_fetch(out.session, out.position)
 
-    def _write_append(self, out: WriteAppend) -> None:
+    def _write_append(self, out: WriteFetchedBatches) -> None:
         batches, self._received = self._received, ()
         self._dependencies.submit(new(Append, (self._log(), out.leader_epoch, batches)))
 
-    def _write_reset(self, out: WriteReset) -> None:
+    def _write_reset(self, out: WriteLogReset) -> None:
         if self._seed is None:
             raise InvariantViolationError("the core resets the log without a seed")
         (seed, session, portions), self._seed = self._seed, None
         self._submit(ResetLog(self._log(), out.leader_epoch, seed, session, portions))
 
-    def _leave(self, out: Leave) -> None:
+    def _leave(self, out: CloseReplicaSession) -> None:
         self._discard_portions()
         self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once)
 
-    def _ended(self, _: Ended) -> None:
+    def _ended(self, _: ReplicaRoleEnded) -> None:
         self._link, self._passed = None, 0
         view = None if self.core is None else self.core.view
         for follower, (slot, leader_epoch) in list(self._slots.items()):
             if self.failed or view is None or leader_epoch < view.leader_epoch:
                 del self._slots[follower]
-                slot.refuse(RefusalKind.NOT_LEADER)
+                slot.refuse(ReplicaSessionRefusal.NOT_LEADER)
         self._owner.role_ended()
 
     async def read_decided(self, start: int, end: int, max_bytes: int) -> tuple[list[LogBatch], frozenset[int]]:
@@ -478,24 +666,26 @@ class ReplicaShell:
         return await self._dependencies.read_decided(self._log(), start, end, max_bytes)
 
     _HANDLERS: ClassVar[dict[type[Output], Callable[["ReplicaShell", Any], None]]] = {
-        Advance: _advance,
-        Align: lambda self, out: self._to_slot(out, lambda slot: slot.wake()),
-        Diverge: lambda self, out: self._to_slot(out, lambda slot: slot.diverge(out.leader_epoch, out.end_offset)),
-        SendSeed: lambda self, out: self._to_slot(out, lambda slot: slot.seed()),
-        Remind: lambda self, out: self._to_slot(out, lambda slot: slot.remind()),
-        Refuse: lambda self, out: self._to_slot(out, lambda slot: slot.refuse(out.reason)),
-        Propose: lambda self, out: self._dependencies.propose(self, out.proposal),
-        Resign: lambda self, out: self._dependencies.resign(self, out.leader_epoch),
-        SendOpen: _send_open,
+        WatermarkAdvanced: _advance,
+        StartReplicating: lambda self, out: self._to_slot(out, lambda slot: slot.wake()),
+        SendDivergingEpoch: lambda self, out: self._to_slot(
+            out, lambda slot: slot.diverge(out.leader_epoch, out.end_offset)
+        ),
+        SendLogStartState: lambda self, out: self._to_slot(out, lambda slot: slot.seed()),
+        ResendLogStart: lambda self, out: self._to_slot(out, lambda slot: slot.remind()),
+        RefuseReplicaSession: lambda self, out: self._to_slot(out, lambda slot: slot.refuse(out.reason)),
+        ProposeIsrChange: lambda self, out: self._dependencies.propose(self, out.proposal),
+        ResignLeadership: lambda self, out: self._dependencies.resign(self, out.leader_epoch),
+        OpenReplicaSession: _send_open,
         SendFetch: _send_fetch,
-        Leave: _leave,
-        WriteAppend: _write_append,
-        WriteTruncate: lambda self, out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
-        WriteReset: _write_reset,
-        WriteStart: lambda self, out: self._submit(MoveStart(self._log(), out.leader_epoch, out.log_start_offset)),
-        WriteActIn: lambda self, out: self._submit(ActIn(self._log(), out.leader_epoch)),
-        WriteCheckpoint: lambda self, out: self._submit(CheckpointHighWatermark(self._log(), out.high_watermark)),
-        Ended: _ended,
-        Lead: _lead,
-        Follow: _follow,
+        CloseReplicaSession: _leave,
+        WriteFetchedBatches: _write_append,
+        WriteLogTruncation: lambda self, out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
+        WriteLogReset: _write_reset,
+        WriteLogStart: lambda self, out: self._submit(MoveStart(self._log(), out.leader_epoch, out.log_start_offset)),
+        WriteLeaderEpoch: lambda self, out: self._submit(ActIn(self._log(), out.leader_epoch)),
+        WriteHighWatermark: lambda self, out: self._submit(CheckpointHighWatermark(self._log(), out.high_watermark)),
+        ReplicaRoleEnded: _ended,
+        BecomeLeader: _lead,
+        BecomeFollower: _follow,
     }

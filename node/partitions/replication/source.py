@@ -15,28 +15,33 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import RefusalKind, SessionKey
+from penstock.node.partitions.replication.events import ReplicaSessionKey, ReplicaSessionRefusal
 from penstock.node.partitions.replication.leader import LeaderCore
-from penstock.node.partitions.replication.seeding import Seeding
 from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.partitions.replication.tail import Tail
+from penstock.node.partitions.replication.tail import LogTailCache
 from penstock.node.partitions.replication.wire import (
     REFUSALS,
     REQUESTS,
     RESPONSES,
+    SEED_CREDIT,
     SERVICE,
     SLOTS_PER_STREAM,
     Appended,
-    Fetches,
-    Pushed,
+    ReplicateRequestFields,
+    ReplicateResponseFields,
     Reported,
+    add_producers,
     position_of,
+    seed_message,
     size_of,
 )
 from penstock.storage import Log, LogBatch, PartitionKey, SeedPortion, StorageError
 from penstock.storage.compaction import begin_at
+from penstock.storage.types import LOWEST_PRODUCER_ID
 
-LOG = logging.getLogger(__name__)
+LOG = logging.getLogger("penstock.node.partitions.replication.source")
+PORTION_PRODUCERS = 1_024
+"""So many are read, encoded, decoded and stored at a time."""
 MESSAGE_BYTES = 1024 * 1024
 """Once a message has this size, no further batch is added. Whatever comes next waits until it is sent."""
 LITTLE_BYTES = 64 * 1024
@@ -50,14 +55,113 @@ READ_PAUSE_MS = 1_000
 PROGRESS_DELAY_MS = 20
 """How long a new high watermark waits for batches to travel with. Nobody depends on it arriving sooner: followers serve
 no reads, and a follower that becomes leader derives the high watermark from what its own followers hold."""
-
 _PASSED = 3  # its place in Reported
-
 Context = Any  # grpc.aio.ServicerContext; its published types lack EOF and bytes
 
 
-class SourceDependencies(Protocol):
-    """What the source needs from its node."""
+class ReassignmentThrottle:
+    """A limit on how fast this node sends old records to all nodes that are being added to partitions.
+
+    So a reassignment does not slow down producers. A replica that was there before and has fallen behind is not
+    limited: its partition has a copy less until it has caught up. `bytes_per_second` 0: no limit.
+    """
+
+    def __init__(self, bytes_per_second: int) -> None:
+        self._bytes_per_second = bytes_per_second
+        self._free_ms = 0.0
+        """When the bytes that were reserved so far are sent, at the limit."""
+
+    def reserve(self, size: int, now_ms: int) -> float:
+        """Reserve bytes. Return how many ms to wait before they are read."""
+        if not self._bytes_per_second:
+            return 0.0
+        begin = max(self._free_ms, float(now_ms))
+        self._free_ms = begin + size * 1_000 / self._bytes_per_second
+        return begin - now_ms
+
+    def give_back(self, size: int) -> None:
+        """Release reserved bytes that were not needed."""
+        if self._bytes_per_second:
+            self._free_ms -= size * 1_000 / self._bytes_per_second
+
+
+class FollowerStreamWriter(Protocol):
+    """The part of a FollowerStream through which seeds are sent."""
+
+    @property
+    def outbox(self) -> pb.ReplicateResponse:
+        """What waits to be sent."""
+        ...
+
+    def wake(self) -> None:
+        """There is something to send."""
+        ...
+
+
+class LogStartStateReader(Protocol):
+    """The part of the node that reads seeds from the store."""
+
+    async def read_seed(self, log: Log, first_id: int, limit: int) -> SeedPortion:
+        """Read a portion of a seed without blocking the event loop."""
+        ...
+
+
+class LogStartStateSender:
+    """The sender of a stream's seeds: the state at the log start, for followers that must start anew (rule 14).
+
+    Seeds are read in a thread and take turns, portion by portion, as credit allows. Invariant: the order to start anew
+    follows only portions that were all read in one leadership, for one log start. To the replica cores it is just an
+    order that takes its time (rule 43).
+    """
+
+    def __init__(self, stream: FollowerStreamWriter, reader: LogStartStateReader, credit: int) -> None:
+        """`credit`: of the follower's first message; 0: it takes no portions."""
+        self._stream = stream
+        self._reader = reader
+        self._takes_portions = credit > 0
+        self._credit = asyncio.Semaphore(min(credit, SEED_CREDIT) or 1)
+
+    def grant(self, credit: int) -> None:
+        """The follower has processed so many portions."""
+        for _ in range(min(credit, 2 * SEED_CREDIT)):  # those of its former stream may be among them
+            self._credit.release()
+
+    async def send(self, replica: ReplicaShell, leader: LeaderCore, log: Log, slot: int) -> None:
+        """Put a seed into the outbox, unless it is outdated before it is complete. Raises StorageError.
+
+        `leader`: the leadership that has ordered the seed. The caller must end the session, before it awaits anything.
+        """
+        order = pb.PartitionSeed()
+        start: int | None = None
+        next_id: int | None = LOWEST_PRODUCER_ID
+        while next_id is not None:
+            seed, next_id = await self._next_portion(log, next_id)
+            if replica.leading().leader is not leader or start not in {None, seed.start_offset}:
+                self._credit.release()
+                return
+            start = seed.start_offset
+            if self._takes_portions and seed.producers:
+                add_producers(self._stream.outbox.seed_portions.add(slot=slot), seed.producers)
+                order.portions += 1
+                self._stream.wake()
+            else:
+                add_producers(order, seed.producers)
+                self._credit.release()
+        order.MergeFrom(seed_message(slot, seed._replace(producers=())))
+        self._stream.outbox.seeds.append(order)
+
+    async def _next_portion(self, log: Log, first_id: int) -> SeedPortion:
+        """Take credit for a portion, and read it."""
+        await self._credit.acquire()
+        try:
+            return await self._reader.read_seed(log, first_id, PORTION_PRODUCERS)
+        except BaseException:
+            self._credit.release()
+            raise
+
+
+class ReplicationServerDependencies(Protocol):
+    """The part of the node that the streams to followers need."""
 
     node_id: int
     cluster_id: str
@@ -83,10 +187,10 @@ class SourceDependencies(Protocol):
         ...
 
 
-class Slot:
-    """One partition in a stream, for one session."""
+class FollowerSession:
+    """The slot of one partition in the stream to a follower, for one session."""
 
-    def __init__(self, stream: "FollowerStream", replica: ReplicaShell, session: SessionKey) -> None:
+    def __init__(self, stream: "FollowerStream", replica: ReplicaShell, session: ReplicaSessionKey) -> None:
         self.follower = stream.node_id
         self.session = session
         self.replica = replica
@@ -128,9 +232,9 @@ class Slot:
         self.reported = None
         self._stream.note_advance(self)
 
-    def refuse(self, reason: RefusalKind) -> None:
+    def refuse(self, reason: ReplicaSessionRefusal) -> None:
         """Send a refusal and close the slot. The end of a session waits for its seed."""
-        if self.seeding is not None and reason is RefusalKind.SESSION_OVER:
+        if self.seeding is not None and reason is ReplicaSessionRefusal.SESSION_OVER:
             return
         self._stream.close_slot(self.session.slot)
         self._stream.outbox.refusals.add(slot=self.session.slot, reason=REFUSALS[reason])
@@ -138,18 +242,18 @@ class Slot:
 
 
 class FollowerStream:
-    """One Replicate call."""
+    """The stream to one follower node: one Replicate call."""
 
-    def __init__(self, dependencies: SourceDependencies, context: Context) -> None:
+    def __init__(self, dependencies: ReplicationServerDependencies, context: Context) -> None:
         self.node_id = -1
         self.node_epoch = 0
         self.stream_number = 0
         self._outbox: pb.ReplicateResponse | None = None
         self._dependencies = dependencies
         self._context = context
-        self._slots: dict[int, Slot] = {}
-        self._ready: deque[Slot] = deque()
-        self._advanced: dict[Slot, None] = {}
+        self._slots: dict[int, FollowerSession] = {}
+        self._ready: deque[FollowerSession] = deque()
+        self._advanced: dict[FollowerSession, None] = {}
         """Slots whose follower has not been told the newest high watermark or log start."""
         self._progress_timer: asyncio.TimerHandle | None = None
         self._progress_is_due = False
@@ -159,7 +263,7 @@ class FollowerStream:
         self._changed = asyncio.Event()
         self._closing = asyncio.Event()
         self._reads: dict[asyncio.Task[None], None] = {}
-        self._seeding: Seeding | None = None
+        self._seeding: LogStartStateSender | None = None
         """From the hello on."""
 
     # ---- lifecycle
@@ -236,13 +340,13 @@ class FollowerStream:
 
     # ---- from the follower
 
-    def _take(self, request: Fetches, whole: pb.ReplicateRequest | None) -> None:
+    def _take(self, request: ReplicateRequestFields, whole: pb.ReplicateRequest | None) -> None:
         if request.node_epoch != self.node_epoch:  # rule 7: a follower with a new node_epoch must open a new stream
             LOG.warning("ignoring a request of node %d: its node_epoch changed within a stream", self.node_id)
             return
         if whole is not None:
             if self._seeding is None:
-                self._seeding = Seeding(self, self._dependencies, whole.seed_credit)
+                self._seeding = LogStartStateSender(self, self._dependencies, whole.seed_credit)
             else:
                 self._seeding.grant(whole.seed_credit)
             for number in whole.closes:
@@ -268,8 +372,8 @@ class FollowerStream:
             self.outbox.refusals.add(slot=message.slot, reason=pb.REFUSAL_REASON_UNKNOWN_PARTITION)
             self.wake()
             return
-        session = SessionKey(self.node_epoch, self.stream_number, message.slot)
-        slot = self._slots[message.slot] = Slot(self, replica, session)
+        session = ReplicaSessionKey(self.node_epoch, self.stream_number, message.slot)
+        slot = self._slots[message.slot] = FollowerSession(self, replica, session)
         replica.on_open(slot, position_of(message.position))
 
     def close_slot(self, number: int) -> None:
@@ -287,14 +391,14 @@ class FollowerStream:
         """There is something to send, or new credit."""
         self._changed.set()
 
-    def queue(self, slot: Slot) -> None:
+    def queue(self, slot: FollowerSession) -> None:
         """Check the slot when the next message is built."""
         if not slot.queued:
             slot.queued = True
             self._ready.append(slot)
         self._changed.set()
 
-    def note_advance(self, slot: Slot) -> None:
+    def note_advance(self, slot: FollowerSession) -> None:
         """Tell the follower with the next message, or after PROGRESS_DELAY_MS in a message of its own."""
         self._advanced[slot] = None
         if self._progress_timer is None:
@@ -319,8 +423,8 @@ class FollowerStream:
         """Build one message with everything that may be sent now. b"": nothing."""
         appends: list[Appended] = []
         room = MESSAGE_BYTES
-        waiting: list[Slot] = []
-        served: list[Slot] = []
+        waiting: list[FollowerSession] = []
+        served: list[FollowerSession] = []
         for _ in range(len(self._ready)):
             slot = self._ready.popleft()
             slot.queued = False
@@ -341,7 +445,7 @@ class FollowerStream:
         if waiting and room <= 0:
             self._changed.set()
         is_due = self._advanced and (self._progress_is_due or appends or outbox is not None)
-        message = RESPONSES.write(Pushed(appends, self._progress() if is_due else []))
+        message = RESPONSES.write(ReplicateResponseFields(appends, self._progress() if is_due else []))
         return message if outbox is None else message + outbox.SerializeToString()
 
     def _progress(self) -> list[Reported]:
@@ -362,7 +466,7 @@ class FollowerStream:
                 progress.append(reported)
         return progress
 
-    def _fill(self, slot: Slot, appends: list[Appended], room: int) -> tuple[int, bool]:
+    def _fill(self, slot: FollowerSession, appends: list[Appended], room: int) -> tuple[int, bool]:
         """Add the slot's next batches, as far as size limit and credit allow.
 
         Return their size in bytes, and whether the slot has more to send as soon as there is room or credit.
@@ -385,7 +489,7 @@ class FollowerStream:
         leader.on_pushed(self.node_id, slot.session, end)
         return size, end < log_end and not slot.reading
 
-    def _next_batches(self, slot: Slot, start: int, end: int, room: int) -> tuple[Sequence[LogBatch], bool]:
+    def _next_batches(self, slot: FollowerSession, start: int, end: int, room: int) -> tuple[Sequence[LogBatch], bool]:
         tail = slot.replica.tail
         if start >= tail.start_offset:
             if (credit := self._credit[False]) > 0:
@@ -402,7 +506,7 @@ class FollowerStream:
             task.add_done_callback(self._reads.pop)
         return [], True
 
-    def _little(self, tail: Tail, start: int, end: int) -> list[LogBatch]:
+    def _little(self, tail: LogTailCache, start: int, end: int) -> list[LogBatch]:
         """Return all that a partition has to send, if it is little, although there is no credit."""
         if self._credit[False] <= -self._debt_bytes:
             return []
@@ -410,7 +514,7 @@ class FollowerStream:
         is_all = bool(batches) and batches[-1].last_offset + 1 >= end
         return batches if is_all and size_of(batches) <= LITTLE_BYTES else []
 
-    async def send_seed(self, slot: Slot, leader: LeaderCore, log: Log) -> None:
+    async def send_seed(self, slot: FollowerSession, leader: LeaderCore, log: Log) -> None:
         """Send a seed and end the session. Without a seed, the follower asks again."""
         try:
             if self._seeding is not None:
@@ -422,9 +526,9 @@ class FollowerStream:
         finally:
             slot.seeding = None
             if self._slots.get(slot.session.slot) is slot:
-                slot.refuse(RefusalKind.SESSION_OVER)
+                slot.refuse(ReplicaSessionRefusal.SESSION_OVER)
 
-    async def _read_cold(self, slot: Slot, start: int) -> None:
+    async def _read_cold(self, slot: FollowerSession, start: int) -> None:
         log = slot.replica.log
         try:
             if log is not None:
@@ -447,10 +551,10 @@ class FollowerStream:
         self.queue(slot)
 
 
-class Source:
+class ReplicationServer:
     """All replication streams from followers to this node."""
 
-    def __init__(self, dependencies: SourceDependencies) -> None:
+    def __init__(self, dependencies: ReplicationServerDependencies) -> None:
         self._dependencies = dependencies
         self._streams: dict[int, FollowerStream] = {}
 

@@ -21,15 +21,15 @@ _EVICTED = cast("LogBatch", None)
 """Takes the place of an evicted batch, whose memory is free at once. Nothing reads the list before its head."""
 
 
-class TailBudget:
+class TailCacheBudget:
     """The memory limit for all tails of a node. Evicts the oldest batches first."""
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit = limit_bytes
         self._used = 0
-        self._order: deque[tuple[Tail, int]] = deque()
+        self._order: deque[tuple[LogTailCache, int]] = deque()
 
-    def added(self, tail: "Tail", base_offset: int, size: int) -> None:
+    def added(self, tail: "LogTailCache", base_offset: int, size: int) -> None:
         """Account for a batch that was added to a tail, and evict old ones if necessary."""
         self._order.append((tail, base_offset))
         self._used += size
@@ -45,10 +45,10 @@ class TailBudget:
         self._used -= size - PLACE_BYTES
 
 
-class Tail:
+class LogTailCache:
     """The newest batches of one partition."""
 
-    def __init__(self, budget: TailBudget, end_offset: int) -> None:
+    def __init__(self, budget: TailCacheBudget, end_offset: int) -> None:
         self._budget = budget
         self._batches: list[LogBatch] = []
         self._head = 0

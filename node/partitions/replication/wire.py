@@ -7,7 +7,12 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import ANY_START, Position, RefusalKind, Span
+from penstock.node.partitions.replication.events import (
+    ANY_START,
+    BatchOffsetRange,
+    FollowerPosition,
+    ReplicaSessionRefusal,
+)
 from penstock.protocol.batch import CorruptBatchError
 from penstock.protocol.messages import Codec, Form
 from penstock.protocol.payload import check_payload
@@ -22,10 +27,10 @@ SLOTS_PER_STREAM = 1_000_000
 SEED_CREDIT = 2
 """Portions of seeds that may be on their way in one stream. It limits what a commit of the follower has of them."""
 REFUSALS = {
-    RefusalKind.NOT_LEADER: pb.REFUSAL_REASON_NOT_LEADER,
-    RefusalKind.NOT_REPLICA: pb.REFUSAL_REASON_NOT_REPLICA,
-    RefusalKind.UNKNOWN_PARTITION: pb.REFUSAL_REASON_UNKNOWN_PARTITION,
-    RefusalKind.SESSION_OVER: pb.REFUSAL_REASON_SESSION_OVER,
+    ReplicaSessionRefusal.NOT_LEADER: pb.REFUSAL_REASON_NOT_LEADER,
+    ReplicaSessionRefusal.NOT_REPLICA: pb.REFUSAL_REASON_NOT_REPLICA,
+    ReplicaSessionRefusal.UNKNOWN_PARTITION: pb.REFUSAL_REASON_UNKNOWN_PARTITION,
+    ReplicaSessionRefusal.SESSION_OVER: pb.REFUSAL_REASON_SESSION_OVER,
 }
 
 Stored = tuple[int, int, int, int, object, bytes, int]
@@ -38,18 +43,18 @@ SeedProducers = tuple[tuple[int, ProducerState], ...]
 """By producer id."""
 
 
-class Pushed(NamedTuple):
+class ReplicateResponseFields(NamedTuple):
     """The usual fields of a ReplicateResponse."""
 
     appends: list[Appended]
     progress: list[Reported]
 
 
-class Fetches(NamedTuple):
+class ReplicateRequestFields(NamedTuple):
     """The usual fields of a ReplicateRequest."""
 
     node_epoch: int
-    fetches: list[tuple[int, Position]]
+    fetches: list[tuple[int, FollowerPosition]]
     """By slot."""
     hot_credit_bytes: int
     cold_credit_bytes: int
@@ -57,13 +62,18 @@ class Fetches(NamedTuple):
 
 _STORED = Form("base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type")
 _REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start")
-_POSITION = Form(" ".join(Position._fields), Position, {"accepted_start": ANY_START})
-_FETCH = Form("slot position", absent={"position": Position(0, 0, 0, 0, 0, ANY_START)}, position=_POSITION)
-RESPONSES = Codec(pb.ReplicateResponse, Pushed, appends=Form("slot cold batches", batches=_STORED), progress=_REPORTED)
-REQUESTS = Codec(pb.ReplicateRequest, Fetches, fetches=_FETCH)
+_POSITION = Form(" ".join(FollowerPosition._fields), FollowerPosition, {"accepted_start": ANY_START})
+_FETCH = Form("slot position", absent={"position": FollowerPosition(0, 0, 0, 0, 0, ANY_START)}, position=_POSITION)
+RESPONSES = Codec(
+    pb.ReplicateResponse,
+    ReplicateResponseFields,
+    appends=Form("slot cold batches", batches=_STORED),
+    progress=_REPORTED,
+)
+REQUESTS = Codec(pb.ReplicateRequest, ReplicateRequestFields, fetches=_FETCH)
 
 
-def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[Span], int]:
+def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[BatchOffsetRange], int]:
     """Check the CRCs of batches. Return them with their headers, their spans, and their size.
 
     Raises InvalidBatchError.
@@ -76,7 +86,7 @@ def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[S
             raise CorruptBatchError(f"replicated batch at offset {base_offset} is damaged: {error}") from error
         fields = (base_offset, last_offset, epoch, time_ms, header, payload, kind or TIMESTAMP_TYPE_CREATE)
         batches.append(new(LogBatch, fields))
-        spans.append(new(Span, (base_offset, last_offset + 1, epoch)))
+        spans.append(new(BatchOffsetRange, (base_offset, last_offset + 1, epoch)))
         size += len(payload)
     return tuple(batches), spans, size
 
@@ -89,9 +99,9 @@ def size_of(batches: Iterable[Stored]) -> int:
     return size
 
 
-def position_of(message: pb.FetchPosition) -> Position:
+def position_of(message: pb.FetchPosition) -> FollowerPosition:
     """Decode a position."""
-    return Position(
+    return FollowerPosition(
         message.leader_epoch,
         message.fetch_offset,
         message.last_epoch,
@@ -101,7 +111,7 @@ def position_of(message: pb.FetchPosition) -> Position:
     )
 
 
-def position_message(position: Position) -> pb.FetchPosition:
+def position_message(position: FollowerPosition) -> pb.FetchPosition:
     """Encode a position."""
     return pb.FetchPosition(**position._asdict())
 

@@ -5,11 +5,109 @@ So no pair of types depends on a choice made elsewhere: each pair is compared on
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from penstock.node.schemas.avro.matching import Branches, mismatch, shown
-from penstock.node.schemas.avro.types import NO_DEFAULT, Array, Enum, Field, Record, Type, Union
-from penstock.node.schemas.format import Problem
+from penstock.node.schemas.avro.types import (
+    NO_DEFAULT,
+    AvroArrayOrMap,
+    AvroEnum,
+    AvroField,
+    AvroFixed,
+    AvroPrimitive,
+    AvroRecord,
+    AvroUnion,
+    Type,
+    decimal_of,
+)
+from penstock.node.schemas.format import CompatibilityProblem
+
+# ---- matching types
+#
+# Which types match, as the Avro specification defines it: without looking into what they contain.
+
+PROMOTIONS = {
+    "int": ("long", "float", "double"),
+    "long": ("float", "double"),
+    "float": ("double",),
+    "string": ("bytes",),
+    "bytes": ("string",),
+}
+"""What a reader may take a primitive type of the writer for."""
+
+
+def mismatch(reader: Type, writer: Type) -> tuple[str, str] | None:
+    """Return rule and message if the types do not match. None of them is a union."""
+    if reader.kind != writer.kind and reader.kind not in PROMOTIONS.get(writer.kind, ()):
+        return "type_mismatch", f"The writer's {shown(writer)} cannot be read as {shown(reader)}"
+    if not _names_match(reader, writer):
+        return "name_mismatch", f"The writer's {shown(writer)} is no {shown(reader)}, which has no such alias"
+    if isinstance(reader, AvroFixed) and isinstance(writer, AvroFixed) and reader.size != writer.size:
+        return "fixed_size_mismatch", f"{shown(reader)} has {reader.size} bytes, the writer's has {writer.size}"
+    return _decimal_mismatch(reader, writer)
+
+
+def _names_match(reader: Type, writer: Type) -> bool:
+    if not isinstance(reader, AvroRecord | AvroEnum | AvroFixed) or not isinstance(
+        writer, AvroRecord | AvroEnum | AvroFixed
+    ):
+        return True
+    return reader.simple_name == writer.simple_name or writer.name in reader.aliases
+
+
+def _decimal_mismatch(reader: Type, writer: Type) -> tuple[str, str] | None:
+    read, written = decimal_of(reader), decimal_of(writer)
+    if read is None or written is None or (read[0] >= written[0] and read[1] == written[1]):
+        return None  # more digits than the specification allows, but the same number; Avro's libraries read it
+    message = (
+        f"The reader's decimal has precision {read[0]} and scale {read[1]}, the writer's {written[0]} and {written[1]}"
+    )
+    return "decimal_mismatch", message
+
+
+class UnionBranchIndex:
+    """The branches of a reader's union, to be found by name: a union may have thousands."""
+
+    def __init__(self, union: AvroUnion) -> None:
+        self._places = {id(branch): place for place, branch in enumerate(union.branches)}
+        self._unnamed = [branch for branch in union.branches if isinstance(branch, AvroPrimitive | AvroArrayOrMap)]
+        self._named: dict[str, list[Type]] = {}
+        for branch in union.branches:
+            if isinstance(branch, AvroRecord | AvroEnum | AvroFixed):
+                for name in {branch.name, branch.simple_name, *branch.aliases}:
+                    self._named.setdefault(name, []).append(branch)
+
+    def first_match(self, writer: Type) -> Type | None:
+        """Return the first branch that matches; a type of the very same name goes first, as in Avro's Java library."""
+        matching = [branch for branch in self._candidates(writer) if mismatch(branch, writer) is None]
+        if isinstance(writer, AvroRecord | AvroEnum | AvroFixed):
+            same = (
+                branch
+                for branch in matching
+                if isinstance(branch, AvroRecord | AvroEnum | AvroFixed) and branch.name == writer.name
+            )
+            if (found := next(same, None)) is not None:
+                return found
+        return min(matching, key=lambda branch: self._places[id(branch)], default=None)
+
+    def _candidates(self, writer: Type) -> Iterator[Type]:
+        if isinstance(writer, AvroRecord | AvroEnum | AvroFixed):
+            yield from self._named.get(writer.name, ())
+            yield from self._named.get(writer.simple_name, ())
+        else:
+            yield from self._unnamed
+
+
+def shown(type_: Type) -> str:
+    """Return how a message calls a type."""
+    if isinstance(type_, AvroRecord | AvroEnum | AvroFixed):
+        return f"{type_.kind} {type_.name}"
+    if isinstance(type_, AvroUnion):
+        names = [shown(branch) for branch in type_.branches[:5]]
+        return f"union of {', '.join(names)}{' and others' if len(type_.branches) > 5 else ''}"
+    return type_.kind
+
+
+# ---- the comparison
 
 MAX_PROBLEMS = 100
 """The first ones are enough to see what is wrong."""
@@ -18,20 +116,22 @@ MAX_STEPS = 300_000
 differ need more."""
 
 
-def compare(reader: Type, writer: Type) -> Sequence[Problem]:
+def compare(reader: Type, writer: Type) -> Sequence[CompatibilityProblem]:
     """Return why data of the writer's type cannot be read as the reader's."""
-    return _Comparison().run(reader, writer)
+    return _AvroCompatibilityCheck().run(reader, writer)
 
 
-class _Comparison:
+class _AvroCompatibilityCheck:
+    """One comparison of a reader's schema with a writer's, with its queue of pairs of types."""
+
     def __init__(self) -> None:
         self._queue: deque[tuple[str, Type, Type]] = deque()
         self._seen: set[tuple[int, int]] = set()
-        self._branches: dict[int, Branches] = {}
-        self._problems: list[Problem] = []
+        self._branches: dict[int, UnionBranchIndex] = {}
+        self._problems: list[CompatibilityProblem] = []
         self._steps = 0
 
-    def run(self, reader: Type, writer: Type) -> Sequence[Problem]:
+    def run(self, reader: Type, writer: Type) -> Sequence[CompatibilityProblem]:
         self._later("", reader, writer)
         while self._queue and len(self._problems) < MAX_PROBLEMS:
             if self._steps > MAX_STEPS:
@@ -47,30 +147,30 @@ class _Comparison:
             self._queue.append((path, reader, writer))
 
     def _add(self, path: str, rule: str, message: str) -> None:
-        self._problems.append(Problem(path, rule, message))
+        self._problems.append(CompatibilityProblem(path, rule, message))
 
     def _resolve(self, path: str, reader: Type, writer: Type) -> None:
         self._steps += 1
-        if isinstance(writer, Union):
+        if isinstance(writer, AvroUnion):
             for branch in writer.branches:
                 self._resolve_branch(path, reader, branch)
-        elif isinstance(reader, Union):
+        elif isinstance(reader, AvroUnion):
             self._resolve_branch(path, reader, writer)
         elif (why := mismatch(reader, writer)) is not None:
             self._add(path, *why)
-        elif isinstance(reader, Array) and isinstance(writer, Array):
+        elif isinstance(reader, AvroArrayOrMap) and isinstance(writer, AvroArrayOrMap):
             self._later(path + ("[]" if reader.kind == "array" else "{}"), reader.items, writer.items)
-        elif isinstance(reader, Enum) and isinstance(writer, Enum):
+        elif isinstance(reader, AvroEnum) and isinstance(writer, AvroEnum):
             self._resolve_enum(path, reader, writer)
-        elif isinstance(reader, Record) and isinstance(writer, Record):
+        elif isinstance(reader, AvroRecord) and isinstance(writer, AvroRecord):
             self._resolve_record(path, reader, writer)
 
     def _resolve_branch(self, path: str, reader: Type, written: Type) -> None:
         """Resolve what is no union itself, but reader or writer is one."""
         self._steps += 1
-        if isinstance(reader, Union):
+        if isinstance(reader, AvroUnion):
             if id(reader) not in self._branches:
-                self._branches[id(reader)] = Branches(reader)
+                self._branches[id(reader)] = UnionBranchIndex(reader)
             found = self._branches[id(reader)].first_match(written)
         else:
             found = reader if mismatch(reader, written) is None else None
@@ -83,7 +183,7 @@ class _Comparison:
         else:
             self._later(path, found, written)
 
-    def _resolve_enum(self, path: str, reader: Enum, writer: Enum) -> None:
+    def _resolve_enum(self, path: str, reader: AvroEnum, writer: AvroEnum) -> None:
         self._steps += len(reader.symbols) + len(writer.symbols)
         missing = sorted(set(writer.symbols) - set(reader.symbols))
         if missing and reader.default is None:
@@ -91,7 +191,7 @@ class _Comparison:
             message = f"The reader's {shown(reader)} has no default, and not the writer's symbols {symbols}"
             self._add(path, "missing_enum_symbol", message)
 
-    def _resolve_record(self, path: str, reader: Record, writer: Record) -> None:
+    def _resolve_record(self, path: str, reader: AvroRecord, writer: AvroRecord) -> None:
         self._steps += len(reader.fields) + len(writer.fields)
         written = {field.name: field for field in writer.fields}
         own_names = {field.name for field in reader.fields}
@@ -107,7 +207,7 @@ class _Comparison:
                 self._add(inner, "field_without_default", message)
 
 
-def _ambiguous(field: Field, names: Sequence[str]) -> str:
+def _ambiguous(field: AvroField, names: Sequence[str]) -> str:
     if len(names) > 1:
         return f"The writer's fields {' and '.join(names)} are both {field.name} for the reader, by its aliases"
     return (

@@ -3,21 +3,24 @@
 An error names the place, as `Order.fields[2].type`. The depth of recursion is that of the JSON text, which is limited.
 """
 
-from collections.abc import Mapping, Sequence
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeAlias
 
 from penstock.node.schemas.avro.types import (
     NO_DEFAULT,
     PRIMITIVES,
-    Array,
-    Enum,
-    Field,
-    Fixed,
-    Primitive,
-    Record,
+    AvroArrayOrMap,
+    AvroEnum,
+    AvroField,
+    AvroFixed,
+    AvroPrimitive,
+    AvroRecord,
+    AvroUnion,
     Type,
-    Union,
 )
-from penstock.node.schemas.format import InvalidSchemaError
+from penstock.node.schemas.format import SchemaParseError
 
 MAX_TYPES = 10_000
 """Records, enums and fixed types in a schema, with those of its references."""
@@ -27,11 +30,11 @@ _RESERVED_IN_FIELDS = frozenset(("name", "type", "doc", "default", "order", "ali
 _ORDERS = ("ascending", "descending", "ignore")
 
 
-class Parser:
-    """Parses schemas that may use each other's names, in their order."""
+class AvroSchemaParser:
+    """A parser of schemas that may use each other's names, in their order."""
 
     def __init__(self) -> None:
-        self.names: dict[str, Record | Enum | Fixed] = {}
+        self.names: dict[str, AvroRecord | AvroEnum | AvroFixed] = {}
         """By full name, in the order of their definitions."""
 
     def parse(self, schema: object, namespace: str = "", place: str = "") -> Type:
@@ -50,14 +53,14 @@ class Parser:
         if kind in ("array", "map"):
             inner = "items" if kind == "array" else "values"
             items = self.parse(_required(schema, inner, place), namespace, _join(place, inner))
-            return Array(kind, items, _others(schema, _RESERVED))
+            return AvroArrayOrMap(kind, items, _others(schema, _RESERVED))
         if kind in PRIMITIVES:
-            return Primitive(kind, _others(schema, _RESERVED))
+            return AvroPrimitive(kind, _others(schema, _RESERVED))
         return self._by_name(kind, namespace, place)
 
     def _by_name(self, name: str, namespace: str, place: str) -> Type:
         if name in PRIMITIVES:
-            return Primitive(name)
+            return AvroPrimitive(name)
         full = _qualified(name, namespace)
         # Avro's Java library finds types without a namespace from inside one: they have no other name.
         found = self.names.get(full) or self.names.get(name)
@@ -65,17 +68,17 @@ class Parser:
             raise _invalid(place, f"the type {_shown(full)} is not defined before it is used, nor by a reference")
         return found
 
-    def _union(self, schema: Sequence[object], namespace: str, place: str) -> Union:
+    def _union(self, schema: Sequence[object], namespace: str, place: str) -> AvroUnion:
         branches = [self.parse(branch, namespace, f"{place}[{index}]") for index, branch in enumerate(schema)]
         seen = set()
         for branch in branches:
             if branch.kind == "union":
                 raise _invalid(place, "a union contains another union")
-            name = branch.name if isinstance(branch, Record | Enum | Fixed) else branch.kind
+            name = branch.name if isinstance(branch, AvroRecord | AvroEnum | AvroFixed) else branch.kind
             if name in seen:
                 raise _invalid(place, f"the union has the type {name} twice")
             seen.add(name)
-        return Union(branches)
+        return AvroUnion(branches)
 
     def _named(self, schema: Mapping[str, object], kind: str, namespace: str, place: str) -> Type:
         name, namespace = _full_name(schema, namespace, place)
@@ -87,21 +90,21 @@ class Parser:
         aliases = [_qualified(alias, namespace) for alias in _strings(schema, "aliases", place)]
         common = (name, aliases, _doc(schema))
         if kind == "enum":
-            found: Record | Enum | Fixed = _enum(schema, common, place)
+            found: AvroRecord | AvroEnum | AvroFixed = _enum(schema, common, place)
         elif kind == "fixed":
             found = _fixed(schema, common, place)
         else:
-            found = Record("record", *common, _others(schema, _RESERVED), is_error=kind == "error")
+            found = AvroRecord("record", *common, _others(schema, _RESERVED), is_error=kind == "error")
         self.names[name] = found
-        if isinstance(found, Record):
+        if isinstance(found, AvroRecord):
             found.fields = self._fields(schema, namespace, place)
         return found
 
-    def _fields(self, schema: Mapping[str, object], namespace: str, place: str) -> Sequence[Field]:
+    def _fields(self, schema: Mapping[str, object], namespace: str, place: str) -> Sequence[AvroField]:
         values = _required(schema, "fields", place)
         if not isinstance(values, list):
             raise _invalid(place, "`fields` must be an array")
-        fields: dict[str, Field] = {}
+        fields: dict[str, AvroField] = {}
         for index, value in enumerate(values):
             field = self._field(value, namespace, f"{place}.fields[{index}]")
             if field.name in fields:
@@ -109,14 +112,14 @@ class Parser:
             fields[field.name] = field
         return list(fields.values())
 
-    def _field(self, value: object, namespace: str, place: str) -> Field:
+    def _field(self, value: object, namespace: str, place: str) -> AvroField:
         if not isinstance(value, dict):
             raise _invalid(place, f"a field is an object, not {_shown(value)}")
         name = _name(_required(value, "name", place), place)
         order = value.get("order", "ascending")
         if order not in _ORDERS:
             raise _invalid(place, f"`order` must be one of {', '.join(_ORDERS)}")
-        return Field(
+        return AvroField(
             name=name,
             type=self.parse(_required(value, "type", place), namespace, f"{place}.type"),
             default=value.get("default", NO_DEFAULT),
@@ -127,7 +130,7 @@ class Parser:
         )
 
 
-def _enum(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], place: str) -> Enum:
+def _enum(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], place: str) -> AvroEnum:
     _required(schema, "symbols", place)
     symbols = [_name(symbol, f"{place}.symbols") for symbol in _strings(schema, "symbols", place)]
     if len(set(symbols)) < len(symbols):
@@ -135,14 +138,14 @@ def _enum(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | 
     default = _text(schema, "default", place)
     if default is not None and default not in symbols:
         raise _invalid(place, f"the default {_shown(default)} is none of the symbols")
-    return Enum("enum", *common, _others(schema, _RESERVED | {"default"}), symbols, default)
+    return AvroEnum("enum", *common, _others(schema, _RESERVED | {"default"}), symbols, default)
 
 
-def _fixed(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], place: str) -> Fixed:
+def _fixed(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], place: str) -> AvroFixed:
     size = _required(schema, "size", place)
     if type(size) is not int or not 0 <= size < 2**31:
         raise _invalid(place, "`size` must be a number of bytes")
-    return Fixed("fixed", *common, _others(schema, _RESERVED), size)
+    return AvroFixed("fixed", *common, _others(schema, _RESERVED), size)
 
 
 def _full_name(schema: Mapping[str, object], namespace: str, place: str) -> tuple[str, str]:
@@ -210,5 +213,179 @@ def _shown(value: object) -> str:
     return repr(value)[:80]
 
 
-def _invalid(place: str, message: str) -> InvalidSchemaError:
-    return InvalidSchemaError(f"{place or 'The schema'}: {message}")
+def _invalid(place: str, message: str) -> SchemaParseError:
+    return SchemaParseError(f"{place or 'The schema'}: {message}")
+
+
+# ---- names
+#
+# Checks that names are those of the Avro specification.
+#
+# Old schemas can have others: Avro's libraries did not always check them, and still read what was written with them.
+
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
+
+
+def check_names(types: Iterable[AvroRecord | AvroEnum | AvroFixed]) -> None:
+    """Raise SchemaParseError if a type, a field or a symbol has a name that new schemas may not have."""
+    for type_ in types:
+        _check(type_.name.split("."), type_.name)
+        if isinstance(type_, AvroEnum):
+            _check(type_.symbols, f"{type_.name}.symbols")
+        elif isinstance(type_, AvroRecord):
+            _check((field.name for field in type_.fields), f"{type_.name}.fields")
+
+
+def _check(names: Iterable[str], place: str) -> None:
+    for name in names:
+        if not _NAME.fullmatch(name):
+            text = f"{place}: {repr(name)[:80]} is no valid name: letters, digits and _, and no digit first"
+            raise SchemaParseError(text)
+
+
+# ---- values and defaults
+#
+# Checks that a schema has values: every type a finite one, every default one of its type.
+#
+# Each check takes time in proportion to the schema, and none follows a chain of types by recursion.
+
+_INTEGERS = {"int": 2**31, "long": 2**63}
+_NUMBER = re.compile(r"[+-]?(NaN|Infinity|\d+(\.\d*)?([eE][+-]?\d+)?)", re.ASCII)
+"""Java's library takes strings for numbers, which is the only way to write these two."""
+
+
+def check_finite(records: Sequence[AvroRecord], checked: Iterable[AvroRecord]) -> None:
+    """Raise SchemaParseError if a record contains itself in each of its values: nobody could write one.
+
+    `records`: all that are used. `checked`: those of them that may not be so.
+    """
+    endless = _endless(records)
+    for record in checked:
+        if id(record) in endless:
+            raise SchemaParseError(f"{record.name}: each value would contain another one without end")
+
+
+def _endless(records: Sequence[AvroRecord]) -> set[int]:
+    """Return the ids of the records that have no finite value."""
+    waiting = {id(record): 0 for record in records}  # how many of its fields may still be without a finite value
+    users: dict[int, list[AvroField]] = defaultdict(list)
+    owners: dict[int, AvroRecord] = {}
+    for record in records:
+        for field in record.fields:
+            if (needed := _records_needed(field.type)) is not None:
+                owners[id(field)] = record
+                waiting[id(record)] += 1
+                for other in needed:
+                    users[id(other)].append(field)
+    ready = [record for record in records if not waiting[id(record)]]
+    while ready:
+        for field in users.pop(id(ready.pop()), ()):
+            if (owner := owners.pop(id(field), None)) is not None:
+                waiting[id(owner)] -= 1
+                if not waiting[id(owner)]:
+                    ready.append(owner)
+    return {id(record) for record in owners.values()}
+
+
+def _records_needed(type_: Type) -> list[AvroRecord] | None:
+    """Return the records of which one must have a finite value. None: the type has one whatever they have."""
+    if isinstance(type_, AvroRecord):
+        return [type_]
+    if isinstance(type_, AvroUnion):
+        records = [branch for branch in type_.branches if isinstance(branch, AvroRecord)]
+        return records if len(records) == len(type_.branches) else None
+    return None
+
+
+_Use: TypeAlias = tuple[int, int]
+"""A value that is used as one of a type: the ids of type and value."""
+
+
+class FieldDefaultChecker:
+    """The check that each field's default is a value of its type."""
+
+    def __init__(self) -> None:
+        self._parts: dict[_Use, list[_Use] | None] = {}
+        """What a value consists of, with the defaults of fields that it leaves out. None: it is not of the type."""
+
+    def check(self, records: Iterable[AvroRecord]) -> None:
+        """Raise SchemaParseError if a default is no value of its field's type, or needs itself."""
+        places: dict[_Use, str] = {}
+        for record in records:
+            for field in record.fields:
+                if field.default is NO_DEFAULT:
+                    continue
+                place = f"{record.name}.{field.name}"
+                places[id(field.type), id(field.default)] = place
+                if not self._fits(field.type, field.default):
+                    raise SchemaParseError(f"{place}: the default {repr(field.default)[:80]} is no value of its type")
+        for use, place in places.items():
+            self._check_end(use, place)
+
+    def _fits(self, type_: Type, value: object) -> bool:
+        use = (id(type_), id(value))
+        if use not in self._parts:
+            self._parts[use] = self._parts_of(type_, value)
+        return self._parts[use] is not None
+
+    def _parts_of(self, type_: Type, value: object) -> list[_Use] | None:
+        if isinstance(type_, AvroUnion):
+            return next(([(id(branch), id(value))] for branch in type_.branches if self._fits(branch, value)), None)
+        if isinstance(type_, AvroRecord):
+            return self._parts_of_record(type_, value) if isinstance(value, dict) else None
+        if isinstance(type_, AvroArrayOrMap):
+            return self._parts_of_array(type_, value)
+        return [] if _is_simple(type_, value) else None
+
+    def _parts_of_array(self, type_: AvroArrayOrMap, value: object) -> list[_Use] | None:
+        if not isinstance(value, list if type_.kind == "array" else dict):
+            return None
+        items = list(value.values()) if isinstance(value, dict) else value
+        if not all(self._fits(type_.items, item) for item in items):
+            return None
+        return [(id(type_.items), id(item)) for item in items]
+
+    def _parts_of_record(self, record: AvroRecord, value: Mapping[str, object]) -> list[_Use] | None:
+        parts = []
+        for field in record.fields:
+            part = value.get(field.name, field.default)
+            if part is NO_DEFAULT or (field.name in value and not self._fits(field.type, part)):
+                return None
+            parts.append((id(field.type), id(part)))
+        return parts
+
+    def _check_end(self, use: _Use, place: str) -> None:
+        """Raise SchemaParseError if a value contains itself. Forgets what it has followed to the end."""
+        path = {use: iter(self._parts.get(use) or ())}
+        while path:
+            last = next(reversed(path))
+            part = next(path[last], None)
+            if part is None:
+                self._parts[last] = []
+                path.popitem()
+            elif part in path:
+                raise SchemaParseError(f"{place}: the default leaves out fields whose defaults need it again")
+            else:
+                path[part] = iter(self._parts.get(part) or ())
+
+
+def _is_simple(type_: AvroPrimitive | AvroEnum | AvroFixed, value: object) -> bool:
+    if isinstance(type_, AvroEnum):
+        return value in type_.symbols
+    if isinstance(type_, AvroFixed):
+        return isinstance(value, str) and len(value) == type_.size and _is_latin(value)
+    if type_.kind in _INTEGERS:
+        limit = _INTEGERS[type_.kind]
+        return type(value) is int and -limit <= value < limit
+    if type_.kind in ("float", "double"):
+        return type(value) in (int, float) or (isinstance(value, str) and _NUMBER.fullmatch(value) is not None)
+    if type_.kind == "null":
+        return value is None
+    if type_.kind == "boolean":
+        return isinstance(value, bool)
+    return isinstance(value, str) and (type_.kind == "string" or _is_latin(value))
+
+
+def _is_latin(value: str) -> bool:
+    """Return whether each character stands for a byte."""
+    return all(character <= "\xff" for character in value)

@@ -14,16 +14,16 @@ Attributes: TypeAlias = Mapping[str, object]
 
 
 @dataclass(eq=False, slots=True)
-class Primitive:
-    """One of PRIMITIVES."""
+class AvroPrimitive:
+    """A primitive type: one of PRIMITIVES."""
 
     kind: str
     attributes: Attributes = field(default_factory=dict)
 
 
 @dataclass(eq=False, slots=True)
-class Array:
-    """Also a map, whose keys are strings."""
+class AvroArrayOrMap:
+    """An array, or a map, whose keys are strings."""
 
     kind: str
     """`array` or `map`."""
@@ -32,7 +32,7 @@ class Array:
 
 
 @dataclass(eq=False, slots=True)
-class Union:
+class AvroUnion:
     """One of several types. None of them is a union."""
 
     branches: Sequence["Type"]
@@ -40,7 +40,7 @@ class Union:
 
 
 @dataclass(eq=False, slots=True)
-class Named:
+class AvroNamedType:
     """What records, enums and fixed types have in common."""
 
     kind: str
@@ -59,7 +59,7 @@ class Named:
 
 
 @dataclass(eq=False, slots=True)
-class Field:
+class AvroField:
     """A field of a record."""
 
     name: str
@@ -73,15 +73,15 @@ class Field:
 
 
 @dataclass(eq=False, slots=True)
-class Record(Named):
+class AvroRecord(AvroNamedType):
     """A record. An `error` of a protocol is one, too."""
 
-    fields: Sequence[Field] = ()
+    fields: Sequence[AvroField] = ()
     is_error: bool = False
 
 
 @dataclass(eq=False, slots=True)
-class Enum(Named):
+class AvroEnum(AvroNamedType):
     """A type whose values are symbols."""
 
     symbols: Sequence[str] = ()
@@ -89,27 +89,27 @@ class Enum(Named):
 
 
 @dataclass(eq=False, slots=True)
-class Fixed(Named):
+class AvroFixed(AvroNamedType):
     """A type whose values have a fixed number of bytes."""
 
     size: int = 0
 
 
-Type: TypeAlias = Primitive | Array | Union | Record | Enum | Fixed
+Type: TypeAlias = AvroPrimitive | AvroArrayOrMap | AvroUnion | AvroRecord | AvroEnum | AvroFixed
 
 NO_DEFAULT = object()
 
 
 def decimal_of(type_: Type) -> tuple[int, int] | None:
     """Return precision and scale of a decimal. None: it is none, or not a valid one, which counts as its plain type."""
-    if not isinstance(type_, Primitive | Fixed) or type_.attributes.get("logicalType") != "decimal":
+    if not isinstance(type_, AvroPrimitive | AvroFixed) or type_.attributes.get("logicalType") != "decimal":
         return None
     if type_.kind not in ("bytes", "fixed"):
         return None
     precision, scale = type_.attributes.get("precision"), type_.attributes.get("scale", 0)
     if type(precision) is not int or type(scale) is not int or not 0 <= scale <= precision or precision == 0:
         return None
-    if isinstance(type_, Fixed) and precision > _digits(type_.size):
+    if isinstance(type_, AvroFixed) and precision > _digits(type_.size):
         return None
     return precision, scale
 

@@ -20,4 +20,4 @@ several targets, are only compatible with themselves. Patterns and formats are c
 comparison.
 """
 
-from penstock.node.schemas.json.format import JsonFormat as JsonFormat
+from penstock.node.schemas.json.format import JsonSchemaFormat as JsonSchemaFormat

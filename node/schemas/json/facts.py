@@ -1,21 +1,54 @@
 """What is known of a value that fits some schemas and fails others. Pure.
 
-`Facts` are never wrong, but may be less than what could be said. So what follows from them is true, and what does not
-follow may be true, too.
+`JsonValueConstraints` are never wrong, but may be less than what could be said. So what follows from them is true, and
+what does not follow may be true, too.
 """
 
+import re
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 
-from penstock.node.schemas.json.keywords import exactly
-from penstock.node.schemas.json.names import matches
-from penstock.node.schemas.json.nodes import KINDS, NOTHING, Bound, Case, Group, Node, kind_of
+from penstock.node.schemas.json.nodes import (
+    KINDS,
+    NOTHING,
+    Bound,
+    JsonSchemaBranch,
+    JsonSchemaChoice,
+    JsonSchemaNode,
+    kind_of,
+)
+from penstock.node.schemas.json.parsing import exactly
+
+# ---- patterns
+#
+# What a regular expression says without being run.
+#
+# Clients choose the patterns, and some take ages to match. But most that stand for names of properties begin with `^`
+# and plain letters, as `^x-`: that is enough to know about most names.
+
+_BEGINNING = re.compile(r"\^([A-Za-z0-9_\- ]*)([?*{]?)")
 
 
-class Facts:
-    """What is known of a value. `FactTable` makes them."""
+def matches(pattern: str, name: str) -> bool | None:
+    """Return whether a pattern matches a name. None: that is not known."""
+    found = _BEGINNING.match(pattern)
+    if found is None or "|" in pattern:
+        return None
+    letters, repeated = found.groups()
+    if not name.startswith(letters[:-1] if repeated else letters):
+        return False
+    return True if found.end() == len(pattern) and not repeated else None
 
-    def __init__(self, parts: Sequence[Node], groups: Sequence[Group], excluded: Sequence[Node]) -> None:
+
+# ---- constraints
+
+
+class JsonValueConstraints:
+    """The facts that are known of a value. `JsonConstraintCache` makes them."""
+
+    def __init__(
+        self, parts: Sequence[JsonSchemaNode], groups: Sequence[JsonSchemaChoice], excluded: Sequence[JsonSchemaNode]
+    ) -> None:
         self.parts = parts
         """The value fits all of them. Their `all_of` and `groups` are here, too."""
         self.groups = groups
@@ -84,7 +117,7 @@ class Facts:
         """The names that its schemas say something about."""
         return list(dict.fromkeys(name for part in self.parts for name in part.properties))
 
-    def items(self, index: int | None) -> Sequence[Node]:
+    def items(self, index: int | None) -> Sequence[JsonSchemaNode]:
         """Return what the item at an index fits. None: each that is in no prefix."""
         found = (
             part.prefix[index] if index is not None and index < len(part.prefix) else part.rest for part in self.parts
@@ -96,25 +129,29 @@ def _given(limit: int | None) -> Sequence[int]:
     return [] if limit is None else [limit]
 
 
-class FactTable:
-    """Makes facts, each only once: so they can be compared by identity."""
+class JsonConstraintCache:
+    """The factory of constraints. It makes each only once, so they can be compared by identity."""
 
     def __init__(self) -> None:
-        self._facts: dict[tuple[frozenset[int], ...], Facts] = {}
-        self._of: dict[tuple[int, ...], Facts] = {}
-        self._made: dict[Hashable, Node] = {}
+        self._facts: dict[tuple[frozenset[int], ...], JsonValueConstraints] = {}
+        self._of: dict[tuple[int, ...], JsonValueConstraints] = {}
+        self._made: dict[Hashable, JsonSchemaNode] = {}
 
-    def of(self, nodes: Sequence[Node]) -> Facts:
+    def of(self, nodes: Sequence[JsonSchemaNode]) -> JsonValueConstraints:
         """Return what is known of a value that fits all nodes."""
         key = tuple(map(id, nodes))
         found = self._of.get(key)
         if found is None:
-            found = self._of[key] = self.extend(Facts((), (), ()), nodes)
+            found = self._of[key] = self.extend(JsonValueConstraints((), (), ()), nodes)
         return found
 
     def extend(
-        self, facts: Facts, fits: Iterable[Node] = (), fails: Iterable[Node] = (), decided: Group | None = None
-    ) -> Facts:
+        self,
+        facts: JsonValueConstraints,
+        fits: Iterable[JsonSchemaNode] = (),
+        fails: Iterable[JsonSchemaNode] = (),
+        decided: JsonSchemaChoice | None = None,
+    ) -> JsonValueConstraints:
         """Return the facts if the value fits some more nodes, fails others, and one group says nothing more."""
         parts = {id(part): part for part in facts.parts}
         groups = {id(group): group for group in facts.groups if group is not decided}
@@ -131,50 +168,55 @@ class FactTable:
                 waiting += [inner for inner in self._implied(parts.values()) if id(inner) not in parts]
         key = (frozenset(parts), frozenset(groups), frozenset(excluded))
         if key not in self._facts:
-            self._facts[key] = Facts(list(parts.values()), list(groups.values()), list(excluded.values()))
+            self._facts[key] = JsonValueConstraints(
+                list(parts.values()), list(groups.values()), list(excluded.values())
+            )
         return self._facts[key]
 
-    def cases(self, facts: Facts) -> Sequence[Facts]:
+    def cases(self, facts: JsonValueConstraints) -> Sequence[JsonValueConstraints]:
         """Return the facts for each case of the first group. Together they are all that can be."""
         group = facts.groups[0]
         return [self.extend(facts, case.fits, case.fails, group) for case in group.cases]
 
-    def made(self, key: Hashable, make: Callable[[], Node]) -> Node:
+    def made(self, key: Hashable, make: Callable[[], JsonSchemaNode]) -> JsonSchemaNode:
         """Return a node that stands in no schema. The same for the same key."""
         if key not in self._made:
             self._made[key] = make()
         return self._made[key]
 
-    def requiring(self, names: frozenset[str]) -> Node:
+    def requiring(self, names: frozenset[str]) -> JsonSchemaNode:
         """Return a node that demands some properties."""
-        return self.made(("required", names), lambda: Node(required=names))
+        return self.made(("required", names), lambda: JsonSchemaNode(required=names))
 
-    def of_kind(self, kind: str) -> Node:
+    def of_kind(self, kind: str) -> JsonSchemaNode:
         """Return a node that all values of a kind fit."""
-        return self.made(("kind", kind), lambda: Node(kinds=frozenset((kind,))))
+        return self.made(("kind", kind), lambda: JsonSchemaNode(kinds=frozenset((kind,))))
 
-    def one_of(self, texts: Iterable[str]) -> Node:
+    def one_of(self, texts: Iterable[str]) -> JsonSchemaNode:
         """Return a node that only some strings fit."""
         known = frozenset(texts)
-        return self.made(("texts", known), lambda: Node(values={text: text for text in known}))
+        return self.made(("texts", known), lambda: JsonSchemaNode(values={text: text for text in known}))
 
-    def each_value(self, facts: Facts) -> Sequence[Facts]:
+    def each_value(self, facts: JsonValueConstraints) -> Sequence[JsonValueConstraints]:
         """Return the facts for each value that the value can be."""
         values = facts.values or {}
         return [self.extend(facts, [self.made(("value", key), partial(exactly, values[key]))]) for key in values]
 
-    def each_kind(self, facts: Facts) -> Sequence[Facts]:
+    def each_kind(self, facts: JsonValueConstraints) -> Sequence[JsonValueConstraints]:
         """Return the facts for each kind that the value can be of."""
         return [self.extend(facts, [self.of_kind(kind)]) for kind in sorted(facts.kinds)]
 
-    def any_of(self, nodes: Sequence[Node]) -> Node:
+    def any_of(self, nodes: Sequence[JsonSchemaNode]) -> JsonSchemaNode:
         """Return a node for what fits one of several."""
         if len(nodes) == 1:
             return nodes[0]
         key = ("any", *map(id, nodes))
-        return self.made(key, lambda: Node(groups=[Group("anyOf", [Case([node]) for node in nodes])]))
+        return self.made(
+            key,
+            lambda: JsonSchemaNode(groups=[JsonSchemaChoice("anyOf", [JsonSchemaBranch([node]) for node in nodes])]),
+        )
 
-    def property(self, facts: Facts, name: str, pattern: str | None = None) -> Facts:
+    def property(self, facts: JsonValueConstraints, name: str, pattern: str | None = None) -> JsonValueConstraints:
         """Return what is known of a property. `pattern`: its name matches this one."""
         found = []
         for part in facts.parts:
@@ -187,7 +229,9 @@ class FactTable:
                 found.append(self.any_of([*maybe, part.additional]))
         return self.of(found)
 
-    def other_properties(self, facts: Facts, names: Iterable[str], pattern: str | None = None) -> Facts:
+    def other_properties(
+        self, facts: JsonValueConstraints, names: Iterable[str], pattern: str | None = None
+    ) -> JsonValueConstraints:
         """Return what is known of all properties that no schema names, and whose name matches none of `names`.
 
         `pattern`: their names match this one instead.
@@ -202,7 +246,7 @@ class FactTable:
                 found.append(self.any_of([*maybe, part.additional]))
         return self.of(found)
 
-    def _implied(self, parts: Iterable[Node]) -> Iterator[Node]:
+    def _implied(self, parts: Iterable[JsonSchemaNode]) -> Iterator[JsonSchemaNode]:
         """Yield what `dependentRequired` and `dependentSchemas` demand, because of properties that are required."""
         parts = list(parts)
         dependent = [part for part in parts if part.dependent_required or part.dependent_schemas]

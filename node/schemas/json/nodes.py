@@ -16,23 +16,23 @@ Bound: TypeAlias = tuple[Fraction, bool]
 
 
 @dataclass(frozen=True, eq=False, slots=True)
-class Case:
+class JsonSchemaBranch:
     """One of several things that are true of a value: it fits some schemas, and does not fit others."""
 
-    fits: Sequence["Node"]
-    fails: Sequence["Node"] = ()
+    fits: Sequence["JsonSchemaNode"]
+    fails: Sequence["JsonSchemaNode"] = ()
 
 
 @dataclass(frozen=True, eq=False, slots=True)
-class Group:
-    """A value is in exactly one case (`oneOf`, `if`), or in at least one (`anyOf`)."""
+class JsonSchemaChoice:
+    """Alternatives: a value is in exactly one case (`oneOf`, `if`), or in at least one (`anyOf`)."""
 
     keyword: str
-    cases: Sequence[Case]
+    cases: Sequence[JsonSchemaBranch]
 
 
 @dataclass(eq=False, slots=True)
-class Node:
+class JsonSchemaNode:
     """What one schema object demands. None, and an empty collection, demand nothing."""
 
     kinds: frozenset[str] = KINDS
@@ -51,41 +51,41 @@ class Node:
     texts: frozenset[tuple[str, str]] = frozenset()
     """Patterns, formats and encodings: keyword and text."""
 
-    prefix: Sequence["Node"] = ()
-    rest: "Node | None" = None
+    prefix: Sequence["JsonSchemaNode"] = ()
+    rest: "JsonSchemaNode | None" = None
     """Of items after the prefix."""
     min_items: int = 0
     max_items: int | None = None
     unique: bool = False
-    contains: "tuple[Node, int, int | None] | None" = None
+    contains: "tuple[JsonSchemaNode, int, int | None] | None" = None
     """The schema, and how many items at least and at most fit it."""
 
-    properties: Mapping[str, "Node"] = field(default_factory=dict)
-    patterns: Mapping[str, "Node"] = field(default_factory=dict)
+    properties: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
+    patterns: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
     """By the text of the regular expression, which nobody runs."""
-    additional: "Node | None" = None
-    names: "Node | None" = None
+    additional: "JsonSchemaNode | None" = None
+    names: "JsonSchemaNode | None" = None
     required: frozenset[str] = frozenset()
     min_properties: int = 0
     max_properties: int | None = None
     dependent_required: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    dependent_schemas: Mapping[str, "Node"] = field(default_factory=dict)
+    dependent_schemas: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
 
     only_combines: bool = False
     """All it demands stands in the fields below."""
-    all_of: Sequence["Node"] = ()
+    all_of: Sequence["JsonSchemaNode"] = ()
     """Also the target of `$ref`."""
-    groups: Sequence[Group] = ()
-    excluded: Sequence["Node"] = ()
+    groups: Sequence[JsonSchemaChoice] = ()
+    excluded: Sequence["JsonSchemaNode"] = ()
     """Of `not`."""
-    unevaluated_items: "Node | None" = None
-    unevaluated_properties: "Node | None" = None
-    unjudged: "Mapping[str, Node]" = field(default_factory=dict)
+    unevaluated_items: "JsonSchemaNode | None" = None
+    unevaluated_properties: "JsonSchemaNode | None" = None
+    unjudged: "Mapping[str, JsonSchemaNode]" = field(default_factory=dict)
     """By keyword: schemas whose effect depends on more than the value."""
 
 
-ANYTHING = Node()
-NOTHING = Node(kinds=frozenset())
+ANYTHING = JsonSchemaNode()
+NOTHING = JsonSchemaNode(kinds=frozenset())
 
 
 def kind_of(value: object) -> str:

@@ -6,27 +6,385 @@ but not every truth: what it does not prove is refused.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, fields
+from fractions import Fraction
+from math import floor
+from typing import TypeAlias
 
-from penstock.node.schemas.json.containers import array_needs, object_needs
-from penstock.node.schemas.json.facts import Facts, FactTable
-from penstock.node.schemas.json.goals import Fits, Goal, Impossible, Need, Same, descend
-from penstock.node.schemas.json.nodes import ANYTHING, Case, Group, Node
-from penstock.node.schemas.json.sameness import same_needs
-from penstock.node.schemas.json.scalars import is_multiple, kinds_shown, scalar_needs
+from penstock.node.schemas.json.facts import JsonConstraintCache, JsonValueConstraints, matches
+from penstock.node.schemas.json.nodes import (
+    ANYTHING,
+    NOTHING,
+    Bound,
+    JsonSchemaBranch,
+    JsonSchemaChoice,
+    JsonSchemaNode,
+)
+
+# ---- goals
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class FitsSchemaGoal:
+    """The claim that each value with these facts fits a node, or some part of it."""
+
+    target: JsonSchemaNode | JsonSchemaChoice
+    facts: JsonValueConstraints
+    alone: bool = False
+    """Only what the node says itself, without its `all_of`, `groups` and `excluded`."""
+    deeper: bool = False
+    """The facts are about a property or an item of the value that led to this goal."""
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Equal for equal goals."""
+        return "fits", id(self.target), id(self.facts), self.alone
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class UnsatisfiableGoal:
+    """The claim that no value has these facts."""
+
+    facts: JsonValueConstraints
+    deeper: bool = False
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Equal for equal goals."""
+        return "impossible", id(self.facts)
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class SameSchemaGoal:
+    """The claim that two nodes demand the same, word for word."""
+
+    one: JsonSchemaNode
+    other: JsonSchemaNode
+    deeper: bool = True
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Equal for equal goals."""
+        return "same", id(self.one), id(self.other)
+
+
+Goal: TypeAlias = FitsSchemaGoal | UnsatisfiableGoal | SameSchemaGoal
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class ProofObligation:
+    """A condition of a goal: one of several ways must hold. A way is a list of other goals."""
+
+    ways: Sequence[Sequence[Goal]] = ()
+    rule: str = ""
+    message: str = ""
+    """What to say if there is none."""
+    path: str = ""
+    """From the value of the goal, as `.id` or `[]`."""
+    because: Sequence[Goal] = ()
+    """Goals whose own problems explain why there is no way."""
+    meant: Sequence[FitsSchemaGoal] = ()
+    """Alternatives. If values with the facts can fit only one of them, its problems explain it."""
+
+
+def descend(goal: Goal, path: str = "") -> ProofObligation:
+    """Return the need for a single goal, whose own problems are the explanation."""
+    return ProofObligation(ways=[[goal]], path=path, because=[goal])
+
+
+# ---- kinds, listed values, numbers and strings
+
+_SIDES = {"least": ("minimum", 1), "most": ("maximum", -1)}
+
+
+def scalar_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
+    """Yield what is missing in the facts for a value to fit what a node says of kinds, values, numbers and strings."""
+    missing = facts.kinds - node.kinds
+    if missing:
+        written, read = kinds_shown(missing), kinds_shown(node.kinds)
+        yield ProofObligation(rule="type_narrowed", message=f"The writer may write {written}, the reader takes {read}")
+    if node.values is not None:
+        yield from _value_needs(node, facts)
+    if facts.kinds & {"integer", "fraction"}:
+        yield from _number_needs(node, facts)
+    if "string" in facts.kinds:
+        yield from _string_needs(node, facts)
+
+
+def _value_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
+    allowed = node.values or {}
+    if facts.values is not None:
+        missing = [value for key, value in facts.values.items() if key not in allowed]
+        if missing:
+            shown = ", ".join(repr(value)[:40] for value in missing[:5]) + (" and others" if len(missing) > 5 else "")
+            yield ProofObligation(
+                rule="enum_narrowed", message=f"The writer may write {shown}, which the reader's `enum` lacks"
+            )
+    elif not facts.kinds <= {"null", "boolean"} or not _all_values(facts.kinds) <= allowed.keys():
+        yield ProofObligation(
+            rule="enum_added", message="The reader takes only listed values, the writer may write others"
+        )
+
+
+def _all_values(kinds: frozenset[str]) -> set[object]:
+    flags = {("boolean", True), ("boolean", False)} if "boolean" in kinds else set()
+    return flags | ({None} if "null" in kinds else set())
+
+
+def _number_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
+    for side, (name, sign) in _SIDES.items():
+        demanded, known = getattr(node, side), facts.bound(side)
+        if demanded is None:
+            continue
+        if "fraction" not in facts.kinds:
+            demanded, known = _of_integer(demanded), known and _of_integer(known)
+        if known is None or known < demanded:
+            now = number_shown(sign * demanded[0]) + (" (excluded)" if demanded[1] else "")
+            message = f"The reader's {name} is {now}, the writer's {_bound_shown(known, sign)}"
+            yield ProofObligation(rule=f"{name}_narrowed", message=message)
+    if node.multiple_of is not None and not is_multiple(facts, node.multiple_of):
+        message = f"The reader takes only multiples of {number_shown(node.multiple_of)}"
+        yield ProofObligation(rule="multiple_of_narrowed", message=message)
+
+
+def _of_integer(bound: Bound) -> Bound:
+    """Return the bound that says the same of integers, without excluding it."""
+    value, excluded = bound
+    return (Fraction(floor(value) + 1) if excluded else Fraction(-floor(-value)), False)
+
+
+def is_multiple(facts: JsonValueConstraints, divisor: Fraction) -> bool:
+    """Return whether a number is certainly a multiple of another one."""
+    known = [part.multiple_of for part in facts.parts if part.multiple_of is not None]
+    if "fraction" not in facts.kinds:
+        known.append(Fraction(1))
+    return any((multiple / divisor).denominator == 1 for multiple in known)
+
+
+def _string_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
+    if node.min_length > facts.at_least("min_length"):
+        message = f"The reader takes at least {node.min_length} characters, the writer {facts.at_least('min_length')}"
+        yield ProofObligation(rule="min_length_increased", message=message)
+    most = facts.at_most("max_length")
+    if node.max_length is not None and (most is None or most > node.max_length):
+        written = "any number" if most is None else most
+        message = f"The reader takes at most {node.max_length} characters, the writer {written}"
+        yield ProofObligation(rule="max_length_decreased", message=message)
+    for keyword, text in sorted(node.texts.difference(*(part.texts for part in facts.parts))):
+        message = f"The reader demands the {keyword} {text[:80]!r}, which the writer's schema does not have as such"
+        yield ProofObligation(rule=f"{keyword.replace('content', '').lower()}_changed", message=message)
+
+
+def kinds_shown(kinds: frozenset[str]) -> str:
+    """Return how a message calls kinds."""
+    names = set(kinds)
+    if "fraction" in names:
+        names = names - {"fraction", "integer"} | {"number"}
+    return " or ".join(sorted(names)) or "nothing"
+
+
+def number_shown(number: Fraction) -> str:
+    """Return a short text of a number."""
+    return str(number.numerator)[:40] if number.denominator == 1 else str(float(number))
+
+
+def _bound_shown(bound: Bound | None, sign: int) -> str:
+    return "is open" if bound is None else f"{number_shown(sign * bound[0])}{' (excluded)' if bound[1] else ''}"
+
+
+# ---- arrays and objects
+
+
+def array_needs(
+    node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
+) -> Iterator[ProofObligation]:
+    """Yield what is missing in the facts for an array to fit what a node says."""
+    most = facts.most_items
+    if node.min_items > facts.at_least("min_items"):
+        message = f"The reader takes at least {node.min_items} items, the writer {facts.at_least('min_items')}"
+        yield ProofObligation(rule="min_items_increased", message=message)
+    if node.max_items is not None and (most is None or most > node.max_items):
+        message = (
+            f"The reader takes at most {node.max_items} items, the writer {'any number' if most is None else most}"
+        )
+        yield ProofObligation(rule="max_items_decreased", message=message)
+    if node.unique and not any(part.unique for part in facts.parts) and (most is None or most > 1):
+        yield ProofObligation(
+            rule="unique_items_added", message="The reader takes no item twice, the writer may write it twice"
+        )
+    if node.prefix or node.rest is not None:
+        named = max(len(part.prefix) for part in (node, *facts.parts))
+        for index in range(named if most is None else min(named, most)):
+            target = node.prefix[index] if index < len(node.prefix) else node.rest or ANYTHING
+            yield from _inner(target, table.of(facts.items(index)), f"[{index}]", "item")
+        if node.rest is not None and (most is None or most > named):
+            yield from _inner(node.rest, table.of(facts.items(None)), "[]", "item")
+    if node.contains is not None:
+        yield _contains_need(node, facts, table)
+
+
+def _contains_need(node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache) -> ProofObligation:
+    target, least, most = node.contains or (ANYTHING, 0, None)
+    ways = []
+    for part in facts.parts:
+        if part.contains is None:
+            continue
+        known, at_least, at_most = part.contains
+        way = [FitsSchemaGoal(target, table.of([known]), deeper=True)] if at_least >= least else []
+        if most is not None:
+            way.append(FitsSchemaGoal(known, table.of([target]), deeper=True))
+        if at_least >= least and (most is None or (at_most is not None and at_most <= most)):
+            ways.append(way)
+    if least == 0 and most is None:
+        ways.append([])
+    return ProofObligation(
+        ways, "contains_narrowed", "The reader demands that the array `contains` something that it may lack"
+    )
+
+
+def object_needs(
+    node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
+) -> Iterator[ProofObligation]:
+    """Yield what is missing in the facts for an object to fit what a node says."""
+    for name in sorted(node.required - facts.required):
+        message = "The reader requires the property, the writer may leave it out (a default does not help)"
+        yield ProofObligation(rule="required_property_added", message=message, path=f".{name}")
+    if node.min_properties > facts.least_properties:
+        yield ProofObligation(
+            rule="min_properties_increased", message=f"The reader takes at least {node.min_properties} properties"
+        )
+    most = facts.most_properties
+    if node.max_properties is not None and (most is None or most > node.max_properties):
+        yield ProofObligation(
+            rule="max_properties_decreased", message=f"The reader takes at most {node.max_properties} properties"
+        )
+    if node.properties or node.patterns or node.additional is not None:
+        yield from _property_needs(node, facts, table)
+    if node.names is not None:
+        goal = FitsSchemaGoal(node.names, _names(facts, table), deeper=True)
+        yield ProofObligation([[goal]], "property_names_narrowed", "The reader's `propertyNames` takes fewer names")
+    yield from _dependent_needs(node, facts, table)
+
+
+def _names(facts: JsonValueConstraints, table: JsonConstraintCache) -> JsonValueConstraints:
+    """Return what is known of the names of properties."""
+    known = [table.of_kind("string")]
+    for part in facts.parts:
+        if part.names is not None:
+            known.append(part.names)
+        if part.additional is NOTHING and not part.patterns:
+            known.append(table.one_of(part.properties))
+    return table.of(known)
+
+
+def _property_needs(
+    node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
+) -> Iterator[ProofObligation]:
+    for name in dict.fromkeys((*node.properties, *facts.property_names)):
+        matching = {pattern: matches(pattern, name) for pattern in node.patterns}
+        target = node.properties.get(name, None if True in matching.values() else node.additional)
+        if target is not None and all(part.properties.get(name) is not target for part in facts.parts):
+            yield from _inner(target, table.property(facts, name), f".{name}", "property")
+        for pattern in (pattern for pattern, matched in matching.items() if matched is not False):
+            yield from _inner(node.patterns[pattern], table.property(facts, name, pattern), f".{name}", "property")
+    if node.additional is not None:
+        yield from _inner(node.additional, table.other_properties(facts, node.patterns), "{}", "property")
+    for pattern, target in node.patterns.items():
+        yield from _inner(target, table.other_properties(facts, (), pattern), f"{{{pattern}}}", "property")
+
+
+def _inner(target: JsonSchemaNode, facts: JsonValueConstraints, path: str, what: str) -> Iterator[ProofObligation]:
+    """Yield the need for an inner value to fit a node."""
+    if target is ANYTHING or target in facts.parts or not facts.kinds:
+        return
+    if target is NOTHING:
+        rule, message = (
+            f"{what}_removed_from_closed",
+            f"The writer may write the {what}, the reader takes no such {what}",
+        )
+        if path in ("{}", "[]"):
+            rule, message = f"closed_for_{what}", f"The writer may write any other {what}, the reader takes none"
+        yield ProofObligation([[UnsatisfiableGoal(facts, deeper=True)]], rule, message, path)
+        return
+    goal = FitsSchemaGoal(target, facts, deeper=True)
+    if facts.parts:
+        yield ProofObligation([[goal]], path=path, because=[goal])
+    else:
+        message = f"The writer's schema is open there, so old data may have any value for the {what}"
+        yield ProofObligation([[goal]], f"{what}_added_to_open", message, path)
+
+
+def _dependent_needs(
+    node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
+) -> Iterator[ProofObligation]:
+    for name, names in node.dependent_required.items():
+        given = table.extend(facts, [table.requiring(frozenset((name,)))])
+        if not names <= given.required:
+            missing = ", ".join(sorted(names - given.required))
+            message = f"With this property, the reader requires {missing}, too; the writer may leave it out"
+            yield ProofObligation([[UnsatisfiableGoal(given)]], "dependent_required_added", message, f".{name}")
+    for name, target in node.dependent_schemas.items():
+        given = table.extend(facts, [table.requiring(frozenset((name,)))])
+        message = "With this property, the reader demands more of the object than the writer"
+        yield ProofObligation(
+            [[FitsSchemaGoal(target, given)], [UnsatisfiableGoal(given)]],
+            "dependent_schema_narrowed",
+            message,
+            f".{name}",
+        )
+
+
+# ---- equal nodes
+#
+# Whether two nodes demand the same, word for word.
+#
+# For keywords whose effect cannot be judged: if nothing around them differs, neither does their effect.
+
+
+def same_needs(one: JsonSchemaNode, other: JsonSchemaNode) -> Iterator[ProofObligation]:
+    """Yield the pairs of inner nodes that must be the same, too; or a need without a way if something differs."""
+    if one is other:
+        return
+    for field in fields(JsonSchemaNode):
+        mine, theirs = _plain(getattr(one, field.name)), _plain(getattr(other, field.name))
+        if mine[0] != theirs[0] or len(mine[1]) != len(theirs[1]):
+            yield ProofObligation()
+            return
+        for pair in zip(mine[1], theirs[1], strict=True):
+            yield ProofObligation([[SameSchemaGoal(*pair)]])
+
+
+def _plain(value: object) -> tuple[object, list[JsonSchemaNode]]:
+    """Return what a field says without its nodes, and the nodes in their order."""
+    if isinstance(value, JsonSchemaNode):
+        return "node", [value]
+    if isinstance(value, JsonSchemaChoice):
+        return _plain([value.keyword, *(node for case in value.cases for node in case.fits)])
+    if isinstance(value, dict):
+        names = sorted(value, key=repr)
+        plain, nodes = _plain([value[name] for name in names])
+        return (names, plain), nodes
+    if isinstance(value, list | tuple):
+        parts = [_plain(item) for item in value]
+        return [plain for plain, _ in parts], [node for _, nodes in parts for node in nodes]
+    return value, []
+
+
+# ---- the obligations of a goal
 
 MAX_VALUES = 1000
 """Listed values that are looked at one by one."""
 
 
-def needs(goal: Goal, table: FactTable) -> Iterator[Need]:
+def needs(goal: Goal, table: JsonConstraintCache) -> Iterator[ProofObligation]:
     """Yield what must all be shown for a goal."""
-    if isinstance(goal, Same):
+    if isinstance(goal, SameSchemaGoal):
         yield from same_needs(goal.one, goal.other)
-    elif isinstance(goal, Impossible):
+    elif isinstance(goal, UnsatisfiableGoal):
         yield from _impossible(goal.facts, table)
     elif not goal.facts.kinds:
         return
-    elif isinstance(goal.target, Group):
+    elif isinstance(goal.target, JsonSchemaChoice):
         yield from _group(goal.target, goal.facts, table)
     elif goal.alone:
         yield from _alone(goal.target, goal.facts, table)
@@ -34,7 +392,7 @@ def needs(goal: Goal, table: FactTable) -> Iterator[Need]:
         yield from _node(goal.target, goal.facts, table)
 
 
-def _node(target: Node, facts: Facts, table: FactTable) -> Iterator[Need]:
+def _node(target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[ProofObligation]:
     known = {id(part) for part in facts.parts}
     seen = {id(target)}
     members = [target]
@@ -42,23 +400,27 @@ def _node(target: Node, facts: Facts, table: FactTable) -> Iterator[Need]:
         if id(member) in known or member is ANYTHING:
             continue
         if not member.only_combines:
-            yield descend(Fits(member, facts, alone=True))
+            yield descend(FitsSchemaGoal(member, facts, alone=True))
         for group in member.groups:
             if group not in facts.groups:
-                yield descend(Fits(group, facts))
+                yield descend(FitsSchemaGoal(group, facts))
         for excluded in member.excluded:
             message = "The reader's `not` excludes what the writer may write"
-            yield Need([[Impossible(table.extend(facts, [excluded]))]], "not_extended", message)
+            yield ProofObligation([[UnsatisfiableGoal(table.extend(facts, [excluded]))]], "not_extended", message)
         if member.unjudged:
             keywords = " and ".join(member.unjudged)
-            ways = [[Same(member, part)] for part in facts.parts if part.unjudged.keys() == member.unjudged.keys()]
+            ways = [
+                [SameSchemaGoal(member, part)] for part in facts.parts if part.unjudged.keys() == member.unjudged.keys()
+            ]
             message = f"The effect of {keywords} depends on other keywords, and the two schemas differ"
-            yield Need(ways, "cannot_be_judged", message)
+            yield ProofObligation(ways, "cannot_be_judged", message)
         members += [inner for inner in member.all_of if id(inner) not in seen]
         seen.update(map(id, member.all_of))
 
 
-def _alone(target: Node, facts: Facts, table: FactTable) -> Iterator[Need]:
+def _alone(
+    target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
+) -> Iterator[ProofObligation]:
     direct = [*scalar_needs(target, facts)]
     if "array" in facts.kinds:
         direct += array_needs(target, facts, table)
@@ -68,71 +430,78 @@ def _alone(target: Node, facts: Facts, table: FactTable) -> Iterator[Need]:
         return
     if facts.groups:
         for case in table.cases(facts):
-            goal = Fits(target, case, alone=True)
-            yield Need([[goal], [Impossible(case)]], because=[goal])
+            goal = FitsSchemaGoal(target, case, alone=True)
+            yield ProofObligation([[goal], [UnsatisfiableGoal(case)]], because=[goal])
     elif facts.values is not None and not facts.is_exact and _worth_listing(direct, facts):
         for value in table.each_value(facts):
-            yield descend(Fits(target, value, alone=True))
+            yield descend(FitsSchemaGoal(target, value, alone=True))
     else:
         yield from direct
 
 
-def _worth_listing(direct: Sequence[Need], facts: Facts) -> bool:
+def _worth_listing(direct: Sequence[ProofObligation], facts: JsonValueConstraints) -> bool:
     others = any(need.rule not in ("enum_narrowed", "type_narrowed") for need in direct)
     return others and len(facts.values or ()) <= MAX_VALUES
 
 
-def _group(target: Group, facts: Facts, table: FactTable) -> Iterator[Need]:
+def _group(
+    target: JsonSchemaChoice, facts: JsonValueConstraints, table: JsonConstraintCache
+) -> Iterator[ProofObligation]:
     if target.keyword == "if":
         for case in target.cases:
             given = table.extend(facts, case.fits[:-1], case.fails)
-            goal = Fits(case.fits[-1], given)
-            yield Need([[goal], [Impossible(given)]], because=[goal])
+            goal = FitsSchemaGoal(case.fits[-1], given)
+            yield ProofObligation([[goal], [UnsatisfiableGoal(given)]], because=[goal])
         return
     ways: list[Sequence[Goal]] = []
     for group in facts.groups:
         if group.keyword == "anyOf" == target.keyword or group.keyword == "oneOf":
             ways += _aligned(target, group, table)
     because: Sequence[Goal] = ()
-    meant: Sequence[Fits] = ()
+    meant: Sequence[FitsSchemaGoal] = ()
     if facts.groups:
-        because = [Fits(target, case) for case in table.cases(facts)]
+        because = [FitsSchemaGoal(target, case) for case in table.cases(facts)]
         ways.append(because)
     else:
-        ways += [[*(Fits(node, facts) for node in case.fits), *_none_of(case, facts, table)] for case in target.cases]
-        meant = [Fits(case.fits[0], facts) for case in target.cases if _kinds(case.fits[0]) & facts.kinds]
+        ways += [
+            [*(FitsSchemaGoal(node, facts) for node in case.fits), *_none_of(case, facts, table)]
+            for case in target.cases
+        ]
+        meant = [FitsSchemaGoal(case.fits[0], facts) for case in target.cases if _kinds(case.fits[0]) & facts.kinds]
         if facts.values is not None and 1 < len(facts.values) <= MAX_VALUES and not facts.is_exact:
-            ways.append([Fits(target, value) for value in table.each_value(facts)])
+            ways.append([FitsSchemaGoal(target, value) for value in table.each_value(facts)])
         elif len(facts.kinds) > 1:
-            ways.append([Fits(target, kind) for kind in table.each_kind(facts)])
+            ways.append([FitsSchemaGoal(target, kind) for kind in table.each_kind(facts)])
     if facts.excluded:
-        ways.append([Impossible(facts)])
+        ways.append([UnsatisfiableGoal(facts)])
     several = " or several" if target.keyword == "oneOf" else ""
     message = f"The writer's {kinds_shown(facts.kinds)} may fit none{several} of the reader's `{target.keyword}`"
-    yield Need(ways, f"{target.keyword.lower().replace('of', '_of')}_narrowed", message, because=because, meant=meant)
+    yield ProofObligation(
+        ways, f"{target.keyword.lower().replace('of', '_of')}_narrowed", message, because=because, meant=meant
+    )
 
 
-def _aligned(target: Group, group: Group, table: FactTable) -> Iterator[Sequence[Goal]]:
+def _aligned(target: JsonSchemaChoice, group: JsonSchemaChoice, table: JsonConstraintCache) -> Iterator[Sequence[Goal]]:
     """Yield the way in which each case of the writer fits the reader's case at the same place."""
     if len(group.cases) > len(target.cases):
         return
     way: list[Goal] = []
     for ours, theirs in zip(target.cases, group.cases, strict=False):
-        way.append(Fits(ours.fits[0], table.of(theirs.fits)))
+        way.append(FitsSchemaGoal(ours.fits[0], table.of(theirs.fits)))
         if target.keyword == "oneOf":
-            way.append(Fits(theirs.fits[0], table.of(ours.fits)))
+            way.append(FitsSchemaGoal(theirs.fits[0], table.of(ours.fits)))
     if target.keyword == "oneOf":
         for added in target.cases[len(group.cases) :]:
-            way += [Impossible(table.of([*added.fits, *theirs.fits])) for theirs in group.cases]
+            way += [UnsatisfiableGoal(table.of([*added.fits, *theirs.fits])) for theirs in group.cases]
     yield way
 
 
-def _none_of(case: Case, facts: Facts, table: FactTable) -> Iterator[Goal]:
+def _none_of(case: JsonSchemaBranch, facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[Goal]:
     for other in case.fails:
-        yield Impossible(table.extend(facts, [other]))
+        yield UnsatisfiableGoal(table.extend(facts, [other]))
 
 
-def _kinds(node: Node) -> frozenset[str]:
+def _kinds(node: JsonSchemaNode) -> frozenset[str]:
     """Return the kinds of values that may fit a node, as far as its `all_of` says."""
     kinds = node.kinds
     for inner in node.all_of:
@@ -140,23 +509,23 @@ def _kinds(node: Node) -> frozenset[str]:
     return kinds
 
 
-def _impossible(facts: Facts, table: FactTable) -> Iterator[Need]:
+def _impossible(facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[ProofObligation]:
     if not facts.kinds or facts.values == {}:
         return
-    ways: list[Sequence[Goal]] = [[Fits(node, facts)] for node in facts.excluded]
+    ways: list[Sequence[Goal]] = [[FitsSchemaGoal(node, facts)] for node in facts.excluded]
     if facts.groups:
-        ways.append([Impossible(case) for case in table.cases(facts)])
+        ways.append([UnsatisfiableGoal(case) for case in table.cases(facts)])
     if facts.values is not None and not facts.is_exact:
         if len(facts.values) <= MAX_VALUES:
-            ways.append([Impossible(value) for value in table.each_value(facts)])
+            ways.append([UnsatisfiableGoal(value) for value in table.each_value(facts)])
     elif len(facts.kinds) > 1:
-        ways.append([Impossible(kind) for kind in table.each_kind(facts)])
+        ways.append([UnsatisfiableGoal(kind) for kind in table.each_kind(facts)])
     else:
         ways += _contradictions(next(iter(facts.kinds)), facts, table)
-    yield Need(ways)
+    yield ProofObligation(ways)
 
 
-def _contradictions(kind: str, facts: Facts, table: FactTable) -> Iterator[Sequence[Goal]]:
+def _contradictions(kind: str, facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[Sequence[Goal]]:
     """Yield ways in which facts about a value of one kind contradict each other."""
     longest = facts.at_most("max_length")
     if kind == "array":
@@ -165,7 +534,7 @@ def _contradictions(kind: str, facts: Facts, table: FactTable) -> Iterator[Seque
         if facts.most_properties is not None and facts.most_properties < facts.least_properties:
             yield []
         for name in sorted(facts.required):
-            yield [Impossible(table.property(facts, name), deeper=True)]
+            yield [UnsatisfiableGoal(table.property(facts, name), deeper=True)]
     elif kind == "string":
         if longest is not None and longest < facts.at_least("min_length"):
             yield []
@@ -173,15 +542,15 @@ def _contradictions(kind: str, facts: Facts, table: FactTable) -> Iterator[Seque
         yield []
 
 
-def _no_array(facts: Facts, table: FactTable) -> Iterator[Sequence[Goal]]:
+def _no_array(facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[Sequence[Goal]]:
     least = facts.at_least("min_items")
     if facts.most_items is not None and facts.most_items < least:
         yield []
     for index in range(min(least, 1 + max(len(part.prefix) for part in facts.parts))):
-        yield [Impossible(table.of(facts.items(index)), deeper=True)]
+        yield [UnsatisfiableGoal(table.of(facts.items(index)), deeper=True)]
 
 
-def _no_number(facts: Facts) -> bool:
+def _no_number(facts: JsonValueConstraints) -> bool:
     least, most = facts.bound("least"), facts.bound("most")
     if least is not None and most is not None and (least[0], least[1] or most[1]) > (-most[0], False):
         return True

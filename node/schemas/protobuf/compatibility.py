@@ -9,12 +9,64 @@ from collections.abc import Iterator
 from itertools import combinations
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, FileDescriptor
+from google.protobuf.descriptor import FieldDescriptor as Field
 
-from penstock.node.schemas.format import Problem
-from penstock.node.schemas.protobuf.field_types import type_name, type_problem
+from penstock.node.schemas.format import CompatibilityProblem
+
+# ---- field types
+#
+# Which types of a field can read which others.
+#
+# Types of one group have the same form on the wire, and their values are converted as in C. bytes read what is
+# written as a string or message, but not the other way: not all bytes are text, or a message.
+
+_VARINTS = (Field.TYPE_INT32, Field.TYPE_INT64, Field.TYPE_UINT32, Field.TYPE_UINT64, Field.TYPE_BOOL, Field.TYPE_ENUM)
+_GROUPS = {
+    **dict.fromkeys(_VARINTS, "varint"),
+    **dict.fromkeys((Field.TYPE_SINT32, Field.TYPE_SINT64), "zigzag"),
+    **dict.fromkeys((Field.TYPE_FIXED32, Field.TYPE_SFIXED32), "fixed32"),
+    **dict.fromkeys((Field.TYPE_FIXED64, Field.TYPE_SFIXED64), "fixed64"),
+    Field.TYPE_FLOAT: "float",
+    Field.TYPE_DOUBLE: "double",
+    Field.TYPE_STRING: "string",
+    Field.TYPE_BYTES: "bytes",
+    Field.TYPE_MESSAGE: "message",
+    Field.TYPE_GROUP: "group",
+}
+_NAMES = {value: name.removeprefix("TYPE_").lower() for name, value in vars(Field).items() if name.startswith("TYPE_")}
 
 
-def compare(reader: FileDescriptor, writer: FileDescriptor) -> list[Problem]:
+def type_problem(reader: Field, writer: Field) -> str | None:
+    """Return the rule that two fields of one number break. None: the reader can read the writer's values."""
+    wanted, written = _GROUPS[reader.type], _GROUPS[writer.type]
+    if wanted != written and not (wanted == "bytes" and written in ("string", "message")):
+        return "field_type_changed"
+    if writer.is_repeated and not reader.is_repeated and written not in ("string", "bytes", "message", "group"):
+        return "repeated_field_as_single"
+    if reader.is_required and _loses_values(reader, writer):
+        return "required_enum_value_removed"
+    return None
+
+
+def _loses_values(reader: Field, writer: Field) -> bool:
+    """A closed enum leaves out the numbers that it does not know."""
+    if reader.enum_type is None or not reader.enum_type.is_closed:
+        return False
+    known = reader.enum_type.values_by_number
+    return writer.enum_type is None or any(number not in known for number in writer.enum_type.values_by_number)
+
+
+def type_name(field: Field) -> str:
+    """Return how a message calls the type."""
+    named = field.message_type or field.enum_type
+    name = named.full_name if named is not None and field.type != Field.TYPE_GROUP else _NAMES[field.type]
+    return f"repeated {name}" if field.is_repeated else name
+
+
+# ---- the comparison
+
+
+def compare(reader: FileDescriptor, writer: FileDescriptor) -> list[CompatibilityProblem]:
     """Return all problems, each once."""
     readers = dict(_messages(reader))
     problems = []
@@ -23,7 +75,7 @@ def compare(reader: FileDescriptor, writer: FileDescriptor) -> list[Problem]:
         if name in readers:
             pairs[readers[name].full_name, message.full_name] = (name, readers[name], message)
         else:
-            problems.append(Problem(name, "message_removed", "the reader does not have this message"))
+            problems.append(CompatibilityProblem(name, "message_removed", "the reader does not have this message"))
     waiting = list(pairs.values())
     for path, one, other in waiting:
         problems.extend(_compare(path, one, other))
@@ -53,23 +105,23 @@ def _inner(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[tuple[
             yield f"{path}.{other.name}", other.message_type, field.message_type
 
 
-def _compare(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[Problem]:
+def _compare(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[CompatibilityProblem]:
     for field in writer.fields:
         other = reader.fields_by_number.get(field.number)
         if other is not None:
             yield from _compare_field(f"{path}.{other.name}", other, field)
         elif _leaves_oneof(field, reader):
             message = f"`{field.name}` is in the writer's oneof, and the reader takes the oneof for empty"
-            yield Problem(f"{path}.{field.name}", "oneof_field_removed", message)
+            yield CompatibilityProblem(f"{path}.{field.name}", "oneof_field_removed", message)
     yield from _required(path, reader, writer)
     yield from _joined(path, reader, writer)
 
 
-def _compare_field(path: str, reader: FieldDescriptor, writer: FieldDescriptor) -> Iterator[Problem]:
+def _compare_field(path: str, reader: FieldDescriptor, writer: FieldDescriptor) -> Iterator[CompatibilityProblem]:
     rule = type_problem(reader, writer)
     if rule is not None:
         types = f"`{type_name(reader)}` for the reader, and `{type_name(writer)}` for the writer"
-        yield Problem(path, rule, f"field {writer.number} is {types}")
+        yield CompatibilityProblem(path, rule, f"field {writer.number} is {types}")
 
 
 def _leaves_oneof(field: FieldDescriptor, reader: Descriptor) -> bool:
@@ -79,15 +131,15 @@ def _leaves_oneof(field: FieldDescriptor, reader: Descriptor) -> bool:
     return any(other is not None and other.containing_oneof is not None for other in known)
 
 
-def _required(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[Problem]:
+def _required(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[CompatibilityProblem]:
     for field in reader.fields:
         other = writer.fields_by_number.get(field.number)
         if field.is_required and (other is None or not other.is_required):
             message = f"the reader requires `{field.name}`, and the writer may leave it out"
-            yield Problem(f"{path}.{field.name}", "required_field_added", message)
+            yield CompatibilityProblem(f"{path}.{field.name}", "required_field_added", message)
 
 
-def _joined(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[Problem]:
+def _joined(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[CompatibilityProblem]:
     """Of fields in one oneof, the reader keeps only the last one."""
     for oneof in reader.oneofs:
         fields = [field for field in oneof.fields if field.number in writer.fields_by_number]
@@ -95,5 +147,5 @@ def _joined(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[Probl
             first, second = (writer.fields_by_number[field.number].containing_oneof for field in (one, other))
             if first is None or first is not second:
                 message = f"the writer may set both `{one.name}` and `{other.name}`, and the reader keeps one of them"
-                yield Problem(f"{path}.{oneof.name}", "fields_moved_to_oneof", message)
+                yield CompatibilityProblem(f"{path}.{oneof.name}", "fields_moved_to_oneof", message)
                 break

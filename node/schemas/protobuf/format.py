@@ -7,18 +7,112 @@ and returns either.
 import base64
 import binascii
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
 
 from google.protobuf.descriptor import FileDescriptor
-from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto
 from google.protobuf.message import DecodeError
 
-from penstock.node.schemas.format import InvalidSchemaError, ParsedSchema, Problem, Reference
+from penstock.node.schemas.format import CompatibilityProblem, ParsedSchema, ReferencedSchema, SchemaParseError
 from penstock.node.schemas.json_text import check_size
 from penstock.node.schemas.protobuf.compatibility import compare
-from penstock.node.schemas.protobuf.compiling import Compiled, Compiler
-from penstock.node.schemas.protobuf.normal_form import drop_default_json_names, normal_form
+from penstock.node.schemas.protobuf.compiler import CompiledProtoFile, ProtoCompiler
+
+# ---- the normal form
+#
+# The form of a descriptor that is the same for all texts that mean the same.
+#
+# Messages keep their places, because Confluent's clients name a message by its place in the file.
+
+
+def normal_form(file: FileDescriptorProto) -> FileDescriptorProto:
+    """Return the file with imports, fields and reserved numbers in order, and no JSON name that is the default."""
+    normal = FileDescriptorProto()
+    normal.CopyFrom(file)
+    _sort_imports(normal)
+    drop_default_json_names(normal)
+    for message in normal.message_type:
+        _sort_message(message)
+    for enum in normal.enum_type:
+        _sort_reserved(enum)
+    return normal
+
+
+def _sort_imports(file: FileDescriptorProto) -> None:
+    public = {file.dependency[place] for place in file.public_dependency}
+    weak = {file.dependency[place] for place in file.weak_dependency}
+    paths = sorted(file.dependency)
+    file.dependency[:] = paths
+    file.public_dependency[:] = [place for place, path in enumerate(paths) if path in public]
+    file.weak_dependency[:] = [place for place, path in enumerate(paths) if path in weak]
+
+
+def _sort_reserved(element: Any) -> None:
+    element.reserved_range.sort(key=lambda one: one.start)
+    element.reserved_name.sort()
+
+
+def _sort_message(message: DescriptorProto) -> None:
+    _sort_reserved(message)
+    message.extension_range.sort(key=lambda one: one.start)
+    _sort_fields(message)
+    for nested in message.nested_type:
+        _sort_message(nested)
+    for enum in message.enum_type:
+        _sort_reserved(enum)
+
+
+def _sort_fields(message: DescriptorProto) -> None:
+    """Sorts by number; the fields of a oneof stay together, at its lowest one.
+
+    Not where it would move the messages of maps and groups: a text has these in the order of their fields.
+    """
+    lowest: dict[int, int] = {}
+    for field in message.field:
+        if field.HasField("oneof_index"):
+            lowest[field.oneof_index] = min(field.number, lowest.get(field.oneof_index, field.number))
+
+    def order(field: FieldDescriptorProto) -> tuple[int, int]:
+        return lowest[field.oneof_index] if field.HasField("oneof_index") else field.number, field.number
+
+    own = {nested.name: place for place, nested in enumerate(message.nested_type) if nested.options.map_entry}
+    own |= {field.type_name.rpartition(".")[2]: -1 for field in message.field if field.type == field.TYPE_GROUP}
+    names = (field.type_name.rpartition(".")[2] for field in sorted(message.field, key=order))
+    places = [own[name] for name in names if name in own]
+    if all(one < other for one, other in pairwise(places)):
+        message.field.sort(key=order)
+
+
+def drop_default_json_names(file: FileDescriptorProto) -> None:
+    """Some compilers write the JSON name of each field. Only those that differ from the default say something."""
+    _drop(file.extension)
+    for message in file.message_type:
+        _drop_in(message)
+
+
+def _drop_in(message: DescriptorProto) -> None:
+    _drop(message.field)
+    _drop(message.extension)
+    for nested in message.nested_type:
+        _drop_in(nested)
+
+
+def _drop(fields: Iterable[FieldDescriptorProto]) -> None:
+    for field in fields:
+        if field.HasField("json_name") and (field.extendee or field.json_name == _json_name(field.name)):
+            field.ClearField("json_name")
+
+
+def _json_name(name: str) -> str:
+    """`order_id` is `orderId`."""
+    first, *others = name.split("_")
+    return first + "".join(other[:1].upper() + other[1:] for other in others)
+
+
+# ---- the format
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*", re.ASCII)
 _NAME = "default"
@@ -26,7 +120,7 @@ _NAME = "default"
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class CompiledProtobufSchema:
     """A compiled schema."""
 
     file: FileDescriptorProto
@@ -34,22 +128,22 @@ class Content:
 
 
 class ProtobufFormat:
-    """Protobuf, as `Format` describes it."""
+    """The `SchemaFormat` of Protobuf."""
 
-    def parse(self, text: str, references: Sequence[Reference]) -> ParsedSchema:
+    def parse(self, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:
         """Parse .proto text, or a FileDescriptorProto in base64. A reference's name is the path of an import.
 
         The schema's text is written anew, so that a file and the descriptor made from it are the same schema. It has no
         comments.
         """
         check_size([text, *(reference.text for reference in references)])
-        compiler = Compiler(references)
+        compiler = ProtoCompiler(references)
         compiled = compiler.compile(compiler.print(_decode(text)) if _BASE64.fullmatch(text) else text, _NAME)
         drop_default_json_names(compiled.file)
         _check_content(compiled.file)
         return _parsed(compiler, compiled)
 
-    def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[Problem]:
+    def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[CompatibilityProblem]:
         """Return why a reader cannot read what a writer wrote, or would lose parts of it."""
         return compare(_content(reader).linked, _content(writer).linked)
 
@@ -58,29 +152,29 @@ class ProtobufFormat:
         return base64.b64encode(_content(schema).file.SerializeToString(deterministic=True)).decode()
 
 
-def _content(schema: ParsedSchema) -> Content:
-    if not isinstance(schema.content, Content):
+def _content(schema: ParsedSchema) -> CompiledProtobufSchema:
+    if not isinstance(schema.content, CompiledProtobufSchema):
         raise TypeError("This schema was not parsed as Protobuf")
     return schema.content
 
 
-def _parsed(compiler: Compiler, compiled: Compiled) -> ParsedSchema:
+def _parsed(compiler: ProtoCompiler, compiled: CompiledProtoFile) -> ParsedSchema:
     text = normalized = compiler.print(compiled.file)
     normal = normal_form(compiled.file)
     if normal != compiled.file:
         normalized = compiler.print(normal)
-    return ParsedSchema(text, normalized, Content(compiled.file, compiler.linked(compiled)))
+    return ParsedSchema(text, normalized, CompiledProtobufSchema(compiled.file, compiler.linked(compiled)))
 
 
 def _check_content(file: FileDescriptorProto) -> None:
     if not (file.message_type or file.enum_type or file.extension or file.service or file.dependency):
-        raise InvalidSchemaError("The schema defines nothing")
+        raise SchemaParseError("The schema defines nothing")
 
 
 def _decode(text: str) -> FileDescriptorProto:
     try:
         file = FileDescriptorProto.FromString(base64.b64decode(text))
     except (binascii.Error, DecodeError) as error:
-        raise InvalidSchemaError("This is neither .proto text nor a descriptor in base64") from error
+        raise SchemaParseError("This is neither .proto text nor a descriptor in base64") from error
     file.name = _NAME
     return file

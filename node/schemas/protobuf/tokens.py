@@ -1,11 +1,14 @@
-"""The tokens of .proto text, and a cursor over them."""
+"""The tokens of .proto text: a cursor over them, and the values of literals."""
 
 import re
 import string
+import struct
 from collections.abc import Collection
 from itertools import islice
 
-from penstock.node.schemas.format import InvalidSchemaError
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto as Field
+
+from penstock.node.schemas.format import SchemaParseError
 
 _TOKEN = re.compile(
     r"""(?>(?:\s++ | //[^\n]*+ | /\*.*?\*/)*)
@@ -44,8 +47,8 @@ def _is_token(text: str) -> bool:
     return text[0] in _STARTS and text[:2] != "/*"
 
 
-class Tokens:
-    """Tokens one after the other. The last one is empty, and stays."""
+class ProtoTokenizer:
+    """A cursor over the tokens of a text. The last token is empty, and stays."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -86,7 +89,7 @@ class Tokens:
         return True
 
     def expect(self, token: str) -> None:
-        """Take this token. Raises InvalidSchemaError if another one is next."""
+        """Take this token. Raises SchemaParseError if another one is next."""
         if self._texts[self._next] != token:
             raise self.error(f"expected `{token}`, found {self._shown()}")
         self._next += 1
@@ -94,13 +97,13 @@ class Tokens:
     def _shown(self) -> str:
         return f"`{self.peek[:40].splitlines()[0]}`" if self.peek else "the end of the text"
 
-    def error(self, message: str, mark: int | None = None) -> InvalidSchemaError:
+    def error(self, message: str, mark: int | None = None) -> SchemaParseError:
         """Return the error for a place, by default the next token."""
         place = self._next if mark is None else mark
         start = next(islice(_TOKEN.finditer(self._text), place, None)).start(1)
         line = self._text.count("\n", 0, start) + 1
         column = start - self._text.rfind("\n", 0, start)
-        return InvalidSchemaError(f"Line {line}, column {column}: {message}")
+        return SchemaParseError(f"Line {line}, column {column}: {message}")
 
     def identifier(self, what: str) -> str:
         """Take a name without dots."""
@@ -190,3 +193,84 @@ def whole(token: str) -> int | None:
         return int(token, 8) if token[0] == "0" else int(token)
     except ValueError:
         return None
+
+
+# ---- default values
+#
+# Default values of fields, as a descriptor writes them.
+
+_SIGNED_32 = (Field.TYPE_INT32, Field.TYPE_SINT32, Field.TYPE_SFIXED32)
+_SIGNED_64 = (Field.TYPE_INT64, Field.TYPE_SINT64, Field.TYPE_SFIXED64)
+_RANGES: dict[int, range] = {
+    **dict.fromkeys(_SIGNED_32, range(-(2**31), 2**31)),
+    **dict.fromkeys(_SIGNED_64, range(-(2**63), 2**63)),
+    **dict.fromkeys((Field.TYPE_UINT32, Field.TYPE_FIXED32), range(2**32)),
+    **dict.fromkeys((Field.TYPE_UINT64, Field.TYPE_FIXED64), range(2**64)),
+}
+_FLOAT = re.compile(r"[0-9.]++(?:[eE][+-]?[0-9]++)?", re.ASCII)
+_WRITTEN_ESCAPES = {10: "\\n", 13: "\\r", 9: "\\t", 34: '\\"', 39: "\\'", 92: "\\\\"}
+
+
+def default_value(type_: int | None, text: str) -> str | None:
+    """Return the descriptor's form of a default in .proto text. None: the type has no such value.
+
+    Without a type, the field has a named one: only enums have defaults then, by name.
+    """
+    if type_ is None:
+        return text if is_identifier(text) else None
+    if type_ in _RANGES:
+        number = whole(text.removeprefix("-"))
+        number = -number if number is not None and text.startswith("-") else number
+        return str(number) if number is not None and number in _RANGES[type_] else None
+    if type_ in (Field.TYPE_STRING, Field.TYPE_BYTES):
+        return _string(type_, text)
+    if type_ == Field.TYPE_BOOL:
+        return text if text in ("true", "false") else None
+    return _float(type_, text)
+
+
+def _string(type_: int, text: str) -> str | None:
+    if text[:1] not in ("'", '"'):
+        return None
+    try:
+        tokens = ProtoTokenizer(text)
+        return escaped(tokens.string("a string")) if type_ == Field.TYPE_BYTES else tokens.text("a string")
+    except SchemaParseError:
+        return None
+
+
+def escaped(value: bytes) -> str:
+    """Return bytes as a descriptor writes them: in ASCII, with escapes."""
+    return "".join(_WRITTEN_ESCAPES.get(byte) or (chr(byte) if 32 <= byte < 127 else f"\\{byte:03o}") for byte in value)
+
+
+def _float(type_: int, text: str) -> str | None:
+    """`inf` and `nan` are numbers, and the literals of C may end with an f."""
+    digits = text.removeprefix("-")
+    number = whole(digits)
+    if number is None and digits not in ("inf", "nan"):
+        digits = digits.removesuffix("f").removesuffix("F")
+        if not _FLOAT.fullmatch(digits):
+            return None
+    try:
+        value = float(digits if number is None else number)
+    except OverflowError:
+        return None
+    return shortest(type_, -value if text.startswith("-") else value)
+
+
+def shortest(type_: int, value: float) -> str:
+    """Return the number with as few digits as keep its value, by C's format %g."""
+    digits, more = (6, 9) if type_ == Field.TYPE_FLOAT else (15, 17)
+    if type_ == Field.TYPE_FLOAT:
+        value = _single(value)
+    short = f"{value:.{digits}g}"
+    same = _single(float(short)) == value if type_ == Field.TYPE_FLOAT else float(short) == value
+    return short if same or value != value else f"{value:.{more}g}"  # noqa: PLR0124 - NaN differs from itself
+
+
+def _single(value: float) -> float:
+    try:
+        return float(struct.unpack("f", struct.pack("f", value))[0])
+    except OverflowError:
+        return float("inf") if value > 0 else float("-inf")

@@ -1,38 +1,248 @@
-"""The port of the HTTP API."""
+"""The port of the registry's HTTP API, and its connections with their quotas. Loop thread only."""
 
+import asyncio
+import json
 import logging
+from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
+from math import ceil
+from typing import Any
 
-from penstock.node.guard.access.guard import Guard
-from penstock.node.guard.quotas.addresses import admit
-from penstock.node.guard.quotas.meter import UNLIMITED, Quotas
-from penstock.node.network.http.listener import HttpListener
-from penstock.node.network.tls.credentials import ClientSecurity
-from penstock.node.schemas.registrar import Registrar
-from penstock.node.schemas.rest.connection import Connection, Shared
-from penstock.node.schemas.rest.entrance import Entrance
-from penstock.node.schemas.rest.routes import Routes
+import h11
+
+from penstock.node.guard.access.guard import AccessGuard
+from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter, timed
+from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
+from penstock.node.guard.quotas.throttling import THROTTLE_KEY, admit, pause_of
+from penstock.node.network.http_server import (
+    BodyTooLargeError,
+    HttpBodyBudget,
+    HttpBodyConnection,
+    HttpListener,
+    TooManyBodiesError,
+)
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.network.tls.subject import subject_of_connection
+from penstock.node.schemas.registrar import SchemaRegistrar
+from penstock.node.schemas.rest.handlers import SchemaTextResponse
+from penstock.node.schemas.rest.messages import (
+    JSON_TYPES,
+    TOO_LARGE,
+    UNAUTHENTICATED,
+    RegistryRequest,
+    RestError,
+    RestErrorCode,
+    object_of,
+    path_of,
+    plain,
+    rest_error,
+)
+from penstock.node.schemas.rest.routes import RegistryAuthorizer, RegistryRouter
 from penstock.node.settings.config import Endpoint
+from penstock.protocol.errors import RETRY_AFTER, PenstockError
 
-_log = logging.getLogger(__name__)
+# ---- quotas
+#
+# Limits of the HTTP API's clients. A request waits until its client has paid for the ones before it.
+#
+# If that takes too long, it is refused with the status 429. Whoever waits or is refused is told so in a header.
+
+WRITING = frozenset({b"POST", b"PUT"})
+_NO_ERROR: Mapping[str, str] = {}
+Headers = Sequence[tuple[str, str]]
+
+
+class HttpQuotaThrottle:
+    """The quotas that a connection's requests are charged to. At first none."""
+
+    def __init__(self, quotas: QuotaManager) -> None:
+        self._quotas = quotas
+        self._meter: QuotaMeter = UNLIMITED.meter("", "")
+        self._waited_ms = 0
+
+    async def begin(self, user: str, head: h11.Request) -> None:
+        """Wait until this user may begin a request. The client is named by its user agent. Raises THROTTLED."""
+        if not self._quotas.table():
+            self._meter = UNLIMITED.meter("", "")
+            return
+        agent = b" ".join(value for name, value in head.headers if name == b"user-agent")
+        self._meter = self._quotas.meter(user, agent.decode("latin-1"))
+        pause_s = pause_of(self._meter, (REQUESTS, PRODUCED if head.method in WRITING else CONSUMED))
+        if pause_s:
+            self._waited_ms = ceil(1000 * pause_s)
+            await asyncio.sleep(pause_s)
+
+    def received(self, size: int) -> None:
+        """Pay for the body of a request."""
+        self._meter.charge(PRODUCED, size)
+
+    def sent(self, size: int) -> None:
+        """Pay for a part of an answer."""
+        self._meter.charge(CONSUMED, size)
+
+    async def work(self, handling: Coroutine[Any, Any, Any]) -> Any:
+        """Return the result, and pay for the time of the node."""
+        return await (timed(handling, self._meter.charge_time) if self._meter.is_noted else handling)
+
+    def headers(self, error: Mapping[str, str] = _NO_ERROR) -> Headers:
+        """Return what an answer says about limits. `error`: metadata of the error that is answered."""
+        waited_ms, self._waited_ms = self._waited_ms, 0
+        told = [(THROTTLE_KEY, str(waited_ms))] if waited_ms else []
+        if RETRY_AFTER in error:
+            told.append(("retry-after", str(ceil(int(error[RETRY_AFTER]) / 1000))))
+        return told
+
+
+# ---- connections
+
+_connection_log = logging.getLogger("penstock.node.schemas.rest.connection")
+
+SEND_S = 30.0
+"""Longest time in which a client must take a part of an answer."""
+_MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
+
+
+@dataclass(slots=True)
+class RegistryHttpContext:
+    """What the connections share."""
+
+    entrance: RegistryAuthorizer
+    quotas: QuotaManager = UNLIMITED
+    bodies: HttpBodyBudget = field(default_factory=HttpBodyBudget)
+
+
+class RegistryHttpConnection(HttpBodyConnection):
+    """One connection of the HTTP API: reads requests and answers them in order."""
+
+    def __init__(self, shared: RegistryHttpContext, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        super().__init__(shared.bodies, reader, writer)
+        self._shared = shared
+        self._payer = HttpQuotaThrottle(shared.quotas)
+        self.certificate_subject = subject_of_connection(writer.transport)
+        """Whose certificate the client has shown: `CN=alice,O=Acme`. None: it has shown none."""
+
+    async def _exchange(self) -> bool:
+        head: h11.Request | None = None
+        try:
+            head = await self._head()
+            if head is None:
+                return False
+            identity = await self._shared.entrance.identify(head, self.host, self.certificate_subject)
+            await self._payer.begin(identity.user, head)
+            request = await self._request(head)
+            answer = await self._payer.work(self._shared.entrance.answer(request, identity))
+            await self._send(head, 200, answer, told=self._payer.headers())
+        except h11.RemoteProtocolError as error:
+            await self._refuse(head, plain(error.error_status_hint, f"the request is not valid: {error}"))
+        except BodyTooLargeError as error:
+            await self._refuse(head, RestError(TOO_LARGE, str(error)))
+        except TooManyBodiesError as error:
+            await self._refuse(head, plain(503, str(error)))
+        except RestError as error:
+            await self._refuse(head, error)
+        except PenstockError as error:
+            await self._refuse(head, rest_error(error))
+        except (OSError, TimeoutError, h11.LocalProtocolError):
+            raise
+        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
+            _connection_log.exception("unexpected error in the HTTP API of the schema registry")
+            await self._refuse(
+                head, RestError(RestErrorCode(500, 50001), "internal error; see the node's log for details")
+            )
+        return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
+
+    # ---- receiving
+
+    async def _request(self, head: h11.Request) -> RegistryRequest:
+        headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        path, query = path_of(head.target.decode("ascii"))
+        method = head.method.decode("ascii")
+        method = "GET" if method == "HEAD" else method
+        data = await self._body(int(headers.get("content-length", "0")))
+        self._payer.received(len(data))
+        if method in {"POST", "PUT"}:
+            media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
+            if media_type not in JSON_TYPES:
+                raise plain(415, f"the content type must be one of {', '.join(sorted(JSON_TYPES))}")
+        accepts_more = headers.get("confluent-accept-unknown-properties", "").lower() == "true"
+        return RegistryRequest(method, path, query, object_of(data) if data else {}, accepts_more)
+
+    # ---- sending
+
+    async def _refuse(self, head: h11.Request | None, error: RestError) -> None:
+        if self._http.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
+            raise ConnectionResetError("an answer failed when a part of it was sent")
+        is_read = self._http.their_state is h11.DONE
+        message = {"error_code": error.code.code, "message": error.message}
+        told = self._payer.headers(error.metadata)
+        await self._send(head, error.code.status, message, last=not is_read, told=told)
+        if not is_read:
+            await self._drop_body()
+
+    async def _send(
+        self, head: h11.Request | None, status: int, answer: Any, *, last: bool = False, told: Headers = ()
+    ) -> None:
+        accept = b"".join(value for name, value in head.headers if name == b"accept") if head is not None else b""
+        plain_json = b"application/json" in accept and b"vnd.schemaregistry" not in accept
+        headers = [("content-type", "application/json" if plain_json else _MEDIA_TYPE), ("cache-control", "no-store")]
+        parts: Iterable[bytes]
+        if isinstance(answer, Iterator):
+            headers.append(("transfer-encoding", "chunked"))
+            parts = _listed(answer)
+        else:
+            data = (answer.text if isinstance(answer, SchemaTextResponse) else json.dumps(answer)).encode()
+            headers.append(("content-length", str(len(data))))
+            parts = [data]
+        if status == UNAUTHENTICATED.status:
+            headers.append(("www-authenticate", 'Basic realm="schema registry", charset="UTF-8"'))
+        headers += told
+        if last:
+            headers.append(("connection", "close"))
+        self._writer.write(self._http.send(h11.Response(status_code=status, headers=headers)) or b"")
+        if head is None or head.method != b"HEAD":
+            for part in parts:
+                self._payer.sent(len(part))
+                self._writer.write(self._http.send(h11.Data(data=part)) or b"")
+                await self._drain()
+        self._writer.write(self._http.send(h11.EndOfMessage()) or b"")
+        await self._drain()
+
+    async def _drain(self) -> None:
+        async with asyncio.timeout(SEND_S):
+            await self._writer.drain()
+
+
+def _listed(items: Iterator[str]) -> Iterator[bytes]:
+    """Yield a JSON list, one item at a time, because it may be too large for the memory."""
+    before = "["
+    for item in items:
+        yield (before + item).encode()
+        before = ","
+    yield b"[]" if before == "[" else b"]"
+
+
+# ---- the port
+
+_log = logging.getLogger("penstock.node.schemas.rest.listener")
 
 MAX_CONNECTIONS = 500
 """Above this number, the oldest one without a request makes room for a new one."""
 
 
-class SchemaListener(HttpListener):
-    """Loop thread only."""
+class SchemaRegistryListener(HttpListener):
+    """The port of the HTTP API. Loop thread only."""
 
     def __init__(
         self,
-        registrar: Registrar,
+        registrar: SchemaRegistrar,
         address: Endpoint,
-        tls: ClientSecurity | None = None,
-        guard: Guard | None = None,
-        quotas: Quotas = UNLIMITED,
+        tls: ClientListenerTls | None = None,
+        guard: AccessGuard | None = None,
+        quotas: QuotaManager = UNLIMITED,
     ) -> None:
-        shared = Shared(Entrance(Routes(registrar), guard), quotas)
-        super().__init__(partial(Connection, shared), address, tls, MAX_CONNECTIONS, partial(admit, quotas))
+        shared = RegistryHttpContext(RegistryAuthorizer(RegistryRouter(registrar), guard), quotas)
+        super().__init__(partial(RegistryHttpConnection, shared), address, tls, MAX_CONNECTIONS, partial(admit, quotas))
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""

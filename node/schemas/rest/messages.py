@@ -1,29 +1,240 @@
-"""Converts between the JSON of the HTTP API and the registry. Pure."""
+"""The messages of the HTTP API: errors, requests, and the JSON of schemas and versions. Pure."""
 
+import json
 from collections.abc import Iterator, Mapping
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl, unquote
 
-from penstock.node.schemas.errors import Refusal, SchemaError
+from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.formats import NAMES
-from penstock.node.schemas.registrar import Registration
-from penstock.node.schemas.registry import Draft, ReferenceText
-from penstock.node.schemas.rest.errors import NOT_PERMITTED, RestError
-from penstock.node.schemas.rest.request import Request, subject_name
-from penstock.raft.metadata.schema_image import SchemaInfo, SubjectVersion
+from penstock.node.schemas.registrar import SchemaRegistration
+from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.schemas import SchemaInfo, SubjectVersionInfo
 from penstock.v1 import schema_service_pb2 as v1
+
+# ---- errors
+#
+# The errors of the HTTP API: status and code as Confluent's registry has them.
+
+
+class RestErrorCode(NamedTuple):
+    """An HTTP status, and the code in the answer."""
+
+    status: int
+    code: int
+
+
+NO_SUBJECT = RestErrorCode(404, 40401)
+INVALID_VERSION = RestErrorCode(422, 42202)
+INVALID_COMPATIBILITY = RestErrorCode(422, 42203)
+INVALID_MODE = RestErrorCode(422, 42204)
+NOT_PERMITTED = RestErrorCode(422, 42205)
+TOO_LARGE = RestErrorCode(422, 42209)
+NO_COMPATIBILITY = RestErrorCode(404, 40408)
+NO_MODE = RestErrorCode(404, 40409)
+STORE = RestErrorCode(500, 50001)
+TIMEOUT = RestErrorCode(500, 50002)
+NO_LEADER = RestErrorCode(500, 50004)
+UNAUTHENTICATED = RestErrorCode(401, 401)
+ACCESS_DENIED = RestErrorCode(403, 40301)
+
+_REFUSALS = {
+    RegistryErrorKind.UNKNOWN_SUBJECT: NO_SUBJECT,
+    RegistryErrorKind.UNKNOWN_VERSION: RestErrorCode(404, 40402),
+    RegistryErrorKind.UNKNOWN_SCHEMA: RestErrorCode(404, 40403),
+    RegistryErrorKind.SUBJECT_DELETED: RestErrorCode(404, 40404),
+    RegistryErrorKind.SUBJECT_NOT_DELETED: RestErrorCode(404, 40405),
+    RegistryErrorKind.VERSION_DELETED: RestErrorCode(404, 40406),
+    RegistryErrorKind.VERSION_NOT_DELETED: RestErrorCode(404, 40407),
+    RegistryErrorKind.INCOMPATIBLE: RestErrorCode(409, 40901),
+    RegistryErrorKind.INVALID_SCHEMA: RestErrorCode(422, 42201),
+    RegistryErrorKind.TOO_LARGE: TOO_LARGE,
+    RegistryErrorKind.INVALID_SUBJECT: RestErrorCode(422, 42208),
+    RegistryErrorKind.READ_ONLY: NOT_PERMITTED,
+    RegistryErrorKind.IN_USE: RestErrorCode(422, 42206),
+    RegistryErrorKind.ID_TAKEN: RestErrorCode(422, 42207),
+    RegistryErrorKind.FULL: NOT_PERMITTED,
+}
+_REASONS = {
+    Reason.OUTCOME_UNKNOWN: TIMEOUT,
+    Reason.NO_CONTROLLER: NO_LEADER,
+    Reason.UNSUPPORTED: NOT_PERMITTED,
+    Reason.OVERLOADED: RestErrorCode(429, 429),
+    Reason.THROTTLED: RestErrorCode(429, 429),
+    Reason.NOT_SERVING: RestErrorCode(503, 503),
+    Reason.UNAUTHENTICATED: UNAUTHENTICATED,
+    Reason.ACCESS_DENIED: ACCESS_DENIED,
+}
+
+
+_KNOWN = {
+    40401: "Subject not found",
+    40402: "Version not found",
+    40403: "Schema not found",
+    40901: "Schema being registered is incompatible with an earlier schema",
+    42201: "Invalid schema",
+    42202: "The specified version is not a valid version id",
+    42203: "Invalid compatibility level",
+    42204: "Invalid mode",
+}
+"""How messages with these codes begin. Some programs for Confluent's registry look for such words, not for the code."""
+
+
+class RestError(PenstockError):
+    """An answer that is an error. It has a code instead of a reason; the audit log takes it for INVALID_ARGUMENT."""
+
+    def __init__(self, code: RestErrorCode, message: str, metadata: Mapping[str, str] | None = None) -> None:
+        known = _KNOWN.get(code.code)
+        super().__init__(Reason.INVALID_ARGUMENT, f"{known}: {message}" if known else message, metadata)
+        self.code = code
+
+
+def plain(status: int, message: str) -> RestError:
+    """Return an error of HTTP, which has no code of the registry."""
+    return RestError(RestErrorCode(status, status), message)
+
+
+def rest_error(error: PenstockError) -> RestError:
+    """Return how the HTTP API tells an error."""
+    if isinstance(error, SchemaRegistryError):
+        return RestError(_REFUSALS[error.refusal], error.message)
+    return RestError(_REASONS.get(error.reason, STORE), error.message, error.metadata)
+
+
+# ---- requests
+
+DEFAULT_CONTEXT = ":.:"
+"""Confluent's registry divides subjects into contexts. This one has only the default context."""
+ALL_CONTEXTS = ":*:"
+JSON_TYPES = frozenset(
+    {
+        "application/vnd.schemaregistry.v1+json",
+        "application/vnd.schemaregistry+json",
+        "application/json",
+        "application/octet-stream",
+    }
+)
+"""Content types of requests. A page in a browser cannot send them to another site, which does not allow it. The last
+one is what some HTTP clients send if their program does not name any."""
+
+
+MAX_STRUCTURE = 128 * 1024
+"""Bytes of a body outside of its texts: brackets, commas, numbers. Parsing them holds the event loop, while texts are
+parsed quickly. 1,000 references have 60 KiB."""
+MAX_TEXTS = 20_000
+
+
+@dataclass(frozen=True, slots=True)
+class RegistryRequest:
+    """A request whose body is a JSON object, or missing."""
+
+    method: str
+    path: tuple[str, ...]
+    """The segments, unescaped."""
+    query: Mapping[str, str]
+    body: Mapping[str, Any]
+    accepts_more: bool = False
+    """The client ignores properties that it does not know."""
+
+    def flag(self, name: str) -> bool:
+        """Return a parameter that is true or false."""
+        return self.query.get(name, "").lower() == "true"
+
+    def number(self, name: str, default: int) -> int:
+        """Return a parameter that is a number."""
+        text = self.query.get(name, "")
+        try:
+            return int(text) if text else default
+        except ValueError:
+            raise plain(400, f"{name} is {text[:100]!r}, not a number") from None
+
+    def page(self, most: int | None = None) -> slice:
+        """Return the part of a list that `offset` and `limit` ask for."""
+        offset, limit = max(0, self.number("offset", 0)), self.number("limit", -1)
+        limits = [number for number in (limit if limit > 0 else None, most) if number is not None]
+        return slice(offset, offset + min(limits) if limits else None)
+
+
+def path_of(target: str) -> tuple[tuple[str, ...], dict[str, str]]:
+    """Return the segments and the parameters of a request's target. A segment may contain an escaped slash."""
+    path, _, query = target.partition("?")
+    try:
+        segments = tuple(unquote(segment, errors="strict") for segment in path.split("/") if segment)
+        return segments, dict(parse_qsl(query, keep_blank_values=True, errors="strict"))
+    except ValueError as error:
+        raise plain(400, "the address is not valid UTF-8") from error
+
+
+def subject_name(text: str) -> str:
+    """Return a subject without the name of the default context."""
+    return text.removeprefix(DEFAULT_CONTEXT)
+
+
+def version_number(text: str) -> int:
+    """Return a version. 0: the latest."""
+    if text in {"latest", "-1"}:
+        return 0
+    if not text.isascii() or not text.isdecimal() or not 0 < int(text[:20]) < 2**31:
+        raise RestError(INVALID_VERSION, f"the version is {text[:100]!r}, not a number from 1 to 2^31 - 1 or 'latest'")
+    return int(text)
+
+
+def object_of(data: bytes) -> dict[str, Any]:
+    """Parse a body. Its texts must be such that UTF-8 can write them."""
+    if len(data) > MAX_STRUCTURE:
+        _check_structure(data)
+    try:
+        found = json.loads(data)
+    except (ValueError, RecursionError) as error:
+        raise plain(400, f"the body is not JSON: {error}") from error
+    if not isinstance(found, dict):
+        raise plain(400, "the body is not a JSON object")
+    try:
+        for text in _texts(found):
+            text.encode()
+    except UnicodeEncodeError as error:
+        raise plain(400, "the body has half a surrogate pair, which is no character") from error
+    return found
+
+
+def _check_structure(data: bytes) -> None:
+    """Refuse a body of many small parts, by means that take little time for any body."""
+    plain_texts = data.replace(rb"\\", b"").replace(rb"\"", b"")
+    quotes = plain_texts.count(b'"')
+    if quotes > 2 * MAX_TEXTS or sum(map(len, plain_texts.split(b'"')[::2])) > MAX_STRUCTURE:
+        raise plain(400, "the body has too many lists, objects, texts or numbers")
+
+
+def _texts(value: object) -> Iterator[str]:
+    """Yield the texts of a value, to a depth that no request needs."""
+    waiting = [value]
+    while waiting:
+        value = waiting.pop()
+        if isinstance(value, str):
+            yield value
+        elif isinstance(value, list):
+            waiting += value
+        elif isinstance(value, dict):
+            waiting += value.values()
+
+
+# ---- schemas and versions as JSON
 
 _TYPES = {name: number for number, name in NAMES.items()}
 
 
-def registration(request: Request, subject: str) -> Registration:
+def registration(request: RegistryRequest, subject: str) -> SchemaRegistration:
     """Read a schema with what it is registered or looked for as."""
     body = request.body
     for key in ("metadata", "ruleSet"):
         if body.get(key):
             raise RestError(NOT_PERMITTED, f"this registry has no data contracts: {key} cannot be stored")
-    draft = Draft(_type(body), _text(body, "schema"), tuple(map(_reference, _list(body, "references"))))
+    draft = SubmittedSchema(_type(body), _text(body, "schema"), tuple(map(_reference, _list(body, "references"))))
     schema_id, version = _number(body, "id"), _number(body, "version")
-    return Registration(subject, draft, request.flag("normalize"), max(0, schema_id), max(0, version))
+    return SchemaRegistration(subject, draft, request.flag("normalize"), max(0, schema_id), max(0, version))
 
 
 def schema_message(schema: SchemaInfo, text: str | None = None) -> dict[str, Any]:
@@ -39,7 +250,7 @@ def schema_message(schema: SchemaInfo, text: str | None = None) -> dict[str, Any
 
 
 def version_message(
-    subject: str, version: SubjectVersion, schema: SchemaInfo, text: str | None = None
+    subject: str, version: SubjectVersionInfo, schema: SchemaInfo, text: str | None = None
 ) -> dict[str, Any]:
     """Return a version of a subject."""
     first = {"subject": subject, "id": version.schema_id, "version": version.version}
@@ -62,11 +273,11 @@ def referenced_subjects(body: Mapping[str, Any]) -> Iterator[str]:
     yield from dict.fromkeys(subject_name(name) for name in names if isinstance(name, str))
 
 
-def _reference(item: object) -> ReferenceText:
+def _reference(item: object) -> UnresolvedSchemaReference:
     if not isinstance(item, dict):
         raise _invalid("a reference is not a JSON object")
     version = _number(item, "version")
-    return ReferenceText(_text(item, "name"), subject_name(_text(item, "subject")), max(0, version))
+    return UnresolvedSchemaReference(_text(item, "name"), subject_name(_text(item, "subject")), max(0, version))
 
 
 def _text(body: Mapping[str, Any], key: str) -> str:
@@ -90,5 +301,5 @@ def _number(body: Mapping[str, Any], key: str) -> int:
     return value
 
 
-def _invalid(message: str) -> SchemaError:
-    return SchemaError(Refusal.INVALID_SCHEMA, message)
+def _invalid(message: str) -> SchemaRegistryError:
+    return SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, message)

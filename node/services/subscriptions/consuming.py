@@ -1,18 +1,22 @@
 """The Python client's consumer inside a node: its settings, its connections through peer listeners, and its start."""
 
+import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 import grpc
 
 from penstock.client.checks import invalid
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.options import ConsumerConfig, Start
-from penstock.client.consumer.reading import Reading, ReadingSettings
+from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSettings
+from penstock.client.errors import UnavailableError
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.records import Timestamp, TopicPartition
-from penstock.node.services.subscriptions.options import SubscribeOptions
-from penstock.node.services.subscriptions.relay_channel import RelayChannel
+from penstock.node.services.subscriptions.relayed import path_at_peers
+from penstock.node.services.subscriptions.requests import SubscribeOptions
+from penstock.protocol.reasons import Reason
 
 PREFETCH_BYTES = 1024 * 1024
 """Of each subscriber. One batch of each leader may exceed it."""
@@ -20,9 +24,62 @@ POLL_MARGIN_MS = 60_000
 """The stream ends before its member counts as dead for not asking for records."""
 
 
+class PeerRelayChannel:
+    """A channel on which the Python client calls a node at its peer listener, as if it were the listener for clients.
+
+    Has what the client uses of grpc.aio.Channel.
+
+    Each call uses the node's present channel, which all subscribers share and which is another one after the node's
+    address or certificate has changed. So closing this does nothing: the client ends its calls itself.
+    """
+
+    def __init__(self, present: Callable[[], grpc.aio.Channel | None]) -> None:
+        self._present = present
+
+    def unary_unary(self, method: str, **codec: Any) -> Callable[..., Any]:
+        """Return a function that makes such calls."""
+        return self._calls("unary_unary", method, codec)
+
+    def unary_stream(self, method: str, **codec: Any) -> Callable[..., Any]:
+        """Return a function that makes such calls."""
+        return self._calls("unary_stream", method, codec)
+
+    def stream_stream(self, method: str, **codec: Any) -> Callable[..., Any]:
+        """Return a function that makes such calls."""
+        return self._calls("stream_stream", method, codec)
+
+    def _calls(self, kind: str, method: str, codec: dict[str, Any]) -> Callable[..., Any]:
+        path = path_at_peers(method)
+
+        def call(*args: Any, **options: Any) -> Any:
+            channel = self._present()
+            if channel is None:
+                raise UnavailableError(Reason.NOT_SERVING, "the address of the node is not known any more")
+            return getattr(channel, kind)(path, **codec)(*args, **options)
+
+        return call
+
+    def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
+        """Return the state of the present channel."""
+        channel = self._present()
+        if channel is None:
+            return grpc.ChannelConnectivity.TRANSIENT_FAILURE
+        return channel.get_state(try_to_connect)
+
+    async def wait_for_state_change(self, last: grpc.ChannelConnectivity) -> None:
+        """Return when the present channel is in another state."""
+        channel = self._present()
+        if channel is not None:
+            with contextlib.suppress(grpc.aio.UsageError):  # it was replaced and closed
+                await channel.wait_for_state_change(last)
+
+    async def close(self) -> None:
+        """Do nothing: see the class."""
+
+
 @dataclass(frozen=True, slots=True)
-class Cluster:
-    """How a consumer in this node reaches the cluster."""
+class EmbeddedConsumerBootstrap:
+    """The address and the channels by which a consumer in this node reaches the cluster."""
 
     address: str
     """Of this node, for clients."""
@@ -30,7 +87,9 @@ class Cluster:
     """Returns the present channel to the peer listener of the node with this address for clients."""
 
 
-def reading_for(options: SubscribeOptions, topics: tuple[str, ...], client_id: str, cluster: Cluster) -> Reading:
+def reading_for(
+    options: SubscribeOptions, topics: tuple[str, ...], client_id: str, cluster: EmbeddedConsumerBootstrap
+) -> ConsumerRuntime:
     """Make what a subscriber reads with. `topics`: without a group, also those that the pattern selects."""
     config = ConsumerConfig(
         start=_start(options),
@@ -38,11 +97,11 @@ def reading_for(options: SubscribeOptions, topics: tuple[str, ...], client_id: s
         prefetch_bytes=PREFETCH_BYTES,
         max_response_bytes=PREFETCH_BYTES,
     )
-    settings = ReadingSettings((cluster.address,), config, _group(options, client_id), topics)
-    return Reading(settings, _dependencies(cluster), lambda: None)
+    settings = ConsumerRuntimeSettings((cluster.address,), config, _group(options, client_id), topics)
+    return ConsumerRuntime(settings, _dependencies(cluster), lambda: None)
 
 
-async def start(reading: Reading, offsets: Mapping[tuple[str, int], int]) -> None:
+async def start(reading: ConsumerRuntime, offsets: Mapping[tuple[str, int], int]) -> None:
     """Begin to read. Without topics only the partitions of these `offsets` are read."""
     await reading.start()
     starts = {TopicPartition(*partition): offset for partition, offset in offsets.items()}
@@ -76,14 +135,14 @@ def _group(options: SubscribeOptions, client_id: str) -> GroupConfig | None:
     )
 
 
-def _dependencies(cluster: Cluster) -> ClientDependencies:
+def _dependencies(cluster: EmbeddedConsumerBootstrap) -> ClientDependencies:
     async def without_tls(address: str) -> bool:
         """Between nodes this is a matter of the channels."""
         del address
         return False
 
     return ClientDependencies(
-        dial=lambda address, *_: RelayChannel(lambda: cluster.channel_to(address)),  # type: ignore[arg-type]  # it has what the client uses
+        dial=lambda address, *_: PeerRelayChannel(lambda: cluster.channel_to(address)),  # type: ignore[arg-type]  # it has what the client uses
         uses_tls=without_tls,
         watchdog=None,
         environment={},

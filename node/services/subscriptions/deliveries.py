@@ -16,7 +16,7 @@ Partition: TypeAlias = tuple[str, int]
 """Topic and number."""
 
 
-class End(NamedTuple):
+class ResponseEndOffset(NamedTuple):
     """Where the records of a response end in a partition."""
 
     offset: int
@@ -26,7 +26,7 @@ class End(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Sent:
+class _UnacknowledgedResponse:
     """A response that is not acknowledged."""
 
     records: int
@@ -36,24 +36,24 @@ class _Sent:
     """Those of its partitions that the member does not have any more."""
 
 
-class Deliveries:
-    """Of one stream."""
+class UnacknowledgedDeliveryTracker:
+    """The responses of one stream that are not acknowledged, and the offsets that may be committed."""
 
     def __init__(self) -> None:
         self.records = 0
         """How many are not acknowledged."""
         self._last = 0
-        self._sent: dict[int, _Sent] = {}
+        self._sent: dict[int, _UnacknowledgedResponse] = {}
         """By number. The oldest first."""
-        self._waiting: dict[Partition, deque[tuple[int, End]]] = {}
+        self._waiting: dict[Partition, deque[tuple[int, ResponseEndOffset]]] = {}
         """The responses with records of a partition whose end may not be committed yet. The oldest first."""
-        self._done: dict[Partition, End] = {}
+        self._done: dict[Partition, ResponseEndOffset] = {}
         """What may be committed and is not."""
 
-    def send(self, ends: Mapping[Partition, End], records: int, now_ms: int) -> int:
+    def send(self, ends: Mapping[Partition, ResponseEndOffset], records: int, now_ms: int) -> int:
         """Note that a response is sent. Return its number."""
         self._last += 1
-        self._sent[self._last] = _Sent(records, now_ms, frozenset(ends))
+        self._sent[self._last] = _UnacknowledgedResponse(records, now_ms, frozenset(ends))
         self.records += records
         for partition, end in ends.items():
             self._waiting.setdefault(partition, deque()).append((self._last, end))
@@ -84,11 +84,11 @@ class Deliveries:
         if not waiting:
             del self._waiting[partition]
 
-    def due(self) -> dict[Partition, End]:
+    def due(self) -> dict[Partition, ResponseEndOffset]:
         """Return what may be committed and is not."""
         return dict(self._done)
 
-    def committed(self, ends: Mapping[Partition, End]) -> None:
+    def committed(self, ends: Mapping[Partition, ResponseEndOffset]) -> None:
         """Note that this is committed."""
         for partition, end in ends.items():
             if self._done.get(partition) == end:
@@ -115,3 +115,23 @@ class Deliveries:
     def oldest_ms(self) -> int | None:
         """When the oldest response was sent that is not acknowledged. None: all are."""
         return next((sent.sent_ms for sent in self._sent.values()), None)
+
+
+# ---- Whether records gather before the next response of a group's member.
+#
+# Many clients handle one response, acknowledge it, and read the next. If each record came in a response of its own,
+# they would wait for a commit after each, and fall behind. So while a response is not acknowledged, the next one
+# waits a little for more records. The more responses a client has not acknowledged, the longer its way through one
+# takes, and the longer the next one waits.
+
+STEP_S = 0.05
+"""For each response that is not acknowledged."""
+MOST_S = 0.25
+
+
+def gathering_s(unacknowledged: int, fetched: int, room: int) -> float:
+    """Return how long to wait, unless all responses are acknowledged before.
+
+    `unacknowledged`: responses. `fetched`: records that could be sent now. `room`: how many one response may have.
+    """
+    return 0.0 if fetched >= room or room == 1 else min(unacknowledged * STEP_S, MOST_S)

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 import grpc
 
-from penstock.node.services.cluster_service import ClusterService
-from penstock.node.services.interceptors import CallDetails
+from penstock.node.services.admin.cluster_service import ClusterService
+from penstock.node.services.rpc.interceptors import RpcHandlerCallDetails
 from penstock.v1 import cluster_service_pb2 as pb
 
 SERVICE = "penstock.internal.v1.SubscriptionService"
@@ -49,7 +49,7 @@ def relayed(handlers: Sequence[grpc.GenericRpcHandler]) -> grpc.GenericRpcHandle
     """Return what the peer listener serves. `handlers`: of the public services."""
     found = {}
     for method in RELAYED:
-        details: grpc.HandlerCallDetails = CallDetails(method)  # type: ignore[assignment]  # gRPC reads only fields
+        details: grpc.HandlerCallDetails = RpcHandlerCallDetails(method)  # type: ignore[assignment]  # gRPC reads only fields
         served = [rpc for handler in handlers if (rpc := handler.service(details)) is not None]
         found[path_at_peers(method).rpartition("/")[2]] = served[0]
     return grpc.method_handlers_generic_handler(SERVICE, found)

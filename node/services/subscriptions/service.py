@@ -14,24 +14,23 @@ from typing import Any
 
 import grpc
 
-from penstock.node.cluster.peers import PeerChannels, is_connected
-from penstock.node.coordinators.group.membership.subscription import Subscription as Selection
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog
-from penstock.node.guard.access.authorizer import RIGHTS, Rights
-from penstock.node.guard.quotas.calls import client_id_of, connected
-from penstock.node.guard.quotas.meter import Meter, Quotas
+from penstock.node.cluster.peers import PeerChannelPool, is_connected
+from penstock.node.coordinators.group.membership.subscription import MemberSubscription, SubscribableTopics
+from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
+from penstock.node.guard.quotas.interceptor import client_id_of, connected
+from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
 from penstock.node.process.clock import loop_s
-from penstock.node.services.group_service import check_topics
-from penstock.node.services.locate import Locator
-from penstock.node.services.status import Context
-from penstock.node.services.subscriptions.consuming import Cluster, reading_for
-from penstock.node.services.subscriptions.options import SubscribeOptions, options_of
-from penstock.node.services.subscriptions.position import ResponsePosition, over
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.coordination.group_service import check_topics
+from penstock.node.services.rpc.status import Context
+from penstock.node.services.subscriptions.consuming import EmbeddedConsumerBootstrap, reading_for
 from penstock.node.services.subscriptions.relayed import path_at_peers
-from penstock.node.services.subscriptions.subscription import Client, Subscription
+from penstock.node.services.subscriptions.requests import SubscribeAckToken, SubscribeOptions, options_of, over
+from penstock.node.services.subscriptions.subscription import SubscribeCallContext, SubscribeStreamHandler
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.calls import answer_of
+from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_ID
 from penstock.protocol.reasons import Reason
@@ -46,31 +45,33 @@ FORWARD_S = 30.0
 CONNECT_S = 2.0
 CLOSE_S = 5.0
 _NO_ANSWER = frozenset({Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN})
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("penstock.node.services.subscriptions.service")
 
 
 @dataclass(slots=True)
-class _Stream:
-    """A place that is taken. Without a subscription, the stream is beginning."""
+class _SubscribeStreamSlot:
+    """One stream, as it counts towards the node's limit. Without a subscription, the stream is beginning."""
 
     group: str
     limit: asyncio.Timeout
     """Ends the stream when this node stops."""
-    subscription: Subscription | None = None
+    subscription: SubscribeStreamHandler | None = None
     is_over: asyncio.Event = field(default_factory=asyncio.Event)
     """Its consumer is closed."""
 
 
 class SubscriptionService:
-    """Loop thread only."""
+    """The gRPC handlers for Subscribe and Acknowledge. Loop thread only."""
 
-    def __init__(self, config: NodeConfig, locator: Locator, quotas: Quotas, peers: PeerChannels) -> None:
+    def __init__(
+        self, config: NodeConfig, locator: PartitionLocator, quotas: QuotaManager, peers: PeerChannelPool
+    ) -> None:
         """`peers`: channels that carry records. Subscribers may have many calls at a time."""
         self._config = config
         self._locator = locator
         self._quotas = quotas
         self._peers = peers
-        self._streams: dict[str, _Stream] = {}
+        self._streams: dict[str, _SubscribeStreamSlot] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_stopping = False
 
@@ -85,14 +86,14 @@ class SubscriptionService:
 
     async def subscribe(self, request: pb.SubscribeRequest, context: Context) -> None:
         """Serve one stream to its end."""
-        options, rights = options_of(request), RIGHTS.get()
-        _check_rights(rights, options)
+        options, permissions = options_of(request), PERMISSIONS.get()
+        _check_permissions(permissions, options)
         self._locator.check_serving()
         self._check_room()
         name = secrets.token_hex(8)
         try:
             async with asyncio.timeout(None) as limit:
-                stream = self._streams[name] = _Stream(options.group, limit)
+                stream = self._streams[name] = _SubscribeStreamSlot(options.group, limit)
                 try:
                     with connected(self._quotas, context) as meter:
                         await self._serve(name, stream, options, context, meter)
@@ -103,43 +104,50 @@ class SubscriptionService:
                 raise
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping: subscribe again, at another node") from None
 
+    def counts(self) -> list[Count]:
+        """Return how many subscribers there are."""
+        config = self._config
+        return [
+            Count(CountLimit.SUBSCRIBERS, len(self._streams), config.limits.subscribers, f"broker {config.node_id}")
+        ]
+
     def _check_room(self) -> None:
         most = self._config.limits.subscribers
         if self._is_stopping:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping: subscribe at another node")
         if len(self._streams) >= most:
-            text = f"this node serves {most} subscribers already (limits.subscribers): subscribe at another node"
+            text = f"this node serves {most} subscribers already: {CountLimit.SUBSCRIBERS.remedy}"
             raise PenstockError(Reason.OVERLOADED, text)
 
     async def _serve(
-        self, name: str, stream: _Stream, options: SubscribeOptions, context: Context, meter: Meter
+        self, name: str, stream: _SubscribeStreamSlot, options: SubscribeOptions, context: Context, meter: QuotaMeter
     ) -> None:
         agents = [str(value) for key, value in context.invocation_metadata() or () if key == "user-agent"]
-        cluster = Cluster(str(self._config.client_advertise), self._channel_to)
+        cluster = EmbeddedConsumerBootstrap(str(self._config.client_advertise), self._channel_to)
         client_id = client_id_of("".join(agents[:1]))[:MAX_MEMBER_ID]
         reading = reading_for(options, self._topics(options), client_id, cluster)
-        position = partial(ResponsePosition, options.group, self._config.node_id, name)
-        stream.subscription = Subscription(
+        position = partial(SubscribeAckToken, options.group, self._config.node_id, name)
+        stream.subscription = SubscribeStreamHandler(
             options,
             reading,
-            Client(
+            SubscribeCallContext(
                 send=context.write,
                 pause_s=partial(_pause_s, meter),
-                check=self._checker(RIGHTS.get(), options),
+                check=self._checker(PERMISSIONS.get(), options),
                 position=lambda number: str(position(number)),
                 group=lambda: self._locator.image.groups.get(options.group),
             ),
         )
         await stream.subscription.run()
 
-    async def _end(self, name: str, stream: _Stream) -> None:
+    async def _end(self, name: str, stream: _SubscribeStreamSlot) -> None:
         """Close the consumer, also if this is cancelled meanwhile."""
         closing = asyncio.create_task(self._close(name, stream))
         self._closing.add(closing)
         closing.add_done_callback(self._closing.discard)
         await asyncio.shield(closing)
 
-    async def _close(self, name: str, stream: _Stream) -> None:
+    async def _close(self, name: str, stream: _SubscribeStreamSlot) -> None:
         try:
             if stream.subscription is not None:
                 await stream.subscription.close()
@@ -154,19 +162,21 @@ class SubscriptionService:
         if options.group or not options.pattern:
             return options.topics
         image = self._locator.image
-        found = Selection(options.topics, options.pattern).selected(TopicCatalog.of(image.topics.values()))
+        found = MemberSubscription(options.topics, options.pattern).selected(
+            SubscribableTopics.of(image.topics.values())
+        )
         names = sorted({image.topics[topic_id].name for topic_id in found}.union(options.topics))
         if not names:
             raise PenstockError(Reason.UNKNOWN_TOPIC, f"no topic matches the pattern {options.pattern!r}")
         return tuple(names)
 
-    def _checker(self, rights: Rights, options: SubscribeOptions) -> Callable[[], None]:
+    def _checker(self, permissions: CallerPermissions, options: SubscribeOptions) -> Callable[[], None]:
         """Return what raises when a stream may not go on."""
         served_s = loop_s()
 
         def check() -> None:
             nonlocal served_s
-            _check_rights(rights, options)
+            _check_permissions(permissions, options)
             if self._locator.is_serving():
                 served_s = loop_s()
             elif loop_s() - served_s >= PATIENCE_S:
@@ -179,7 +189,7 @@ class SubscriptionService:
         if address == str(self._config.client_advertise):
             return self._peers.present(self._config.node_id)
         for node in self._locator.image.nodes.values():
-            if f"{node.client_address.host}:{node.client_address.port}" == address:
+            if str(node.client_address) == address:
                 return self._peers.present(node.node_id)
         return None
 
@@ -187,8 +197,8 @@ class SubscriptionService:
 
     async def acknowledge(self, request: pb.AcknowledgeRequest, context: Context) -> pb.AcknowledgeResponse:
         """Tell the stream, which may be at another node."""
-        position = ResponsePosition.parse(request.position)
-        RIGHTS.get().check(OPERATION_READ, RESOURCE_TYPE_GROUP, position.group)
+        position = SubscribeAckToken.parse(request.position)
+        PERMISSIONS.get().check(OPERATION_READ, RESOURCE_TYPE_GROUP, position.group)
         if position.node_id == self._config.node_id:
             return await self.acknowledge_here(request, context)
         timeout_s = min(FORWARD_S, context.time_remaining() or FORWARD_S)
@@ -225,7 +235,7 @@ class SubscriptionService:
     async def acknowledge_here(self, request: pb.AcknowledgeRequest, context: Context) -> pb.AcknowledgeResponse:
         """Tell a stream of this node. Answers when the offsets are committed."""
         del context
-        position = ResponsePosition.parse(request.position)
+        position = SubscribeAckToken.parse(request.position)
         stream = self._streams.get(position.subscription)
         subscription = None if stream is None or stream.group != position.group else stream.subscription
         if subscription is None or subscription.acknowledgements is None:
@@ -250,17 +260,17 @@ class SubscriptionService:
                 await asyncio.gather(*(stream.is_over.wait() for stream in streams))
 
 
-def _check_rights(rights: Rights, options: SubscribeOptions) -> None:
+def _check_permissions(permissions: CallerPermissions, options: SubscribeOptions) -> None:
     """Raise ACCESS_DENIED if the caller may not read all this, or not any more."""
-    if rights.is_open:
+    if permissions.is_open:
         return
     if options.group:
-        rights.check(OPERATION_READ, RESOURCE_TYPE_GROUP, options.group)
+        permissions.check(OPERATION_READ, RESOURCE_TYPE_GROUP, options.group)
     topics = dict.fromkeys((*options.topics, *(topic for topic, _ in options.offsets)))
-    check_topics(rights, topics, options.pattern)
+    check_topics(permissions, topics, options.pattern)
 
 
-def _pause_s(meter: Meter, size: int) -> float:
+def _pause_s(meter: QuotaMeter, size: int) -> float:
     """Note the size of a response that was sent. Return for how many seconds the client gets no other."""
     return max(meter.charge(CONSUMED, size), meter.pause_s(REQUESTS)) if meter.is_noted else 0.0
 

@@ -4,30 +4,159 @@ Memory is bounded: a consumer fetches only a little ahead, and nothing is read w
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from penstock.client.consumer.reading import Reading
-from penstock.client.records import TopicPartition
-from penstock.node.coordinators.group.membership.group_state import group_state
+from penstock.client.consumer.group.reader import ConsumerGroupReader
+from penstock.client.consumer.runtime import ConsumerRuntime
+from penstock.client.errors import CommitFailedError
+from penstock.client.records import CommitPoint, Record, TopicPartition
+from penstock.node.coordinators.group.membership.core import group_state
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.subscriptions import consuming
-from penstock.node.services.subscriptions.acknowledgements import LOOK_S, Acknowledgements
-from penstock.node.services.subscriptions.gathering import gathering_s
+from penstock.node.services.subscriptions.deliveries import (
+    Partition,
+    ResponseEndOffset,
+    UnacknowledgedDeliveryTracker,
+    gathering_s,
+)
 from penstock.node.services.subscriptions.messages import divided, response
-from penstock.node.services.subscriptions.options import SubscribeOptions
+from penstock.node.services.subscriptions.requests import SubscribeOptions, over
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo
+from penstock.raft.metadata.image import ConsumerGroupMetadata
 from penstock.v1.group_service_pb2 import GROUP_STATE_STABLE
 
+LOOK_S = 1.0
+"""How often a member that waits for acknowledgements tells its group that it is there."""
 POLL_S = 0.5
 """How long to wait for records before the stream checks again whether it may go on."""
 
 
+class SubscriberAckHandler:
+    """The group's side of a stream: what it has sent, what the client has acknowledged, and what is committed for that.
+
+    Takes part in rebalances: a partition is given up when all its records that were sent are acknowledged, or when the
+    rebalance timeout ends. Loop thread only.
+    """
+
+    def __init__(
+        self, group: ConsumerGroupReader, most_records: int, timeout_ms: int, now_ms: Callable[[], int]
+    ) -> None:
+        self._group = group
+        self._most = most_records
+        self._timeout_ms = timeout_ms
+        self._now_ms = now_ms
+        self._deliveries = UnacknowledgedDeliveryTracker()
+        self._changed = asyncio.Event()
+        self._is_over = False
+        group.drive(self)
+
+    def sent(self, records: Sequence[Record]) -> int:
+        """Note that a response with these records is sent. Return its number."""
+        ends = {
+            (record.topic, record.partition): ResponseEndOffset(record.offset + 1, record.leader_epoch)
+            for record in records
+        }
+        return self._deliveries.send(ends, len(records), self._now_ms())
+
+    async def acknowledge(self, number: int, *, all_before: bool) -> None:
+        """The client has processed a response. Returns when that is durable.
+
+        Raises SUBSCRIPTION_ENDED, PARTITION_NOT_OWNED, and other errors of commits.
+        """
+        self._check_going_on()
+        lost = self._deliveries.acknowledge(number, all_before=all_before)
+        self._changed.set()
+        due = self._deliveries.due()
+        if due:
+            try:
+                await self._group.commit(_points(due))
+            except CommitFailedError:
+                self._check_going_on()
+                raise _given_away(tuple(due)) from None
+            self._deliveries.committed(due)
+        if lost:
+            raise _given_away(lost)
+
+    def end(self) -> None:
+        """The stream is over: nothing more can be acknowledged."""
+        self._is_over = True
+
+    def _check_going_on(self) -> None:
+        if self._is_over:
+            raise over()
+
+    async def room(self) -> int:
+        """Wait until more records may be sent. Return how many. Raises SUBSCRIPTION_ENDED after the timeout."""
+        while self._deliveries.records >= self._most:
+            self.check_time()
+            self._group.ask()  # else it would count as dead
+            await self._wait(LOOK_S)
+        self.check_time()
+        return self._most - self._deliveries.records
+
+    @property
+    def are_complete(self) -> bool:
+        """Whether everything that was sent is acknowledged."""
+        return not self._deliveries.records
+
+    @property
+    def responses(self) -> int:
+        """How many responses are not acknowledged."""
+        return self._deliveries.responses
+
+    async def wait_until_complete(self, timeout_s: float) -> None:
+        """Wait until everything that was sent is acknowledged, or for the timeout."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not self.are_complete:
+                    await self._wait(None)
+        except TimeoutError:
+            return
+
+    def check_time(self) -> None:
+        """Raise SUBSCRIPTION_ENDED if a response was not acknowledged in time."""
+        oldest_ms = self._deliveries.oldest_ms
+        if oldest_ms is not None and self._now_ms() - oldest_ms >= self._timeout_ms:
+            text = f"a response was not acknowledged for {self._timeout_ms / 1000:g} s (acknowledge_timeout)"
+            raise PenstockError(Reason.SUBSCRIPTION_ENDED, f"{text}: other members get its records. Subscribe again")
+
+    async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, int | CommitPoint]:
+        """See RevocationDrainer."""
+        while self._deliveries.has(partitions):
+            await self._wait(None)
+        due = {place: end for place, end in self._deliveries.due().items() if TopicPartition(*place) in partitions}
+        self._deliveries.committed(due)
+        return _points(due)
+
+    def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
+        """See RevocationDrainer."""
+        self._deliveries.lose(partitions)
+        self._changed.set()
+
+    async def _wait(self, timeout_s: float | None) -> None:
+        self._changed.clear()
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._changed.wait()
+        except TimeoutError:
+            return
+
+
+def _given_away(partitions: Sequence[Partition]) -> PenstockError:
+    names = ", ".join(f"{topic}-{partition}" for topic, partition in partitions[:5])
+    text = f"the group has given {names} to another member, which gets the records again that were not acknowledged"
+    return PenstockError(Reason.PARTITION_NOT_OWNED, text)
+
+
+def _points(ends: Mapping[tuple[str, int], ResponseEndOffset]) -> dict[TopicPartition, CommitPoint]:
+    return {TopicPartition(*partition): CommitPoint(*end) for partition, end in ends.items()}
+
+
 @dataclass(frozen=True, slots=True)
-class Client:
+class SubscribeCallContext:
     """What a stream needs of its call."""
 
     send: Callable[[bytes], Awaitable[None]]
@@ -38,28 +167,29 @@ class Client:
     """Raises if the stream may not go on."""
     position: Callable[[int], str]
     """Returns the text that stands for a response."""
-    group: Callable[[], GroupInfo | None]
+    group: Callable[[], ConsumerGroupMetadata | None]
     """Returns the group in the latest metadata."""
 
 
-class Subscription:
-    """Loop thread only. Run it once, then close it."""
+class SubscribeStreamHandler:
+    """The server's side of one Subscribe stream. Run it once, then close it. Loop thread only."""
 
-    def __init__(self, options: SubscribeOptions, reading: Reading, client: Client) -> None:
+    def __init__(self, options: SubscribeOptions, reading: ConsumerRuntime, client: SubscribeCallContext) -> None:
         self._options = options
         self._reading = reading
         self._client = client
         self._ends: dict[TopicPartition, int] = {}
         """Where the partitions ended when this stream began with them."""
-        self.acknowledgements: Acknowledgements | None = None
+        self.acknowledgements: SubscriberAckHandler | None = None
         if reading.group is not None:
-            self.acknowledgements = Acknowledgements(
+            self.acknowledgements = SubscriberAckHandler(
                 reading.group, options.max_unacknowledged, options.acknowledge_timeout_ms, monotonic_ms
             )
 
     async def run(self) -> None:
         """Send records until there are no more to wait for. Raises PenstockError."""
         await consuming.start(self._reading, self._options.offsets)
+        await self._pause(0)  # for earlier streams
         while not (self._options.until_end and await self._is_at_end()):
             self._client.check()
             room = self._options.max_records
@@ -68,7 +198,7 @@ class Subscription:
                 await self._gather(self.acknowledgements, room)
             await self._send(await self._reading.polling.poll(room, POLL_S))
 
-    async def _gather(self, acknowledgements: Acknowledgements, room: int) -> None:
+    async def _gather(self, acknowledgements: SubscriberAckHandler, room: int) -> None:
         """Let records come together while the client is busy with others. They are not its own before they are sent."""
         fetched = sum(cursor.fetch_offset - cursor.position for cursor in self._reading.fetcher.ready)
         wait_s = gathering_s(acknowledgements.responses, fetched, room)
@@ -116,7 +246,7 @@ class Subscription:
             if self._reading.group is not None:
                 self._reading.group.ask()
             await asyncio.sleep(min(left_s, LOOK_S))
-            left_s -= LOOK_S
+            left_s = min(left_s - LOOK_S, self._client.pause_s(0))  # the limit may be raised
 
     # -- until_end
 

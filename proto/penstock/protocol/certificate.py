@@ -1,9 +1,10 @@
-"""What nodes and clients want to know of a certificate: whose it is, and when it ends.
+"""What nodes and clients want to know of a certificate: whose it is, when it ends, and whether gRPC can use it.
 
 Reads certificates that OpenSSL has taken, in DER (X.690). `ssl` shows the subject without the types of its values,
 which a name in Kafka's form needs.
 """
 
+import contextlib
 import datetime as dt
 import re
 import ssl
@@ -13,6 +14,24 @@ from typing import NamedTuple
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 VERSION, UTC_TIME = 0xA0, 0x17
 """Tags: of the optional first field, and of a time with a year of two digits."""
+_EC = "2a8648ce3d0201"
+_KEY_KINDS = {
+    "2a864886f70d010101": "RSA",
+    "2a864886f70d01010a": "RSA-PSS",
+    "2a8648ce380401": "DSA",
+    "2b6570": "Ed25519",
+    "2b6571": "Ed448",
+    "2b81040021": "P-224",
+    "2a8648ce3d030107": "P-256",
+    "2b81040022": "P-384",
+    "2b81040023": "P-521",
+    "2b8104000a": "secp256k1",
+}
+"""By the object identifier of the algorithm or of the curve, in DER."""
+OWN_KEYS = ("RSA", "P-256", "P-384")
+"""With which gRPC's BoringSSL makes handshakes. OpenSSL takes many more."""
+ISSUERS_KEYS = (*OWN_KEYS, "P-521", "P-224", "Ed25519")
+"""Whose signatures in certificates it can check."""
 
 
 class Element(NamedTuple):
@@ -25,11 +44,13 @@ class Element(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """What is read of one."""
+    """The fields that Penstock reads from an X.509 certificate."""
 
     subject: Element
     ends: dt.datetime
     begins: dt.datetime
+    key_kind: str = ""
+    """As `P-256`."""
 
 
 def elements(content: bytes) -> Iterator[Element]:
@@ -48,9 +69,23 @@ def read(der: bytes) -> Certificate:
     """Read a certificate."""
     signed = next(elements(next(elements(der)).content))
     fields = [field for field in elements(signed.content) if field.tag != VERSION]
-    _serial, _algorithm, _issuer, validity, subject = fields[:5]
+    _serial, _algorithm, _issuer, validity, subject, key = fields[:6]
     begins, ends = map(_time, elements(validity.content))
-    return Certificate(subject, ends, begins)
+    return Certificate(subject, ends, begins, _key_kind(key))
+
+
+def problem_of_chain(pem: bytes) -> str | None:
+    """Return why gRPC cannot use a certificate, with those between it and its CA. To stand behind the file's name."""
+    for number, kind in enumerate(_key_kinds(pem)):
+        if kind not in (ISSUERS_KEYS if number else OWN_KEYS):
+            return _unusable("the certificate of an issuer with a key" if number else "a key", kind)
+    return None
+
+
+def problem_of_authorities(pem: bytes) -> str | None:
+    """Return why gRPC can use none of these CAs. To stand behind the file's name."""
+    kinds = _key_kinds(pem)
+    return _unusable("a CA with a key", kinds[0]) if kinds and set(kinds).isdisjoint(ISSUERS_KEYS) else None
 
 
 def first_of_pem(pem: bytes) -> bytes:
@@ -64,6 +99,26 @@ def first_of_pem(pem: bytes) -> bytes:
 def split_pem(pem: bytes) -> list[bytes]:
     """Return each certificate of a PEM file, in PEM."""
     return _PEM.findall(pem)
+
+
+def _unusable(what: str, kind: str) -> str:
+    return f"has {what} of {kind}, which gRPC cannot use: make one with {', '.join(OWN_KEYS[:-1])} or {OWN_KEYS[-1]}"
+
+
+def _key_kinds(pem: bytes) -> list[str]:
+    """Leave out what cannot be read here: that is for OpenSSL to judge."""
+    kinds = []
+    for single in split_pem(pem):
+        with contextlib.suppress(ValueError, IndexError, StopIteration):
+            kinds.append(read(first_of_pem(single)).key_kind)
+    return kinds
+
+
+def _key_kind(key: Element) -> str:
+    algorithm, *parameters = elements(next(elements(key.content)).content)
+    if algorithm.content.hex() == _EC:
+        return _KEY_KINDS.get(parameters[0].content.hex(), "a rare or unnamed curve")
+    return _KEY_KINDS.get(algorithm.content.hex(), "a rare kind")
 
 
 def _time(element: Element) -> dt.datetime:

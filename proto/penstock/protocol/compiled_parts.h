@@ -1,10 +1,6 @@
-/* What the compiled modules have in common: reading protobuf's encoding within bounds, and making tuples.
+/* What the compiled modules have in common: reading protobuf's encoding within bounds, and making tuples. */
 
-   They use the stable ABI only: one build serves all versions of CPython from 3.11 on. */
-
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000
-#include <Python.h>
+#include "compiled_abi.h"
 #include <stdint.h>
 #include <string.h>
 

@@ -1,11 +1,8 @@
 /* Writes a serialized RecordSet, as `encode_record_set` in record_set.py does it in Python.
 
-   It declines arguments that the Python code must look at: then `write_records` returns None. It uses the stable ABI
-   only: one build serves all versions of CPython from 3.11 on. */
+   It declines arguments that the Python code must look at: then `write_records` returns None. */
 
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000
-#include <Python.h>
+#include "compiled_abi.h"
 #include <stdint.h>
 #include <string.h>
 
@@ -157,7 +154,7 @@ static PyObject *write_records(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (!PyList_CheckExact(source.values) || !PyList_CheckExact(stamps) || !PyDict_CheckExact(source.headers) || first < 0 ||
         (source.keys != Py_None &&
          (!PyList_CheckExact(source.keys) || PyList_Size(source.keys) != PyList_Size(source.values))))
-        Py_RETURN_NONE;
+        return Py_NewRef(Py_None);
     source.first = (uint64_t)first;
     uint64_t size = 0;
     if (!write_runs(&source, stamps, base_ms, NULL, &size) || size > PY_SSIZE_T_MAX)

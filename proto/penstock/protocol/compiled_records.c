@@ -158,11 +158,12 @@ static PyObject *arguments_like(PyObject *like)
 
 static PyObject *read_records(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    const char *data;
-    Py_ssize_t size, count;
-    PyObject *like;
+    Span all;
+    Py_ssize_t count;
+    PyObject *data, *like;
     int has_own_times;
-    if (!PyArg_ParseTuple(arguments, "y#nO!p:read_records", &data, &size, &count, &PyTuple_Type, &like, &has_own_times))
+    if (!PyArg_ParseTuple(arguments, "SnO!p:read_records", &data, &count, &PyTuple_Type, &like, &has_own_times) ||
+        !span_of(data, &all))
         return NULL;
     if (PyTuple_Size(like) != FIELDS)
         return PyErr_Format(PyExc_ValueError, "a record has %d fields, not %zd", FIELDS, PyTuple_Size(like));
@@ -170,20 +171,19 @@ static PyObject *read_records(PyObject *Py_UNUSED(module), PyObject *arguments)
     int64_t time_ms = PyErr_Occurred() ? 0 : PyLong_AsLongLong(PyTuple_GetItem(like, TIMESTAMP_MS));
     if (PyErr_Occurred())
         return NULL;
-    if (count < 0 || count > size / 2 || base_offset < 0 || base_offset > INT64_MAX - UINT32_MAX)
-        Py_RETURN_NONE; /* a record has at least two bytes */
+    if (count < 0 || count > (all.end - all.at) / 2 || base_offset < 0 || base_offset > INT64_MAX - UINT32_MAX)
+        return Py_NewRef(Py_None); /* a record has at least two bytes */
     PyObject *call = arguments_like(like);
     if (call == NULL)
         return NULL;
     Maker maker = {call, PyTuple_GetItem(call, 0), PyTuple_GetItem(like, ITS_HEADERS), Py_TYPE(like),
                    (newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new), base_offset, time_ms, time_ms, has_own_times};
-    Span all = {(const uint8_t *)data, (const uint8_t *)data + size};
     PyObject *records = make_records(&maker, all, count);
     Py_DECREF(call);
     if (records != NULL || (PyErr_Occurred() && !PyErr_ExceptionMatches(PyExc_UnicodeDecodeError)))
         return records;
     PyErr_Clear();
-    Py_RETURN_NONE;
+    return Py_NewRef(Py_None);
 }
 
 static PyMethodDef functions[] = {

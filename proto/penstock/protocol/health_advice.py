@@ -29,7 +29,7 @@ class Problem(Protocol):
 
 
 class Advice(NamedTuple):
-    """For one reason. Names in braces are from the problem's metadata."""
+    """The advice for one reason of a health problem. Names in braces are from the problem's metadata."""
 
     effect: str
     remedy: str
@@ -40,9 +40,10 @@ _RENEW = (
     "same command renews it"
 )
 _ROOM = (
-    "more disk space, or a higher store_bytes if that is set. Or delete records: `penstock broker logs {node_id}` "
-    "shows the sizes"
+    "more disk space, or a higher store_bytes or store_map_bytes if one is set. Or delete records: "
+    "`penstock broker logs {node_id}` shows the sizes"
 )
+_LIMIT = "what the message says. docs/operations/limits.md explains each limit"
 _MISSING = "mend the nodes that are down or full: `penstock broker list` shows them"
 ADVICE: Mapping[str, Advice] = {
     "NO_CONTROLLER": Advice(
@@ -85,6 +86,23 @@ ADVICE: Mapping[str, Advice] = {
     "UNDER_REPLICATED": Advice(
         "nothing changes; one more failure may stop writes",
         f"{_MISSING}. Others catch up by themselves: `penstock topic describe {{topic}} --offsets` shows how far it is",
+    ),
+    "REPLICAS_SHARE_MACHINE": Advice(
+        "nothing changes yet; the loss of that one machine may stop writes, or lose acknowledged records",
+        "`penstock cluster rebalance`. With fewer machines than replicas, add a machine first, or "
+        "`penstock topic alter TOPIC --replication-factor N`",
+    ),
+    "REPLICAS_SHARE_RACK": Advice(
+        "nothing changes; the loss of a rack takes more replicas than it has to", "`penstock cluster rebalance`"
+    ),
+    "VOTERS_SHARE_MACHINE": Advice(
+        "nothing changes yet; the loss of that one machine may stop the whole cluster",
+        "`penstock cluster add-voter NODE` on a machine without a voter, and `penstock cluster remove-voter NODE` for "
+        "one of those named. With fewer than three machines, keep one voter",
+    ),
+    "MACHINE_NOT_NAMED": Advice(
+        "nothing changes; but if such a node shares its machine, two replicas may be on it unnoticed",
+        "set machine in their configuration and start them again",
     ),
     "TWO_VOTERS": Advice(
         "nothing changes yet; nobody can publish or consume once one of the two is down",
@@ -140,8 +158,9 @@ ADVICE: Mapping[str, Advice] = {
         "`penstock broker drain {node_id}`",
     ),
     "CLOCK_OFF": Advice(
-        "the node deletes nothing by age. It may refuse records as too new or too old, and tokens as expired",
-        "set the clock of node {node_id} right, and check its time synchronization. The node need not start again",
+        "the node deletes nothing by age and compacts nothing. It may refuse records as too old, and tokens as expired",
+        "set the clock of node {node_id} right, and check its time synchronization. The node need not start again. "
+        "If its clock is right, start the other nodes, or set their clocks",
     ),
     "CERTIFICATE_ENDS": Advice(
         "nothing changes yet; after its end, clients or other nodes cannot connect",
@@ -159,6 +178,8 @@ ADVICE: Mapping[str, Advice] = {
         "nothing changes yet; at the limit, new connections of clients and other nodes fail",
         "`penstock client list` shows who has the connections; or raise the limit (LimitNOFILE in systemd)",
     ),
+    "LIMIT_NEAR": Advice("at the limit, further ones are refused", _LIMIT),
+    "LIMIT_REACHED": Advice("programs that need a further one are refused; the others go on", _LIMIT),
     "TRANSACTION_STUCK": Advice(
         "readers of committed records wait at this transaction",
         "`penstock transaction describe {transactional_id}` shows what it waits for: start that node",
@@ -167,7 +188,7 @@ ADVICE: Mapping[str, Advice] = {
 """By reason."""
 
 
-class _Names(dict[str, str]):
+class _AdvicePlaceholders(dict[str, str]):
     """The names that a problem has, and placeholders for those that it lacks."""
 
     def __missing__(self, name: str) -> str:
@@ -179,7 +200,9 @@ def advice_for(problem: Problem) -> Advice | None:
     found = ADVICE.get(problem.reason)
     if found is None:
         return None
-    return Advice(found.effect, _PLACES.sub(lambda place: _filled(place, _Names(problem.metadata)), found.remedy))
+    return Advice(
+        found.effect, _PLACES.sub(lambda place: _filled(place, _AdvicePlaceholders(problem.metadata)), found.remedy)
+    )
 
 
 def _filled(place: re.Match[str], names: Mapping[str, str]) -> str:

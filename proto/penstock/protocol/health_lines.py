@@ -17,7 +17,7 @@ P = TypeVar("P", bound=Problem)
 
 
 class Line(NamedTuple, Generic[P]):
-    """Problems that are alike."""
+    """A line of the health report, for problems that are alike."""
 
     reason: str
     text: str

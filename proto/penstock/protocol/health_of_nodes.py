@@ -13,7 +13,9 @@ NAMED_DETAILS = 3
 """So many details of a line are shown."""
 
 
-class _Wording(NamedTuple):
+class _ProblemTextPatterns(NamedTuple):
+    """The text of a health problem, for one node and for several."""
+
     one: str
     """The pattern of one node's message, in which N is its id. The groups are the node's own details."""
     many: str
@@ -23,41 +25,49 @@ class _Wording(NamedTuple):
 
 
 _SPACE = "delete or trim topics, or add space"
-_WORDINGS: Mapping[str, _Wording] = {
-    "BROKER_FENCED": _Wording("broker N (at .+) is fenced: .+", "{} are fenced: they have stopped or do not respond"),
-    "BROKER_DRAINING": _Wording("broker N is draining.*", "{} are draining"),
-    "BROKER_SILENT": _Wording(
+_WORDINGS: Mapping[str, _ProblemTextPatterns] = {
+    "BROKER_FENCED": _ProblemTextPatterns(
+        "broker N (at .+) is fenced: .+", "{} are fenced: they have stopped or do not respond"
+    ),
+    "BROKER_DRAINING": _ProblemTextPatterns("broker N is draining.*", "{} are draining"),
+    "BROKER_SILENT": _ProblemTextPatterns(
         "broker N does not answer .+",
         "{} do not answer, so nothing is known of their disks, load, clocks and certificates",
     ),
-    "BROKER_OVERLOADED": _Wording("broker N is overloaded: (.+)", "{} are overloaded"),
-    "VOTER_NOT_ADMITTED": _Wording(
+    "BROKER_OVERLOADED": _ProblemTextPatterns("broker N is overloaded: (.+)", "{} are overloaded"),
+    "VOTER_NOT_ADMITTED": _ProblemTextPatterns(
         "broker N came back with a new disk .+",
         "{} came back with new disks and do not vote yet; until they do, no other broker's disk may be lost",
     ),
-    "STORE_FULL": _Wording(
+    "STORE_FULL": _ProblemTextPatterns(
         "the store of broker N is full.*",
         f"the stores of {{}} are full, refuse writes and lead only if no other broker can: {_SPACE}",
     ),
-    "STORE_NEARLY_FULL": _Wording(
+    "STORE_NEARLY_FULL": _ProblemTextPatterns(
         "the store of broker N is nearly full.*", f"the stores of {{}} are nearly full: {_SPACE}"
     ),
-    "DISK_SLOW": _Wording("the disk of broker N is slow: (.+)", "the disks of {} are slow"),
-    "CLOCK_OFF": _Wording("the clock of broker N (.+)", "the clocks of {} are off"),
-    "CERTIFICATE_ENDS": _Wording("the certificate (.+) of broker N ends (.+)", "certificates of {} end soon"),
-    "CERTIFICATE_ENDED": _Wording("the certificate (.+) of broker N ended (.+)", "certificates of {} have ended"),
-    "CERTIFICATE_UNUSABLE": _Wording(
+    "DISK_SLOW": _ProblemTextPatterns("the disk of broker N is slow: (.+)", "the disks of {} are slow"),
+    "CLOCK_OFF": _ProblemTextPatterns("the clock of broker N (.+)", "the clocks of {} are off"),
+    "CERTIFICATE_ENDS": _ProblemTextPatterns(
+        "the certificate (.+) of broker N ends (.+)", "certificates of {} end soon"
+    ),
+    "CERTIFICATE_ENDED": _ProblemTextPatterns(
+        "the certificate (.+) of broker N ended (.+)", "certificates of {} have ended"
+    ),
+    "CERTIFICATE_UNUSABLE": _ProblemTextPatterns(
         "broker N goes on with the certificate that it read before: (.+)",
         "new certificates of {} cannot be used, so the former ones are",
     ),
-    "FILES_RUN_OUT": _Wording(
+    "FILES_RUN_OUT": _ProblemTextPatterns(
         r"broker N has (\d+) files and connections open, and may open (\d+)",
         "{} can soon open no more files and connections",
         " of ",
     ),
-    "OPEN_LISTENER": _Wording("other machines can reach broker N, and (.+)", "other machines can reach {}"),
-    "MOVES_WAIT": _Wording("(.+) cannot move to broker N: it is down", "partitions cannot move to {}, which are down"),
-    "COORDINATOR_FAILED": _Wording(
+    "OPEN_LISTENER": _ProblemTextPatterns("other machines can reach broker N, and (.+)", "other machines can reach {}"),
+    "MOVES_WAIT": _ProblemTextPatterns(
+        "(.+) cannot move to broker N: it is down", "partitions cannot move to {}, which are down"
+    ),
+    "COORDINATOR_FAILED": _ProblemTextPatterns(
         "the coordinator of (.+) has failed (.+) on broker N in the last 10 minutes.*",
         "coordinators have failed on {} in the last 10 minutes, because of unexpected errors",
     ),

@@ -71,6 +71,9 @@ def _snappy(data: memoryview, limit: int) -> bytes:
     parts = []
     position = _XERIAL_HEAD.size
     while position < len(data):
+        if data[position : position + len(_XERIAL)] == _XERIAL and position + _XERIAL_HEAD.size <= len(data):
+            position += _XERIAL_HEAD.size  # streams may be joined, as xerial's library allows; no block is so large
+            continue
         if len(data) - position < _BLOCK_SIZE.size:
             raise DecompressionError("the records end within the size of a Snappy block")
         (size,) = _BLOCK_SIZE.unpack_from(data, position)

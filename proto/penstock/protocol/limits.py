@@ -47,12 +47,15 @@ MAX_OFFSET_METADATA = 4_096
 """Bytes of metadata stored with a committed offset."""
 
 MAX_TRANSACTIONAL_ID = 249
-MAX_TRANSACTIONAL_IDS = 100_000
-"""Most transactional ids in a cluster. An id that is not used expires."""
+MAX_TRANSACTIONAL_IDS = 300_000
+"""Most transactional ids in a cluster, if the nodes' `transactional_ids` does not say otherwise."""
 MAX_TRANSACTION_PARTICIPANTS = 1_000
 """Most partitions and groups in a transaction."""
 DEFAULT_TRANSACTION_TIMEOUT_MS = 60_000
 MAX_TRANSACTION_TIMEOUT_MS = 900_000
+"""Longest timeout of a transaction, if the node's `transaction_max_timeout_ms` does not say otherwise."""
+TRANSACTION_TIMEOUT_CEILING_MS = 2**31 - 1
+"""Longest one that a node may allow, almost 25 days. Kafka's protocol cannot express more."""
 
 MAX_SCHEMA_BYTES = 1024 * 1024
 """Bytes of a schema's text. Compressed and with its references, it must also fit into a metadata command (1 MiB)."""
@@ -83,17 +86,19 @@ MAX_QUOTA_CHANGES = 1_000
 MAX_QUOTA_KEYS = 20
 """Limits of one of them."""
 
+INTERNAL_TOPICS = frozenset({"__offsets", "__transactions"})
+"""The names that are reserved. A cluster creates these topics when it first needs them."""
 _TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 
 def topic_name_problem(name: str) -> str | None:
-    """Return what is wrong with a topic name, or None. The rules are Kafka's; two leading underscores are reserved."""
+    """Return what is wrong with a topic name, or None. The rules are Kafka's; INTERNAL_TOPICS are reserved."""
     if not name:
         return "a topic name must not be empty"
     if name in {".", ".."}:
         return f"a topic cannot be named {name!r}"
     if not _TOPIC_NAME.fullmatch(name):
         return f"topic name {name[:300]!r} must have 1 to {MAX_TOPIC_NAME} characters from a-z A-Z 0-9 . _ -"
-    if name.startswith("__"):
-        return f"topic name {name!r} begins with two underscores, which is reserved for internal topics"
+    if name in INTERNAL_TOPICS:
+        return f"topic name {name!r} is one of the names that are reserved for internal topics"
     return None

@@ -20,7 +20,7 @@ T = TypeVar("T", bound=tuple[Any, ...])
 
 
 class Kind(IntEnum):
-    """Of a field. As in compiled_messages.c."""
+    """The type of a protobuf field, numbered as in compiled_messages.c."""
 
     NOTHING, INT32, INT64, UINT32, UINT64, BOOL, BYTES, MESSAGE, MESSAGES = range(9)
 
@@ -58,8 +58,8 @@ class Form:
         self.inner = inner
 
 
-class _Field(NamedTuple):
-    """As compiled_messages.c takes it."""
+class _ProtobufFieldSpec(NamedTuple):
+    """A protobuf field, as compiled_messages.c takes it."""
 
     number: int
     kind: Kind
@@ -70,7 +70,7 @@ class _Field(NamedTuple):
 
 
 class Codec(Generic[M, T]):
-    """Reads and writes one type of message."""
+    """An encoder and decoder for one type of protobuf message."""
 
     def __init__(self, message_type: type[M], kind: type[T], most: int | None = None, **inner: Form) -> None:
         """`kind`: a named tuple whose fields have the names of the message's. `inner`: as for Form.
@@ -108,20 +108,20 @@ class Codec(Generic[M, T]):
         return message.SerializeToString()
 
 
-def _fields(descriptor: Any, form: Form) -> tuple[_Field, ...]:
-    nothing = _Field(0, Kind.NOTHING, has_presence=False, absent=None, inner=None)
+def _fields(descriptor: Any, form: Form) -> tuple[_ProtobufFieldSpec, ...]:
+    nothing = _ProtobufFieldSpec(0, Kind.NOTHING, has_presence=False, absent=None, inner=None)
     return tuple(nothing if name == "_" else _field(descriptor.fields_by_name[name], form) for name in form.names)
 
 
-def _field(described: Any, form: Form) -> _Field:
+def _field(described: Any, form: Form) -> _ProtobufFieldSpec:
     absent = form.absent.get(described.name)
     if described.message_type is None:
         absent = absent if described.has_presence else described.default_value
-        return _Field(described.number, _KINDS[described.type], described.has_presence, absent, None)
+        return _ProtobufFieldSpec(described.number, _KINDS[described.type], described.has_presence, absent, None)
     inner = form.inner[described.name]
     kind = Kind.MESSAGE if described.has_presence else Kind.MESSAGES
     resolved = (inner.kind, _fields(described.message_type, inner))
-    return _Field(described.number, kind, described.has_presence, absent, resolved)
+    return _ProtobufFieldSpec(described.number, kind, described.has_presence, absent, resolved)
 
 
 def _items(message: Any, form: Form, resolved: Any) -> Any:

@@ -39,7 +39,7 @@ class Code(IntEnum):
 
 
 class Meaning(NamedTuple):
-    """A row of the table."""
+    """What an error reason means: a row of the table of reasons."""
 
     code: Code
     outcome: Outcome

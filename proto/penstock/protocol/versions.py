@@ -7,7 +7,7 @@ from typing import NamedTuple, Self
 
 
 class NodeVersion(NamedTuple):
-    """The two parts."""
+    """The version that a node reports, split into its two parts."""
 
     version: str
     commit: str

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class BackupServiceStub(object):
-    """What backups need beyond the other services: docs/protocol.md. It takes the right to change users, as a backup has what
+    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
     proves passwords and tokens.
     """
 
@@ -54,7 +54,7 @@ class BackupServiceStub(object):
 
 
 class BackupServiceServicer(object):
-    """What backups need beyond the other services: docs/protocol.md. It takes the right to change users, as a backup has what
+    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
     proves passwords and tokens.
     """
 
@@ -107,7 +107,7 @@ def add_BackupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BackupService(object):
-    """What backups need beyond the other services: docs/protocol.md. It takes the right to change users, as a backup has what
+    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
     proves passwords and tokens.
     """
 

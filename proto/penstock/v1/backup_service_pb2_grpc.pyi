@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class BackupServiceStub:
-    """What backups need beyond the other services: docs/protocol.md. It takes the right to change users, as a backup has what
+    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
     proves passwords and tokens.
     """
 
@@ -46,7 +46,7 @@ class BackupServiceStub:
 
 @_typing.type_check_only
 class BackupServiceAsyncStub(BackupServiceStub):
-    """What backups need beyond the other services: docs/protocol.md. It takes the right to change users, as a backup has what
+    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
     proves passwords and tokens.
     """
 
@@ -61,7 +61,7 @@ class BackupServiceAsyncStub(BackupServiceStub):
     """
 
 class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What backups need beyond the other services: docs/protocol.md. It takes the right to change users, as a backup has what
+    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
     proves passwords and tokens.
     """
 

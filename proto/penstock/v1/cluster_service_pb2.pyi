@@ -54,6 +54,7 @@ class Broker(_message.Message):
     STORE_STATE_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     host: _builtins.str
     """as advertised to clients"""
@@ -73,6 +74,8 @@ class Broker(_message.Message):
     """about to stop, or to leave: gets no leadership and no new partition until it registers again"""
     commit: _builtins.str
     """the first digits of the git commit that it was built from. Empty: not known"""
+    machine: _builtins.str
+    """nodes of one machine fail together. Empty: it names none"""
     def __init__(
         self,
         *,
@@ -88,10 +91,11 @@ class Broker(_message.Message):
         store_state: _common_pb2.StoreState.ValueType = ...,
         draining: _builtins.bool = ...,
         commit: _builtins.str = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "host", b"host", "node_epoch", b"node_epoch", "node_id", b"node_id", "port", b"port", "rack", b"rack", "store_state", b"store_state", "version", b"version", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "host", b"host", "machine", b"machine", "node_epoch", b"node_epoch", "node_id", b"node_id", "port", b"port", "rack", b"rack", "store_state", b"store_state", "version", b"version", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -860,17 +864,21 @@ class CheckDowntimeRequest(_message.Message):
 
     NODE_ID_FIELD_NUMBER: _builtins.int
     MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     min_metadata_version: _builtins.int
+    machine: _builtins.str
+    """instead of node_id: all nodes of this machine at once"""
     def __init__(
         self,
         *,
         node_id: _builtins.int = ...,
         min_metadata_version: _builtins.int = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["min_metadata_version", b"min_metadata_version", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine", "min_metadata_version", b"min_metadata_version", "node_id", b"node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

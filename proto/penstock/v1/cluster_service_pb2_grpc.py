@@ -158,7 +158,7 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckDowntime(self, request, context):
-        """May a node go offline for a while, as for a restart?
+        """May a node, or a machine, go offline for a while, as for a restart?
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

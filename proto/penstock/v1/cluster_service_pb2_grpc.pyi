@@ -51,7 +51,7 @@ class ClusterServiceStub:
     catches up. Answered when it begins; refused where there is no room for the copy.
     """
     CheckDowntime: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]
-    """May a node go offline for a while, as for a restart?"""
+    """May a node, or a machine, go offline for a while, as for a restart?"""
     RetireBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]
     """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
     `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
@@ -88,7 +88,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     catches up. Answered when it begins; refused where there is no room for the copy.
     """
     CheckDowntime: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]  # type: ignore[assignment]
-    """May a node go offline for a while, as for a restart?"""
+    """May a node, or a machine, go offline for a while, as for a restart?"""
     RetireBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]  # type: ignore[assignment]
     """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
     `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
@@ -176,7 +176,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.CheckDowntimeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.CheckDowntimeResponse, _abc.Awaitable[_cluster_service_pb2.CheckDowntimeResponse]]:
-        """May a node go offline for a while, as for a restart?"""
+        """May a node, or a machine, go offline for a while, as for a restart?"""
 
     @_abc_1.abstractmethod
     def RetireBroker(

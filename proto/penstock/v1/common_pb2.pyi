@@ -111,6 +111,8 @@ class _CleanupPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cleanup
     """of each key the latest stays"""
     CLEANUP_POLICY_COMPACT_AND_DELETE: _CleanupPolicy.ValueType  # 3
     """both"""
+    CLEANUP_POLICY_NONE: _CleanupPolicy.ValueType  # 4
+    """all stay"""
 
 class CleanupPolicy(_CleanupPolicy, metaclass=_CleanupPolicyEnumTypeWrapper):
     """What happens to old records of a topic."""
@@ -123,6 +125,8 @@ CLEANUP_POLICY_COMPACT: CleanupPolicy.ValueType  # 2
 """of each key the latest stays"""
 CLEANUP_POLICY_COMPACT_AND_DELETE: CleanupPolicy.ValueType  # 3
 """both"""
+CLEANUP_POLICY_NONE: CleanupPolicy.ValueType  # 4
+"""all stay"""
 Global___CleanupPolicy: _TypeAlias = CleanupPolicy  # noqa: Y015
 
 class _TimestampType:

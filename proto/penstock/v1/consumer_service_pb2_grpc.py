@@ -78,7 +78,7 @@ class ConsumerServiceServicer(object):
 
     def Subscribe(self, request, context):
         """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-        client's behalf. Set no deadline, or one after which reading may end. docs/protocol.md, "Subscribe".
+        client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -41,7 +41,7 @@ class ConsumerServiceStub:
     """Offsets by position or time."""
     Subscribe: _grpc.UnaryStreamMultiCallable[_consumer_service_pb2.SubscribeRequest, _consumer_service_pb2.SubscribeResponse]
     """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-    client's behalf. Set no deadline, or one after which reading may end. docs/protocol.md, "Subscribe".
+    client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
     """
     Acknowledge: _grpc.UnaryUnaryMultiCallable[_consumer_service_pb2.AcknowledgeRequest, _consumer_service_pb2.AcknowledgeResponse]
     """Says that the records of a response are processed, so that the group does not get them again. Answered when that is
@@ -61,7 +61,7 @@ class ConsumerServiceAsyncStub(ConsumerServiceStub):
     """Offsets by position or time."""
     Subscribe: _aio.UnaryStreamMultiCallable[_consumer_service_pb2.SubscribeRequest, _consumer_service_pb2.SubscribeResponse]  # type: ignore[assignment]
     """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-    client's behalf. Set no deadline, or one after which reading may end. docs/protocol.md, "Subscribe".
+    client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
     """
     Acknowledge: _aio.UnaryUnaryMultiCallable[_consumer_service_pb2.AcknowledgeRequest, _consumer_service_pb2.AcknowledgeResponse]  # type: ignore[assignment]
     """Says that the records of a response are processed, so that the group does not get them again. Answered when that is
@@ -96,7 +96,7 @@ class ConsumerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_consumer_service_pb2.SubscribeResponse], _abc.AsyncIterator[_consumer_service_pb2.SubscribeResponse]]:
         """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-        client's behalf. Set no deadline, or one after which reading may end. docs/protocol.md, "Subscribe".
+        client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
         """
 
     @_abc_1.abstractmethod

@@ -39,7 +39,7 @@ class GroupServiceStub:
     Join: _grpc.StreamStreamMultiCallable[_group_service_pb2.JoinRequest, _group_service_pb2.JoinResponse]
     """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
     ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-    group no more. How a member behaves, and what it must stop by its own clock: docs/protocol.md, "Consumer groups".
+    group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
     """
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.HeartbeatRequest, _group_service_pb2.HeartbeatResponse]
     """A heartbeat outside the stream, for a member whose stream's thread is busy."""
@@ -69,7 +69,7 @@ class GroupServiceAsyncStub(GroupServiceStub):
     Join: _aio.StreamStreamMultiCallable[_group_service_pb2.JoinRequest, _group_service_pb2.JoinResponse]  # type: ignore[assignment]
     """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
     ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-    group no more. How a member behaves, and what it must stop by its own clock: docs/protocol.md, "Consumer groups".
+    group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
     """
     Heartbeat: _aio.UnaryUnaryMultiCallable[_group_service_pb2.HeartbeatRequest, _group_service_pb2.HeartbeatResponse]  # type: ignore[assignment]
     """A heartbeat outside the stream, for a member whose stream's thread is busy."""
@@ -102,7 +102,7 @@ class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_group_service_pb2.JoinResponse], _abc.AsyncIterator[_group_service_pb2.JoinResponse]]:
         """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
         ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-        group no more. How a member behaves, and what it must stop by its own clock: docs/protocol.md, "Consumer groups".
+        group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
         """
 
     @_abc_1.abstractmethod

@@ -84,7 +84,9 @@ class InitTransactionsRequest(_message.Message):
     """Replaces another instance: the `takeover` that the error TRANSACTIONAL_ID_TAKEN names."""
     @_builtins.property
     def timeout(self) -> _duration_pb2.Duration:
-        """A transaction that is open for longer is aborted. Absent: 60 s; at most 15 min."""
+        """A transaction that is open for longer is aborted. Absent: 60 s.
+        At most the node's transaction_max_timeout_ms, by default 15 min.
+        """
 
     def __init__(
         self,

@@ -28,7 +28,7 @@ if _version_not_supported:
 class TransactionServiceStub(object):
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
-    docs/protocol.md, "Transactions".
+    docs/protocol/transactions.md.
     """
 
     def __init__(self, channel):
@@ -67,7 +67,7 @@ class TransactionServiceStub(object):
 class TransactionServiceServicer(object):
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
-    docs/protocol.md, "Transactions".
+    docs/protocol/transactions.md.
     """
 
     def InitTransactions(self, request, context):
@@ -142,7 +142,7 @@ def add_TransactionServiceServicer_to_server(servicer, server):
 class TransactionService(object):
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
-    docs/protocol.md, "Transactions".
+    docs/protocol/transactions.md.
     """
 
     @staticmethod

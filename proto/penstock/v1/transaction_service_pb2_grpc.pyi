@@ -29,7 +29,7 @@ GRPC_VERSION: str
 class TransactionServiceStub:
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
-    docs/protocol.md, "Transactions".
+    docs/protocol/transactions.md.
     """
 
     @_typing.overload
@@ -49,7 +49,7 @@ class TransactionServiceStub:
 class TransactionServiceAsyncStub(TransactionServiceStub):
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
-    docs/protocol.md, "Transactions".
+    docs/protocol/transactions.md.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -65,7 +65,7 @@ class TransactionServiceAsyncStub(TransactionServiceStub):
 class TransactionServiceServicer(metaclass=_abc_1.ABCMeta):
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
-    docs/protocol.md, "Transactions".
+    docs/protocol/transactions.md.
     """
 
     @_abc_1.abstractmethod

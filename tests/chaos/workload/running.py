@@ -49,14 +49,14 @@ class Run:
 
     async def until_history(self, condition: Callable[[list[Entry]], bool]) -> None:
         """Wait until the history so far meets a condition."""
-
-        def met() -> bool:
+        clock = asyncio.get_running_loop().time
+        while True:
+            began_s = clock()
             self.recorder.flush()
-            return condition(self.entries())
-
-        while not met():
+            if condition(self.entries()):
+                return
             assert self.workload.failure is None
-            await asyncio.sleep(0.2)  # reading a history takes the workload's time
+            await asyncio.sleep(max(0.2, 10 * (clock() - began_s)))  # reading stops the workload, ever longer
 
     def entries(self) -> list[Entry]:
         """Give the whole history."""

@@ -50,7 +50,7 @@ async def test_no_read_shows_less_than_one_before(cluster: Cluster) -> None:
     async with Admin(cluster.bootstrap()) as one, Admin(cluster.bootstrap()) as other:
         await other.create_topic("orders", 1)
         await one.describe_topic("orders")
-        assert one._version == other._version > 0
+        assert one._caller.version == other._caller.version > 0
 
 
 async def test_refusals(cluster: Cluster) -> None:
@@ -70,7 +70,7 @@ async def test_refusals(cluster: Cluster) -> None:
 
 
 async def test_many_pages_are_one_list(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.admin.admin.PAGE_SIZE", 2)
+    monkeypatch.setattr("penstock.client.admin.cluster.PAGE_SIZE", 2)
     for number in range(5):
         cluster.create(f"t{number}")
     async with Admin(cluster.bootstrap()) as admin:

@@ -22,7 +22,7 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
-from penstock.client.admin.group_descriptions import GroupState
+from penstock.client.admin.groups import GroupState
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
@@ -255,3 +255,19 @@ async def test_a_cluster_without_groups_says_so(cluster: Cluster) -> None:
         for call in calls:
             with pytest.raises(Exception, match="UNSUPPORTED"):
                 await call(admin)
+
+
+async def test_methods_that_build_on_others_call_those_of_a_subclass(cluster: Cluster) -> None:
+    class Guarded(Admin):
+        async def alter_offsets(self, *_):
+            raise PermissionError
+
+        list_brokers = alter_offsets
+
+    async with Guarded(filled(cluster).bootstrap()) as admin:
+        await Admin.alter_offsets(admin, "g", {ORDERS[0]: 5})
+        with pytest.raises(PermissionError):
+            await admin.reset_offsets("g", "latest-1", topics=["orders"])
+        for method in (admin.compact_store, admin.undrain_broker):
+            with pytest.raises(PermissionError):
+                await method(1)

@@ -3,10 +3,10 @@
 import pytest
 
 from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.stores.store import Store
+from penstock.client.backup.object_store import ObjectStore
 
 
-async def keeps_objects(store: Store) -> None:
+async def keeps_objects(store: ObjectStore) -> None:
     """Write, replace, list and delete."""
     assert await store.list("segments/") == {}
     with pytest.raises(DamagedObjectError, match="segments/a: it is missing"):

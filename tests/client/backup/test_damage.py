@@ -3,8 +3,16 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from penstock.client.backup.damage import Gap, Lost, gaps, lost_in, merged, whole_batches, without_gaps
-from penstock.client.backup.segments import batches_in
+from penstock.client.backup.backup_format import (
+    LostOffsets,
+    OffsetGap,
+    batches_in,
+    gaps,
+    lost_in,
+    merged,
+    whole_batches,
+    without_gaps,
+)
 from tests.client.backup.world import cut_of
 
 WHOLE = cut_of(3, 1, 4, 1, 5, start=100)
@@ -32,8 +40,8 @@ def test_a_wrong_byte_costs_its_batch_and_at_most_the_neighbours(at, change) -> 
 
 
 def test_a_cut_segment_keeps_its_beginning() -> None:
-    assert gaps(WHOLE.segment, whole_batches(WHOLE.segment, WHOLE.content[:-1])) == [Gap(109, 114)]
-    assert gaps(WHOLE.segment, whole_batches(WHOLE.segment, b"")) == [Gap(100, 114)]
+    assert gaps(WHOLE.segment, whole_batches(WHOLE.segment, WHOLE.content[:-1])) == [OffsetGap(109, 114)]
+    assert gaps(WHOLE.segment, whole_batches(WHOLE.segment, b"")) == [OffsetGap(100, 114)]
 
 
 def test_batches_behind_a_destroyed_block_are_found() -> None:
@@ -52,6 +60,15 @@ def test_the_offsets_of_lost_records_stay_empty() -> None:
 
 
 def test_lost_offsets_are_named_once_and_only_if_readers_would_see_them() -> None:
-    assert lost_in("t", 0, 5, [Gap(0, 5), Gap(3, 8), Gap(9, 10)]) == [Lost("t", 0, 5, 7), Lost("t", 0, 9, 9)]
-    found = [Lost("t", 1, 8, 9), Lost("t", 0, 5, 7), Lost("t", 0, 0, 6), Lost("t", 1, 0, 7), Lost("t", 1, 11, 12)]
-    assert merged(found) == [Lost("t", 0, 0, 7), Lost("t", 1, 0, 9), Lost("t", 1, 11, 12)]
+    assert lost_in("t", 0, 5, [OffsetGap(0, 5), OffsetGap(3, 8), OffsetGap(9, 10)]) == [
+        LostOffsets("t", 0, 5, 7),
+        LostOffsets("t", 0, 9, 9),
+    ]
+    found = [
+        LostOffsets("t", 1, 8, 9),
+        LostOffsets("t", 0, 5, 7),
+        LostOffsets("t", 0, 0, 6),
+        LostOffsets("t", 1, 0, 7),
+        LostOffsets("t", 1, 11, 12),
+    ]
+    assert merged(found) == [LostOffsets("t", 0, 0, 7), LostOffsets("t", 1, 0, 9), LostOffsets("t", 1, 11, 12)]

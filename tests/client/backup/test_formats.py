@@ -8,10 +8,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from penstock.client.backup.backup_format import (
+    MAX_SPAN,
+    BackupManifest,
+    BackupSegment,
+    BackupSegmentBuilder,
+    GroupOffsetBackup,
+    PartitionBackup,
+    TopicBackup,
+    batches_in,
+    decode_manifest,
+    encode_manifest,
+    name_at,
+)
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.manifest import Manifest, SavedOffset, SavedPartition, SavedTopic, decode, encode, name_at
-from penstock.client.backup.pace import Pace
-from penstock.client.backup.restoration import (
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.restore_plan import (
     MAX_REQUEST_BYTES,
     config_of,
     fillers,
@@ -20,8 +32,7 @@ from penstock.client.backup.restoration import (
     requests,
     targets,
 )
-from penstock.client.backup.segments import MAX_SPAN, Cutter, Segment, batches_in
-from penstock.client.backup.stores.s3 import check_credentials
+from penstock.client.backup.s3_store import check_credentials
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, read, seal
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
@@ -30,33 +41,39 @@ from penstock.protocol.payload import check_payload, plain, to_kafka
 from penstock.v1 import record_pb2
 
 OFFSETS, TEXTS = st.integers(0, 2**62), st.text(max_size=5)
-SEGMENTS = st.builds(Segment, TEXTS, OFFSETS, OFFSETS, st.integers(0, 2**31 - 1), OFFSETS)
-PARTITIONS = st.builds(SavedPartition, OFFSETS, OFFSETS, st.lists(SEGMENTS, max_size=3).map(tuple))
+SEGMENTS = st.builds(BackupSegment, TEXTS, OFFSETS, OFFSETS, st.integers(0, 2**31 - 1), OFFSETS)
+PARTITIONS = st.builds(PartitionBackup, OFFSETS, OFFSETS, st.lists(SEGMENTS, max_size=3).map(tuple))
 CONFIGS = st.dictionaries(TEXTS, st.none() | st.booleans() | st.integers() | st.floats(0, 1) | TEXTS, max_size=3)
-TOPICS = st.builds(SavedTopic, TEXTS, TEXTS, st.integers(1, 9), CONFIGS, st.lists(PARTITIONS, max_size=3).map(tuple))
-COMMITTED = st.builds(SavedOffset, TEXTS, TEXTS, st.integers(0, 9), OFFSETS, TEXTS)
+TOPICS = st.builds(TopicBackup, TEXTS, TEXTS, st.integers(1, 9), CONFIGS, st.lists(PARTITIONS, max_size=3).map(tuple))
+COMMITTED = st.builds(GroupOffsetBackup, TEXTS, TEXTS, st.integers(0, 9), OFFSETS, TEXTS)
 MANIFESTS = st.builds(
-    Manifest, TEXTS, OFFSETS, TEXTS, TEXTS, st.lists(TOPICS, max_size=3).map(tuple), st.lists(COMMITTED).map(tuple)
+    BackupManifest,
+    TEXTS,
+    OFFSETS,
+    TEXTS,
+    TEXTS,
+    st.lists(TOPICS, max_size=3).map(tuple),
+    st.lists(COMMITTED).map(tuple),
 )
 
 
 @given(MANIFESTS)
 def test_a_manifest_is_read_as_it_was_written(manifest) -> None:
-    assert decode("m", encode(manifest)) == manifest
+    assert decode_manifest("m", encode_manifest(manifest)) == manifest
 
 
 @given(MANIFESTS, st.data())
 def test_a_damaged_manifest_is_never_taken_for_another_one(manifest, data) -> None:
-    whole = encode(manifest)
+    whole = encode_manifest(manifest)
     at = data.draw(st.integers(0, len(whole) - 2))
     changed = whole[:at] + data.draw(st.binary(max_size=3)) + whole[at + 1 :]
     with suppress(DamagedObjectError):
-        assert decode("m", changed) == manifest
+        assert decode_manifest("m", changed) == manifest
 
 
 def test_a_manifest_of_a_later_version_says_so() -> None:
     with pytest.raises(DamagedObjectError, match="its format is 2, this version reads 1: upgrade"):
-        decode("m", json.dumps({"format": 2}).encode())
+        decode_manifest("m", json.dumps({"format": 2}).encode())
 
 
 def test_names_sort_by_time() -> None:
@@ -70,7 +87,7 @@ def batch(base: int, last: int, payload: bytes = EMPTY_PAYLOAD, **fields) -> dat
 def test_empty_batches_that_follow_each_other_are_one_however_they_were_read() -> None:
     cuts = []
     for borders in ([0, 3, 9], [0, 9]):
-        cutter = Cutter()
+        cutter = BackupSegmentBuilder()
         for base, end in pairwise(borders):
             assert cutter.add(batch(base, end - 1)) is None
         assert cutter.add(batch(9, 9, leader_epoch=1)) is None
@@ -106,16 +123,16 @@ def read_set(made: record_pb2.RecordBatch) -> bytes:
 
 def test_a_log_that_starts_above_0_gets_empty_batches_before_that() -> None:
     start = 2 * MAX_SPAN + 5
-    partition = SavedPartition(start + 2, start + 9, (Segment("a", start, start + 9, 0, 1),))
+    partition = PartitionBackup(start + 2, start + 9, (BackupSegment("a", start, start + 9, 0, 1),))
     made = [(one.base_offset, one.last_offset) for one in fillers(partition, 0)]
     assert made == [(0, MAX_SPAN - 1), (MAX_SPAN, 2 * MAX_SPAN - 1), (2 * MAX_SPAN, start - 1)]
     assert [*fillers(partition, start)] == []
-    assert [one.last_offset for one in fillers(SavedPartition(7, 7, ()), 0)] == [6]
+    assert [one.last_offset for one in fillers(PartitionBackup(7, 7, ()), 0)] == [6]
 
 
 def test_an_interrupted_restore_goes_on_where_the_log_ends() -> None:
-    whole = [Segment("a", 0, 10, 0, 1), Segment("b", 10, 20, 0, 1)]
-    partition = SavedPartition(0, 20, tuple(whole))
+    whole = [BackupSegment("a", 0, 10, 0, 1), BackupSegment("b", 10, 20, 0, 1)]
+    partition = PartitionBackup(0, 20, tuple(whole))
     assert missing(partition, 0) == whole
     assert missing(partition, 10) == missing(partition, 15) == whole[1:]
     assert missing(partition, 20) == []
@@ -130,9 +147,9 @@ def test_large_batches_are_sent_alone() -> None:
     assert [[one.base_offset for one in portion] for portion in found] == [[0], [1], [2, 3]]
 
 
-def manifest_of(*names: str) -> Manifest:
-    offsets = tuple(SavedOffset("g", name, 0, 5, "") for name in names)
-    return Manifest("b", 0, "c", "m", tuple(SavedTopic(name, "", 3, {}, ()) for name in names), offsets)
+def manifest_of(*names: str) -> BackupManifest:
+    offsets = tuple(GroupOffsetBackup("g", name, 0, 5, "") for name in names)
+    return BackupManifest("b", 0, "c", "m", tuple(TopicBackup(name, "", 3, {}, ()) for name in names), offsets)
 
 
 def test_which_topics_are_restored_under_which_names() -> None:
@@ -145,7 +162,9 @@ def test_which_topics_are_restored_under_which_names() -> None:
     assert names(["[bc]"], {}) == [("b", "b"), ("c", "c")]
     assert names([], {"a": "x"}) == [("a", "x")]
     assert names(["b"], {"a": "x"}) == [("a", "x"), ("b", "b")]
-    assert offsets_for(manifest.offsets, targets(manifest, [], {"a": "x"})) == {"g": [SavedOffset("g", "x", 0, 5, "")]}
+    assert offsets_for(manifest.offsets, targets(manifest, [], {"a": "x"})) == {
+        "g": [GroupOffsetBackup("g", "x", 0, 5, "")]
+    }
     for patterns, renames, text in (
         (["x*"], {}, "no topic of backup b matches"),
         ([], {"x": "y"}, "has no topic 'x'"),
@@ -156,7 +175,7 @@ def test_which_topics_are_restored_under_which_names() -> None:
 
 
 def test_settings_of_a_topic_with_fewer_replicas() -> None:
-    topic = SavedTopic("t", "", 3, {"min_insync_replicas": 2, "retention_ms": None, "restoring": ""}, ())
+    topic = TopicBackup("t", "", 3, {"min_insync_replicas": 2, "retention_ms": None, "restoring": ""}, ())
     assert config_of(topic, 1, {"retention_ms": "5"}, "b") == {
         "min_insync_replicas": 1,
         "retention_ms": "5",
@@ -165,9 +184,9 @@ def test_settings_of_a_topic_with_fewer_replicas() -> None:
 
 
 def test_bytes_pass_at_the_rate_and_a_pause_is_not_made_up_for() -> None:
-    pace = Pace(1000)
+    pace = ByteRateLimiter(1000)
     assert [pace.wait_ms(500, 0), pace.wait_ms(500, 500), pace.wait_ms(100, 10_000)] == [500, 500, 100]
-    assert Pace(None).wait_ms(10**12, 0) == 0
+    assert ByteRateLimiter(None).wait_ms(10**12, 0) == 0
 
 
 def test_credentials_are_asked_of_nobody_that_the_environment_does_not_name() -> None:

@@ -1,8 +1,8 @@
 """A backup goes on when its connection has ended while it was busy with a batch."""
 
 from penstock.client import Producer, TopicPartition
-from penstock.client.backup.log_reader import LogReader
-from penstock.client.backup.planning import Position
+from penstock.client.backup.backup_plan import ResumePosition
+from penstock.client.backup.cluster import BackupLogReader
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
 from tests.client.conftest import until
@@ -13,7 +13,7 @@ async def test_a_stream_that_has_ended_between_two_batches_is_opened_again(clust
     session = ClientSession(cluster.bootstrap(), None, ClientDependencies())
     async with Producer(cluster.bootstrap()) as producer:
         await producer.send_and_wait("t", b"first")
-        batches = LogReader(session, TopicPartition("t", 0), topic.topic_id, 30_000).read(Position(0), 2)
+        batches = BackupLogReader(session, TopicPartition("t", 0), topic.topic_id, 30_000).read(ResumePosition(0), 2)
         assert (await anext(batches)).base_offset == 0
         leader = cluster.brokers[cluster.log("t").leader]
         await leader.stop()

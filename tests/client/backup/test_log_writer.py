@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from penstock.client import TopicPartition
-from penstock.client.backup import log_writer
-from penstock.client.backup.log_writer import LATE_MS, LogWriter
+from penstock.client.backup import cluster
+from penstock.client.backup.cluster import LATE_MS, RestoreLogWriter
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -35,7 +35,7 @@ async def test_a_refusal_is_final_when_the_leader_must_know(
 ) -> None:
     clock = Clock()
 
-    async def attempt(_: LogWriter, batches: Sequence[Any]) -> int:
+    async def attempt(_: RestoreLogWriter, batches: Sequence[Any]) -> int:
         if clock.now < knows_at_ms:
             raise PenstockError(Reason.INVALID_ARGUMENT, "it is not being restored from this backup")
         return len(batches)
@@ -43,10 +43,10 @@ async def test_a_refusal_is_final_when_the_leader_must_know(
     async def refreshed(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(LogWriter, "_attempt", attempt)
-    monkeypatch.setattr(log_writer, "refresh_leaders", refreshed)
+    monkeypatch.setattr(RestoreLogWriter, "_attempt", attempt)
+    monkeypatch.setattr(cluster, "refresh_leaders", refreshed)
     session: Any = SimpleNamespace(clock=clock, rng=random.Random(1))
-    writer = LogWriter(session, TopicPartition("orders", 0), (b"", "backup"), TIMEOUT_MS)
+    writer = RestoreLogWriter(session, TopicPartition("orders", 0), (b"", "backup"), TIMEOUT_MS)
     if is_written:
         assert await writer.write([]) == 0
     else:

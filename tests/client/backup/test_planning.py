@@ -4,11 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup import segments
-from penstock.client.backup.creating import _clamped
-from penstock.client.backup.manifest import SavedOffset, SavedPartition, SavedTopic
-from penstock.client.backup.planning import KEPT_MS, Position, chosen, former_partitions, pruning, takeover
-from penstock.client.backup.segments import Segment
+from penstock.client.backup import backup_format
+from penstock.client.backup.backup_format import BackupSegment, GroupOffsetBackup, PartitionBackup, TopicBackup
+from penstock.client.backup.backup_job import _clamped
+from penstock.client.backup.backup_plan import KEPT_MS, ResumePosition, chosen, former_partitions, pruning, takeover
 from tests.client.backup.world import CONFIG, Log, backup, content_of, stored
 
 APPENDS = st.lists(st.tuples(st.integers(1, 20), st.integers(1, 3000)), max_size=8)
@@ -18,10 +17,10 @@ STEPS = st.lists(st.tuples(APPENDS, st.floats(0, 1), st.integers(0, 3)), min_siz
 @pytest.fixture(autouse=True, scope="module")
 def small_segments():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(segments, "MIN_BYTES", 2000)
-        patch.setattr("penstock.client.backup.planning.MIN_BYTES", 2000)
-        patch.setattr(segments, "MEAN_BYTES", 3000)
-        patch.setattr(segments, "MAX_BYTES", 8000)
+        patch.setattr(backup_format, "MIN_SEGMENT_BYTES", 2000)
+        patch.setattr("penstock.client.backup.backup_plan.MIN_SEGMENT_BYTES", 2000)
+        patch.setattr(backup_format, "MEAN_SEGMENT_BYTES", 3000)
+        patch.setattr(backup_format, "MAX_SEGMENT_BYTES", 8000)
         yield
 
 
@@ -54,7 +53,7 @@ def test_only_what_is_new_is_written() -> None:
     assert written > 30_000
     assert backup(2, log, first, store)[1] == 0
     log.append(10, 1000)
-    assert backup(3, log, first, store)[1] < 1100 + segments.MAX_BYTES
+    assert backup(3, log, first, store)[1] < 1100 + backup_format.MAX_SEGMENT_BYTES
 
 
 def test_a_log_that_is_read_again_gives_the_same_segments() -> None:
@@ -64,33 +63,33 @@ def test_a_log_that_is_read_again_gives_the_same_segments() -> None:
     backup(1, log, None, store)
     log.trim(0.1)
     _, written = backup(2, log, None, store)
-    assert written < 3 * segments.MAX_BYTES
+    assert written < 3 * backup_format.MAX_SEGMENT_BYTES
 
 
-A, B = Segment("a", 0, 10, 1, 5000), Segment("b", 10, 20, 2, 5000)
+A, B = BackupSegment("a", 0, 10, 1, 5000), BackupSegment("b", 10, 20, 2, 5000)
 
 
 @pytest.mark.parametrize(
     ("log_start", "end", "present", "kept", "position"),
     [
-        (0, 20, "ab", (A, B), Position(20, 2)),
-        (0, 50, "ab", (A, B), Position(20, 2)),
-        (15, 50, "ab", (B,), Position(20, 2)),
-        (0, 50, "a", (A,), Position(10, 1)),
-        (0, 50, "b", (), Position(0)),
-        (0, 15, "ab", (A,), Position(10, 1)),
-        (30, 50, "ab", (), Position(30)),
+        (0, 20, "ab", (A, B), ResumePosition(20, 2)),
+        (0, 50, "ab", (A, B), ResumePosition(20, 2)),
+        (15, 50, "ab", (B,), ResumePosition(20, 2)),
+        (0, 50, "a", (A,), ResumePosition(10, 1)),
+        (0, 50, "b", (), ResumePosition(0)),
+        (0, 15, "ab", (A,), ResumePosition(10, 1)),
+        (30, 50, "ab", (), ResumePosition(30)),
     ],
 )
 def test_what_stays_of_the_last_backup(log_start, end, present, kept, position) -> None:
-    assert takeover(SavedPartition(0, 20, (A, B)), log_start, end, present) == (kept, position)
+    assert takeover(PartitionBackup(0, 20, (A, B)), log_start, end, present) == (kept, position)
 
 
 def test_a_small_last_segment_is_read_again_only_if_there_is_more() -> None:
     small = B._replace(size=10)
-    former = SavedPartition(0, 20, (A, small))
+    former = PartitionBackup(0, 20, (A, small))
     assert takeover(former, 0, 20, "ab").segments == (A, small)
-    assert takeover(former, 0, 21, "ab") == ((A,), Position(10, 1))
+    assert takeover(former, 0, 21, "ab") == ((A,), ResumePosition(10, 1))
 
 
 def test_compacted_topics_are_read_from_their_start() -> None:
@@ -100,7 +99,7 @@ def test_compacted_topics_are_read_from_their_start() -> None:
     assert former_partitions(manifest, "aa", compacts=False)
     assert not former_partitions(manifest, "aa", compacts=True)
     assert not former_partitions(manifest, "bb", compacts=False)
-    was_compacted = SavedTopic("t", "aa", 1, CONFIG | {"cleanup_policy": "compact"}, ())
+    was_compacted = TopicBackup("t", "aa", 1, CONFIG | {"cleanup_policy": "compact"}, ())
     assert not former_partitions(type(manifest)("n", 0, "c", "m", (was_compacted,), ()), "aa", compacts=False)
 
 
@@ -117,6 +116,6 @@ def test_topics_by_patterns() -> None:
 
 
 def test_no_committed_offset_is_above_what_the_backup_has() -> None:
-    committed = SavedOffset("g", "t", 0, 9, "note")
+    committed = GroupOffsetBackup("g", "t", 0, 9, "note")
     assert _clamped(committed, 9) == committed
-    assert _clamped(committed, 5) == SavedOffset("g", "t", 0, 5, "note")
+    assert _clamped(committed, 5) == GroupOffsetBackup("g", "t", 0, 5, "note")

@@ -8,15 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.backup.creating import Creation
-from penstock.client.backup.damage import Lost
+from penstock.client.backup.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
+from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.manifest import METADATA, SEGMENTS, path_of
-from penstock.client.backup.pace import Pace
-from penstock.client.backup.place import BackupPlace
-from penstock.client.backup.restoring import Restoration, Result, Wishes
-from penstock.client.backup.segments import Cut
-from penstock.client.backup.stores.folder import FolderStore
+from penstock.client.backup.folder_store import FolderObjectStore
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.cli import run
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
@@ -25,7 +23,7 @@ from tests.client.backup.world import cut_of, write_backup
 
 FIRST, SECOND, THIRD = cut_of(3, 3), cut_of(2, 2, start=6), cut_of(5, start=10)
 OLD, NEW = "2026-01-01T00-00-00.000Z", "2026-01-02T00-00-00.000Z"
-DAMAGED = Wishes(skips_damaged=True)
+DAMAGED = RestoreOptions(skips_damaged=True)
 
 
 class MemoryCluster:
@@ -42,8 +40,8 @@ class MemoryCluster:
             for name, mark in self.restoring.items()
         ]
 
-    async def list_brokers(self) -> list[int]:
-        return [1]
+    async def list_brokers(self) -> list[SimpleNamespace]:
+        return [SimpleNamespace(node_id=node, machine="", rack="") for node in [1]]
 
     async def create_topic(
         self, name: str, _partitions: int, _factor: int, config: Mapping[str, str], *, validate_only: bool
@@ -82,26 +80,31 @@ class MemoryCluster:
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> BackupPlace:
+async def place(tmp_path: Path) -> BackupRepository:
     """Two backups of the same topics. The new one has more records."""
-    made = BackupPlace(str(tmp_path))
+    made = BackupRepository(str(tmp_path))
     await write_backup(made, OLD, {"orders": [[FIRST]], "users": [[cut_of(1)]]})
     await write_backup(made, NEW, {"orders": [[FIRST, SECOND, THIRD]], "users": [[cut_of(1)]]})
     return made
 
 
-async def restored(cluster: MemoryCluster, place: BackupPlace, wishes: Wishes = Wishes(), **options: bool) -> Result:  # noqa: B008  immutable
-    restoration = Restoration(cluster, place, Pace(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
+async def restored(
+    cluster: MemoryCluster,
+    place: BackupRepository,
+    wishes: RestoreOptions = RestoreOptions(),  # noqa: B008  immutable
+    **options: bool,
+) -> RestoreProgress:
+    restoration = RestoreJob(cluster, place, ByteRateLimiter(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
     await restoration.run(await place.find(None), wishes, validate_only=options.get("validate_only", False))
     return restoration.result
 
 
-async def flip(place: BackupPlace, cut: Cut) -> None:
+async def flip(place: BackupRepository, cut: SegmentWithContent) -> None:
     """Change the last byte, which only its checksum shows."""
     await place.store.write(SEGMENTS + cut.segment.name, cut.content[:-1] + b"?")
 
 
-async def test_a_backup_with_a_missing_segment_is_refused_before_anything_changes(place: BackupPlace) -> None:
+async def test_a_backup_with_a_missing_segment_is_refused_before_anything_changes(place: BackupRepository) -> None:
     await place.store.delete([SEGMENTS + SECOND.segment.name])
     cluster = MemoryCluster()
     for validate_only in (True, False):
@@ -112,11 +115,11 @@ async def test_a_backup_with_a_missing_segment_is_refused_before_anything_change
     assert cluster.restoring == {}
 
 
-async def test_all_that_is_whole_comes_back_at_its_offsets(place: BackupPlace) -> None:
+async def test_all_that_is_whole_comes_back_at_its_offsets(place: BackupRepository) -> None:
     await place.store.delete([SEGMENTS + SECOND.segment.name])
     await place.store.write(SEGMENTS + FIRST.segment.name, FIRST.content[:-1])
     cluster = MemoryCluster()
-    lost = [Lost("orders", 0, 3, 9)]
+    lost = [LostOffsets("orders", 0, 3, 9)]
     assert (await restored(cluster, place, DAMAGED, validate_only=True)).lost == lost
     assert (await restored(cluster, place, DAMAGED)).lost == lost
     assert cluster.offsets("orders") == [0, 1, 2, 10, 11, 12, 13, 14]
@@ -124,23 +127,23 @@ async def test_all_that_is_whole_comes_back_at_its_offsets(place: BackupPlace) -
     assert cluster.restoring == {"orders": "", "users": ""}
 
 
-async def test_the_end_of_a_log_stays_where_it_was(place: BackupPlace) -> None:
+async def test_the_end_of_a_log_stays_where_it_was(place: BackupRepository) -> None:
     await place.store.delete([SEGMENTS + THIRD.segment.name])
     cluster = MemoryCluster()
-    assert (await restored(cluster, place, DAMAGED)).lost == [Lost("orders", 0, 10, 14)]
+    assert (await restored(cluster, place, DAMAGED)).lost == [LostOffsets("orders", 0, 10, 14)]
     assert cluster.logs[TopicPartition("orders", 0)][-1].last_offset == 14
 
 
-async def test_a_restore_that_meets_a_wrong_byte_can_go_on(place: BackupPlace) -> None:
+async def test_a_restore_that_meets_a_wrong_byte_can_go_on(place: BackupRepository) -> None:
     await flip(place, SECOND)
     cluster = MemoryCluster()
     with pytest.raises(BackupError, match="orders, partition 0, offsets 8 to 9"):
         await restored(cluster, place)
-    assert (await restored(cluster, place, DAMAGED)).lost == [Lost("orders", 0, 8, 9)]
+    assert (await restored(cluster, place, DAMAGED)).lost == [LostOffsets("orders", 0, 8, 9)]
     assert cluster.offsets("orders") == [*range(8), *range(10, 15)]
 
 
-async def test_what_was_left_out_before_an_interruption_is_named_too(place: BackupPlace) -> None:
+async def test_what_was_left_out_before_an_interruption_is_named_too(place: BackupRepository) -> None:
     await flip(place, FIRST)
     cluster = MemoryCluster()
     cluster.room = 4
@@ -149,11 +152,11 @@ async def test_what_was_left_out_before_an_interruption_is_named_too(place: Back
     cluster.room = 1000
     with pytest.raises(BackupError, match="was begun with --skip-damaged"):
         await restored(cluster, place)
-    assert (await restored(cluster, place, DAMAGED)).lost == [Lost("orders", 0, 3, 5)]
+    assert (await restored(cluster, place, DAMAGED)).lost == [LostOffsets("orders", 0, 3, 5)]
     assert cluster.offsets("orders") == [*range(3), *range(6, 15)]
 
 
-async def test_users_and_schemas_that_are_lost_are_named(place: BackupPlace) -> None:
+async def test_users_and_schemas_that_are_lost_are_named(place: BackupRepository) -> None:
     name = METADATA + (await place.find(None)).metadata
     await place.store.delete([name])
     cluster = MemoryCluster()
@@ -164,7 +167,7 @@ async def test_users_and_schemas_that_are_lost_are_named(place: BackupPlace) -> 
     assert (result.lacks_metadata, result.lost) == (True, [])
 
 
-async def test_without_its_manifest_a_backup_names_the_one_before(place: BackupPlace) -> None:
+async def test_without_its_manifest_a_backup_names_the_one_before(place: BackupRepository) -> None:
     await place.store.write(path_of(NEW), b'{"format":1')
     with pytest.raises(BackupError, match=f"it is not the manifest of a backup.*--backup {OLD}$"):
         await place.find(None)
@@ -173,13 +176,13 @@ async def test_without_its_manifest_a_backup_names_the_one_before(place: BackupP
         await place.find(None)
 
 
-def verified(capsys: pytest.CaptureFixture[str], place: BackupPlace) -> dict[str, object]:
+def verified(capsys: pytest.CaptureFixture[str], place: BackupRepository) -> dict[str, object]:
     assert run(("backup", "verify", place.address, "--format", "json")) == 1
     return json.loads(capsys.readouterr().out)
 
 
 def test_verify_names_lost_offsets_and_the_newest_whole_backup(
-    place: BackupPlace, capsys: pytest.CaptureFixture[str]
+    place: BackupRepository, capsys: pytest.CaptureFixture[str]
 ) -> None:
     segment = Path(place.address) / SEGMENTS / THIRD.segment.name
     segment.write_bytes(segment.read_bytes()[:50])
@@ -200,11 +203,11 @@ async def test_a_file_that_the_disk_has_lost_is_damage(tmp_path: Path, monkeypat
 
     monkeypatch.setattr(Path, "read_bytes", fail)
     with pytest.raises(DamagedObjectError, match="segments/a: the disk cannot read it"):
-        await FolderStore(tmp_path).read("segments/a")
+        await FolderObjectStore(tmp_path).read("segments/a")
 
 
-async def test_a_damaged_manifest_does_not_prevent_new_backups(place: BackupPlace) -> None:
-    creation = Creation(MemoryCluster(), place, Pace(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
+async def test_a_damaged_manifest_does_not_prevent_new_backups(place: BackupRepository) -> None:
+    creation = BackupJob(MemoryCluster(), place, ByteRateLimiter(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
     await place.store.write(path_of(NEW), b"")
     former = await creation._former("c")
     assert former is not None

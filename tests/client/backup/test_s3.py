@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.stores.store import open_store
+from penstock.client.backup.object_store import open_store
 from tests.client.backup.steps import keeps_objects
 
 pytestmark = pytest.mark.long

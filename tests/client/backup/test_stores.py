@@ -6,18 +6,18 @@ from pathlib import Path
 
 import pytest
 
+from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.place import BackupPlace
-from penstock.client.backup.segments import name_of
-from penstock.client.backup.stores.folder import FolderStore
-from penstock.client.backup.stores.store import open_store
+from penstock.client.backup.folder_store import FolderObjectStore
+from penstock.client.backup.object_store import open_store
+from penstock.client.backup.repository import BackupRepository
 from penstock.client.cli import run
 from tests.client.backup.steps import keeps_objects
 
 
 async def test_a_folder_keeps_objects(tmp_path: Path) -> None:
     folder = tmp_path / "new" / "place"
-    await keeps_objects(FolderStore(folder))
+    await keeps_objects(FolderObjectStore(folder))
     modes = {path.stat().st_mode & 0o777 for path in folder.rglob("*") if path.is_file()}
     assert modes == {0o600}
     assert folder.stat().st_mode & 0o777 == 0o700
@@ -26,9 +26,9 @@ async def test_a_folder_keeps_objects(tmp_path: Path) -> None:
 async def test_a_file_that_cannot_be_written_leaves_nothing_behind(tmp_path: Path) -> None:
     (tmp_path / "segments").write_bytes(b"")
     with pytest.raises(BackupError, match=f"folder {tmp_path}: .*exists"):
-        await FolderStore(tmp_path).write("segments/a", b"x")
+        await FolderObjectStore(tmp_path).write("segments/a", b"x")
     limit = resource.getrlimit(resource.RLIMIT_FSIZE)
-    store = FolderStore(tmp_path / "small")
+    store = FolderObjectStore(tmp_path / "small")
     await store.write("segments/a", b"x")
     resource.setrlimit(resource.RLIMIT_FSIZE, (1000, limit[1]))
     try:
@@ -40,7 +40,7 @@ async def test_a_file_that_cannot_be_written_leaves_nothing_behind(tmp_path: Pat
 
 
 async def test_an_object_without_its_content_is_named(tmp_path: Path) -> None:
-    place = BackupPlace(str(tmp_path))
+    place = BackupRepository(str(tmp_path))
     path = f"segments/{name_of(b'whole')}"
     await place.store.write(path, b"whole")
     assert await place.read(path) == b"whole"

@@ -3,10 +3,21 @@
 from dataclasses import dataclass, field
 from itertools import chain
 
-from penstock.client.backup.manifest import METADATA, SEGMENTS, Manifest, SavedPartition, SavedTopic, encode, path_of
-from penstock.client.backup.place import BackupPlace
-from penstock.client.backup.planning import Stored, former_partitions, takeover
-from penstock.client.backup.segments import Cut, Cutter, batches_in, name_of
+from penstock.client.backup.backup_format import (
+    METADATA,
+    SEGMENTS,
+    BackupManifest,
+    BackupSegmentBuilder,
+    PartitionBackup,
+    SegmentWithContent,
+    TopicBackup,
+    batches_in,
+    encode_manifest,
+    name_of,
+    path_of,
+)
+from penstock.client.backup.backup_plan import StoredObjectInfo, former_partitions, takeover
+from penstock.client.backup.repository import BackupRepository
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import NewRecord, build
 
@@ -32,11 +43,11 @@ class Log:
         self.batches = [batch for batch in self.batches if batch[1] >= self.start]
 
 
-def backup(number: int, log: Log, former: Manifest | None, store: dict[str, bytes]) -> tuple[Manifest, int]:
+def backup(number: int, log: Log, former: BackupManifest | None, store: dict[str, bytes]) -> tuple[BackupManifest, int]:
     """Back up as `creating` does. Return the manifest, and how many bytes were written."""
     (known,) = former_partitions(former, "aa", compacts=False) or (None,)
     kept, position = takeover(known, log.start, log.end, {name.removeprefix(SEGMENTS) for name in store})
-    cutter, segments, written = Cutter(), list(kept), 0
+    cutter, segments, written = BackupSegmentBuilder(), list(kept), 0
     cuts = []
     for base, last, content in log.batches:
         if last >= position.offset:
@@ -47,12 +58,12 @@ def backup(number: int, log: Log, former: Manifest | None, store: dict[str, byte
             store[SEGMENTS + cut.segment.name] = cut.content
             segments.append(cut.segment)
     store[METADATA + "m"] = b"users"
-    saved = SavedPartition(log.start, log.end, tuple(segments))
-    topic = SavedTopic("t", "aa", 1, CONFIG, (saved,))
-    return Manifest(f"{number:04}", number, "c", "m", (topic,), ()), written
+    saved = PartitionBackup(log.start, log.end, tuple(segments))
+    topic = TopicBackup("t", "aa", 1, CONFIG, (saved,))
+    return BackupManifest(f"{number:04}", number, "c", "m", (topic,), ()), written
 
 
-def content_of(manifest: Manifest, store: dict[str, bytes]) -> list[tuple[int, int, bytes]]:
+def content_of(manifest: BackupManifest, store: dict[str, bytes]) -> list[tuple[int, int, bytes]]:
     """Return all batches of a backup that its log would show. Raises KeyError if an object is missing."""
     (partition,) = manifest.topics[0].partitions
     found = [batch for one in partition.segments for batch in batches_in(store[SEGMENTS + one.name])]
@@ -60,31 +71,33 @@ def content_of(manifest: Manifest, store: dict[str, bytes]) -> list[tuple[int, i
     return [(b.base_offset, b.last_offset, b.batch) for b in found if b.last_offset >= partition.log_start]
 
 
-def stored(store: dict[str, bytes], modified_ms: int = 0) -> dict[str, Stored]:
+def stored(store: dict[str, bytes], modified_ms: int = 0) -> dict[str, StoredObjectInfo]:
     """The objects, as a store lists them."""
-    return {name: Stored(len(content), modified_ms) for name, content in store.items()}
+    return {name: StoredObjectInfo(len(content), modified_ms) for name, content in store.items()}
 
 
-async def write_backup(place: BackupPlace, name: str, topics: dict[str, list[list[Cut]]]) -> Manifest:
+async def write_backup(
+    place: BackupRepository, name: str, topics: dict[str, list[list[SegmentWithContent]]]
+) -> BackupManifest:
     """Write a backup with segments for each partition of each topic."""
     saved = []
     for topic, partitions in topics.items():
         for cut in chain.from_iterable(partitions):
             await place.store.write(SEGMENTS + cut.segment.name, cut.content)
         logs = [
-            SavedPartition(cuts[0].segment.start, cuts[-1].segment.end, tuple(cut.segment for cut in cuts))
+            PartitionBackup(cuts[0].segment.start, cuts[-1].segment.end, tuple(cut.segment for cut in cuts))
             for cuts in partitions
         ]
-        saved.append(SavedTopic(topic, "aa", 1, CONFIG, tuple(logs)))
+        saved.append(TopicBackup(topic, "aa", 1, CONFIG, tuple(logs)))
     await place.store.write(METADATA + name_of(b""), b"")
-    manifest = Manifest(name, 0, "c", name_of(b""), tuple(saved), ())
-    await place.store.write(path_of(name), encode(manifest))
+    manifest = BackupManifest(name, 0, "c", name_of(b""), tuple(saved), ())
+    await place.store.write(path_of(name), encode_manifest(manifest))
     return manifest
 
 
-def cut_of(*sizes: int, start: int = 0) -> Cut:
+def cut_of(*sizes: int, start: int = 0) -> SegmentWithContent:
     """Return a segment with a batch for each size, of so many records."""
-    cutter = Cutter()
+    cutter = BackupSegmentBuilder()
     for size in sizes:
         payload = build([NewRecord(b"%d" % at, b'"value"' * 3, 7) for at in range(size)]).SerializeToString()
         last = start + size - 1

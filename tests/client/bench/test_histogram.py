@@ -4,13 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.bench.histogram import Histogram
+from penstock.client.bench.histogram import LatencyHistogram
 
 DURATIONS = st.lists(st.integers(0, 10**9), min_size=1, max_size=200)
 
 
-def of(*durations: int) -> Histogram:
-    made = Histogram()
+def of(*durations: int) -> LatencyHistogram:
+    made = LatencyHistogram()
     for us in durations:
         made.record(us)
     return made
@@ -19,12 +19,12 @@ def of(*durations: int) -> Histogram:
 def test_percentiles_count_records_not_time() -> None:
     histogram = of(*range(1, 101))
     assert [histogram.percentile(percent) for percent in (50.0, 99.0, 99.9)] == [0.050, 0.099, 0.100]
-    assert Histogram().percentile(99.0) == 0.0
+    assert LatencyHistogram().percentile(99.0) == 0.0
 
 
 @pytest.mark.parametrize("count", [1000, 41_000, 82_000])
 def test_a_percentile_is_not_moved_by_an_error_of_rounding(count: int) -> None:
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     histogram.record(1, count * 999 // 1000)
     histogram.record(2, count // 1000)
     assert histogram.percentile(99.9) == 0.001
@@ -41,7 +41,7 @@ def test_error_is_below_one_percent_and_the_maximum_exact(durations: list[int]) 
 @given(DURATIONS, DURATIONS)
 def test_merged_parts_are_the_whole_also_by_way_of_json(some: list[int], others: list[int]) -> None:
     merged, whole = of(*some), of(*some, *others)
-    merged.merge(Histogram(of(*others).to_json()))
+    merged.merge(LatencyHistogram(of(*others).to_json()))
     assert merged.to_json() == whole.to_json()
     assert (merged.count, merged.max_us) == (whole.count, whole.max_us)
 
@@ -56,5 +56,5 @@ def test_powers_hold_what_is_below_them_and_not_below_half(durations: list[int])
 
 
 def test_powers_of_nothing() -> None:
-    assert Histogram().powers() == []
+    assert LatencyHistogram().powers() == []
     assert of(-5).powers() == [(1, 1)]

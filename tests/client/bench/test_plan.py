@@ -6,42 +6,54 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.bench.payload import STAMP_BYTES, due_ns_of, make_keys, make_values, stamp
-from penstock.client.bench.plan import MIN_STAMPED_BYTES, NS, Phase, Plan, PlanError, Schedule, Spread
+from penstock.client.bench.workload import (
+    MIN_STAMPED_BYTES,
+    NS,
+    STAMP_BYTES,
+    BenchmarkPhase,
+    BenchmarkPlan,
+    BenchmarkPlanError,
+    RoundRobinPartitions,
+    SendSchedule,
+    due_ns_of,
+    make_keys,
+    make_values,
+    stamp,
+)
 from penstock.client.producer.partitioner import partition_of_key
 
-PLAN = Plan("t", partitions=3, record_bytes=100, phase=Phase(seconds=10))
+PLAN = BenchmarkPlan("t", partitions=3, record_bytes=100, phase=BenchmarkPhase(seconds=10))
 
 
-def shares(plan: Plan) -> list[Plan]:
+def shares(plan: BenchmarkPlan) -> list[BenchmarkPlan]:
     return [plan.share(number) for number in range(plan.producers)]
 
 
 @pytest.mark.parametrize(
     ("change", "told"),
     [
-        ({"phase": Phase()}, "a duration or a number"),
-        ({"phase": Phase(1, 1)}, "not both"),
-        ({"phase": Phase(records=2), "producers": 3}, "3 producers need at least 3 records, not 2"),
+        ({"phase": BenchmarkPhase()}, "a duration or a number"),
+        ({"phase": BenchmarkPhase(1, 1)}, "not both"),
+        ({"phase": BenchmarkPhase(records=2), "producers": 3}, "3 producers need at least 3 records, not 2"),
         ({"run_id": "00" * 8, "record_bytes": MIN_STAMPED_BYTES - 1}, "at least 16 bytes"),
         ({"options": {"buffer_bytes": 1024}}, "too few for a record"),
     ],
 )
 def test_what_does_not_fit_together_is_refused(change: dict[str, object], told: str) -> None:
     PLAN.check()
-    with pytest.raises(PlanError, match=told):
+    with pytest.raises(BenchmarkPlanError, match=told):
         replace(PLAN, **change).check()  # type: ignore[arg-type]  # the fields of the case
 
 
 @given(st.integers(1, 9), st.integers(9, 10_000))
 def test_shares_of_a_number_of_records_are_the_whole(producers: int, records: int) -> None:
-    plan = replace(PLAN, producers=producers, phase=Phase(records=records))
+    plan = replace(PLAN, producers=producers, phase=BenchmarkPhase(records=records))
     assert sum(share.phase.records or 0 for share in shares(plan)) == records
 
 
 @given(st.integers(1, 9), st.floats(0.01, 5000), st.floats(0.1, 60))
 def test_shares_of_a_duration_at_a_rate_are_the_whole(producers: int, rate: float, seconds: float) -> None:
-    plan = replace(PLAN, producers=producers, rate=rate, phase=Phase(seconds))
+    plan = replace(PLAN, producers=producers, rate=rate, phase=BenchmarkPhase(seconds))
     due = [share.due_records(plan.phase) for share in shares(plan)]
     assert sum(due) == pytest.approx(max(1, rate * seconds), abs=1)
     assert max(due) - min(due) <= 1
@@ -55,12 +67,12 @@ def test_producers_take_turns() -> None:
 
 def test_a_plan_goes_to_another_process_and_back() -> None:
     plan = replace(PLAN, rate=0.5, options={"acks": "leader", "linger_ms": 1.5}, run_id="ab" * 8)
-    assert Plan.from_json(plan.to_json()) == plan
+    assert BenchmarkPlan.from_json(plan.to_json()) == plan
 
 
 @given(st.integers(0, 10**15), st.floats(0.01, 1e6), st.integers(0, 10_000))
 def test_a_record_is_due_from_its_due_time_on(start_ns: int, rate: float, index: int) -> None:
-    schedule = Schedule(start_ns, rate)
+    schedule = SendSchedule(start_ns, rate)
     due_ns = schedule.due_ns(index)
     assert schedule.due(start_ns - 1) == 0
     assert schedule.due(due_ns + 1) >= index + 1  # to the nanosecond below
@@ -70,8 +82,8 @@ def test_a_record_is_due_from_its_due_time_on(start_ns: int, rate: float, index:
 def test_records_of_a_partition_are_known_by_their_order() -> None:
     keys = make_keys(7)
     for spread, partition_of in (
-        (Spread(3, first=2), lambda index: (2 + index) % 3),
-        (Spread(3, keys), lambda index: partition_of_key(keys[index % 7], 3)),
+        (RoundRobinPartitions(3, first=2), lambda index: (2 + index) % 3),
+        (RoundRobinPartitions(3, keys), lambda index: partition_of_key(keys[index % 7], 3)),
     ):
         for partition in range(3):
             expected = [index for index in range(100) if partition_of(index) == partition]

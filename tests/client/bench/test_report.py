@@ -7,36 +7,44 @@ from dataclasses import replace
 import pytest
 
 from penstock.client import BrokerUsage
-from penstock.client.bench.machine import ProcessUsage
-from penstock.client.bench.plan import Phase, Plan
-from penstock.client.bench.report import Latency, NodeUse, Report, document, node_uses
-from penstock.client.bench.run import Progress
-from penstock.client.bench.tally import Tally
-from penstock.client.cli.bench_output import ProgressLines, parts, write_histogram
-from penstock.client.cli.output import Table
+from penstock.client.bench.machine import ClientResourceUsage
+from penstock.client.bench.report import (
+    BenchmarkCounters,
+    BenchmarkReport,
+    LatencyMeasurement,
+    NodeResourceUsage,
+    document,
+    node_uses,
+)
+from penstock.client.bench.runner import BenchmarkProgress
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
+from penstock.client.cli.common.output import OutputTable
+from penstock.client.cli.tools.bench import BenchmarkProgressPrinter, parts, write_histogram
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 
-PLAN = Plan("t", 3, 100, Phase(records=1000), rate=500.0, options={"acks": "all", "linger_ms": 1})
+PLAN = BenchmarkPlan("t", 3, 100, BenchmarkPhase(records=1000), rate=500.0, options={"acks": "all", "linger_ms": 1})
 NS = 1_000_000_000
 
 
-def tally(unknown: int = 0) -> Tally:
-    made = Tally(sent=1000, done=1000, bytes=100_000, first_ns=NS, last_ns=3 * NS, unknown=unknown)
+def tally(unknown: int = 0) -> BenchmarkCounters:
+    made = BenchmarkCounters(sent=1000, done=1000, bytes=100_000, first_ns=NS, last_ns=3 * NS, unknown=unknown)
     for us in range(1, 1001):
         made.latency.record(us * 100)
     return made
 
 
-def report_of(made: Tally) -> Report:
-    latencies = [Latency("due", "acknowledged", made.latency)]
-    client = ProcessUsage(2.0, 64 << 20)
-    return Report("produce", PLAN, 3, is_fresh=True, tally=made, latencies=latencies, client=client, watched_s=4.0)
+def report_of(made: BenchmarkCounters) -> BenchmarkReport:
+    latencies = [LatencyMeasurement("due", "acknowledged", made.latency)]
+    client = ClientResourceUsage(2.0, 64 << 20)
+    return BenchmarkReport(
+        "produce", PLAN, 3, is_fresh=True, tally=made, latencies=latencies, client=client, watched_s=4.0
+    )
 
 
-def rows(report: Report) -> dict[str, list[str]]:
+def rows(report: BenchmarkReport) -> dict[str, list[str]]:
     """First cell of a row to the others, of all tables."""
-    tables = [part for part in parts(report) if isinstance(part, Table)]
+    tables = [part for part in parts(report) if isinstance(part, OutputTable)]
     return {str(row[0]): [str(cell) for cell in row[1:]] for table in tables for row in table.rows}
 
 
@@ -79,7 +87,7 @@ def test_complete_is_only_what_has_no_failure_of_any_kind() -> None:
 
 
 def test_a_run_without_any_record_can_be_shown() -> None:
-    empty = report_of(Tally())
+    empty = report_of(BenchmarkCounters())
     assert rows(empty)["due to acknowledged"] == ["0", "None", "None", "None", "None"]
     assert document(empty)["records_per_s"] == 0.0
     file = io.StringIO()
@@ -105,11 +113,11 @@ def test_what_a_node_used_is_told_only_where_it_is_known() -> None:
         usage(5, None, None, Reason.NOT_SERVING),
     ]
     assert node_uses(before, after, 2.0) == [
-        NodeUse(1, 1.0, 0.5, 7),
-        NodeUse(2, None, None, 7, "was unreachable at the start"),
-        NodeUse(3, None, None, 7, "was restarted"),
-        NodeUse(4, None, None, None, "unknown: an older version"),
-        NodeUse(5, None, None, None, "unreachable"),
+        NodeResourceUsage(1, 1.0, 0.5, 7),
+        NodeResourceUsage(2, None, None, 7, "was unreachable at the start"),
+        NodeResourceUsage(3, None, None, 7, "was restarted"),
+        NodeResourceUsage(4, None, None, None, "unknown: an older version"),
+        NodeResourceUsage(5, None, None, None, "unreachable"),
     ]
 
 
@@ -117,13 +125,13 @@ def test_progress_is_of_the_last_second_and_for_terminals_only(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps = [
-        Progress("warm-up", 1.0, Tally(done=500, bytes=10**6)),
-        Progress("measuring", 1.0, Tally(done=700, bytes=10**6)),
-        Progress("measuring", 2.0, Tally(done=1700, bytes=5 * 10**6, unknown=3)),
+        BenchmarkProgress("warm-up", 1.0, BenchmarkCounters(done=500, bytes=10**6)),
+        BenchmarkProgress("measuring", 1.0, BenchmarkCounters(done=700, bytes=10**6)),
+        BenchmarkProgress("measuring", 2.0, BenchmarkCounters(done=1700, bytes=5 * 10**6, unknown=3)),
     ]
     for is_terminal in (False, True):
         monkeypatch.setattr("sys.stderr.isatty", lambda shown=is_terminal: shown)
-        lines = ProgressLines()
+        lines = BenchmarkProgressPrinter()
         for step in steps:
             lines(step)
         told = capsys.readouterr().err.splitlines()

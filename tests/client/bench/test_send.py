@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from penstock.client import BatchDelivery, BufferFullError, PenstockError
-from penstock.client.bench import send
-from penstock.client.bench.payload import due_ns_of
-from penstock.client.bench.plan import Phase, Plan
+from penstock.client.bench import producers
+from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan, due_ns_of
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 from tests.refusing import REFUSING
@@ -80,18 +79,20 @@ class FakeProducer:
 class Bench:
     """A sender with its producer and clock."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, plan: Plan) -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, plan: BenchmarkPlan) -> None:
         self.clock, self.stop = Clock(), asyncio.Event()
-        monkeypatch.setattr(send, "now_ns", self.clock.now_ns)
+        monkeypatch.setattr(producers, "now_ns", self.clock.now_ns)
         monkeypatch.setattr(asyncio, "sleep", self.clock.sleep)
-        self.sender = send.Sender(REFUSING, plan, self.stop)
+        self.sender = producers.LoadGenerator(REFUSING, plan, self.stop)
         on_batch = self.sender._on_due_batch if plan.rate else self.sender._on_batch
         self.producer = FakeProducer(on_batch, plan.partitions)
         self.sender._producer = self.producer  # type: ignore[assignment]  # in place of one with a network
 
 
-def plan(**changes: Any) -> Plan:
-    return Plan(**{"topic": "t", "partitions": 3, "record_bytes": 100, "phase": Phase(1), "rate": 1000.0, **changes})
+def plan(**changes: Any) -> BenchmarkPlan:
+    return BenchmarkPlan(
+        **{"topic": "t", "partitions": 3, "record_bytes": 100, "phase": BenchmarkPhase(1), "rate": 1000.0, **changes}
+    )
 
 
 async def test_a_stall_is_charged_to_every_record_due_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,7 +104,7 @@ async def test_a_stall_is_charged_to_every_record_due_in_it(monkeypatch: pytest.
             bench.clock.now += 500 * MS
 
     bench.producer.before = stall
-    tally = await bench.sender.run(Phase(records=1000))
+    tally = await bench.sender.run(BenchmarkPhase(records=1000))
     assert (tally.sent, tally.done, tally.latency.count) == (1000, 1000, 1000)
     slow = sum(count for upper_us, count in tally.latency.to_json() if upper_us > 250_000)
     assert 240 <= slow <= 260  # of the 500 that were due meanwhile half waited longer than 250 ms; by sending time: 1
@@ -122,7 +123,7 @@ async def test_full_memory_is_charged_too(monkeypatch: pytest.MonkeyPatch) -> No
             raise BufferFullError(Reason.OVERLOADED, "full")
 
     bench.producer.before = full
-    tally = await bench.sender.run(Phase(records=300))
+    tally = await bench.sender.run(BenchmarkPhase(records=300))
     assert (tally.sent, tally.done, refused) == (300, 300, [50])
     assert sum(count for upper_us, count in tally.latency.to_json() if upper_us > 100_000) >= 100
 
@@ -136,7 +137,7 @@ async def test_records_carry_their_due_times_not_those_of_sending(monkeypatch: p
             bench.clock.now += 1000 * MS
 
     bench.producer.before = stall
-    await bench.sender.run(Phase(seconds=0.5))
+    await bench.sender.run(BenchmarkPhase(seconds=0.5))
     due = [due_ns_of(value, RUN_ID) for value, _ in bench.producer.sent]
     assert due == [began + number * 10 * MS for number in range(50)]
     assert {len(value) for value, _ in bench.producer.sent} == {100}
@@ -151,7 +152,7 @@ async def test_records_are_never_sent_before_they_are_due(monkeypatch: pytest.Mo
             early.append(number)
 
     bench.producer.before = check
-    await bench.sender.run(Phase(seconds=0.3))
+    await bench.sender.run(BenchmarkPhase(seconds=0.3))
     assert (len(bench.producer.sent), early) == (300, [])
 
 
@@ -161,7 +162,7 @@ async def test_failed_records_are_counted_once_and_have_no_latency(
 ) -> None:
     bench = Bench(monkeypatch, plan(rate=rate))
     bench.producer.error = make_error(Reason.STORE_FULL, "full", {})
-    tally = await bench.sender.run(Phase(records=120))
+    tally = await bench.sender.run(BenchmarkPhase(records=120))
     assert (tally.done, tally.failures, tally.latency.count) == (0, {"STORE_FULL": 120}, 0)
 
 
@@ -174,7 +175,7 @@ async def test_records_that_never_got_into_a_batch_are_failures(monkeypatch: pyt
         bench.producer._open = []
 
     monkeypatch.setattr(bench.producer, "settle", lambda: refuse(None))
-    tally = await bench.sender.run(Phase(records=4))
+    tally = await bench.sender.run(BenchmarkPhase(records=4))
     assert (tally.sent, tally.failures) == (4, {"RECORD_TOO_LARGE": 4})
 
 
@@ -186,7 +187,7 @@ async def test_what_cannot_be_sent_at_all_is_raised(monkeypatch: pytest.MonkeyPa
 
     bench.producer.before = refuse
     with pytest.raises(PenstockError, match="large"):
-        await bench.sender.run(Phase(records=4))
+        await bench.sender.run(BenchmarkPhase(records=4))
 
 
 @pytest.mark.parametrize("rate", [1000.0, None])
@@ -195,22 +196,22 @@ async def test_a_stop_ends_it_early_with_everything_settled(
 ) -> None:
     bench = Bench(monkeypatch, plan(rate=rate))
     bench.producer.before = lambda number: bench.stop.set() if number == 70 else None
-    tally = await bench.sender.run(Phase(records=1_000_000))
+    tally = await bench.sender.run(BenchmarkPhase(records=1_000_000))
     assert 70 < tally.sent < 1_000_000
     assert tally.done == tally.sent
 
 
 async def test_a_phase_begins_with_nothing_of_the_one_before(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(monkeypatch, plan())
-    await bench.sender.run(Phase(records=100))
+    await bench.sender.run(BenchmarkPhase(records=100))
     bench.clock.now += 1000 * MS
-    tally = await bench.sender.run(Phase(records=50))
+    tally = await bench.sender.run(BenchmarkPhase(records=50))
     assert (tally.sent, tally.latency.count) == (50, 50)
     assert tally.latency.max_us < 60_000  # against the schedule of this phase, and its own order in the partitions
 
 
 async def test_a_stop_does_not_wait_for_all_that_a_limit_holds_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(send, "AFTER_STOP_S", 0.0)
+    monkeypatch.setattr(producers, "AFTER_STOP_S", 0.0)
     bench, calls = Bench(monkeypatch, plan(rate=None)), []
 
     async def flush() -> None:
@@ -222,7 +223,7 @@ async def test_a_stop_does_not_wait_for_all_that_a_limit_holds_back(monkeypatch:
         calls.append("abandon")
 
     vars(bench.producer).update(flush=flush, abandon=abandon)
-    tally = await bench.sender.run(Phase(records=10))
+    tally = await bench.sender.run(BenchmarkPhase(records=10))
     assert (tally.sent, tally.done, tally.unknown) == (10, 0, 10)
-    assert (await bench.sender.run(Phase(records=10))).sent == 0  # the phase after a warm-up
+    assert (await bench.sender.run(BenchmarkPhase(records=10))).sent == 0  # the phase after a warm-up
     assert calls == ["flush", "abandon"]

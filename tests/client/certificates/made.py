@@ -5,17 +5,17 @@ from pathlib import Path
 
 import grpc
 
-from penstock.client.certificates.folder import CertificateFolder, Lifetimes
-from penstock.client.certificates.names import NodeNames
+from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
+from penstock.client.certificates.names import NodeHostnames
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 DAYS = 30
-LIFETIMES = Lifetimes(timedelta(days=DAYS), timedelta(days=10 * DAYS))
+LIFETIMES = CertificateLifetimes(timedelta(days=DAYS), timedelta(days=10 * DAYS))
 
 
 def certificates(folder: Path, *users: str, at: datetime = NOW, hosts: tuple[str, ...] = ("localhost",)) -> Path:
     """Make the certificates of node 1 and of these users."""
-    CertificateFolder(folder, at, LIFETIMES).add([NodeNames(1, hosts)], users)
+    CertificateFolder(folder, at, LIFETIMES).add([NodeHostnames(1, hosts)], users)
     return folder
 
 

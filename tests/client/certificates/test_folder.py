@@ -9,7 +9,7 @@ from cryptography import x509
 
 from penstock.client.certificates.errors import CertificateError
 from penstock.client.certificates.folder import THIS_MACHINE, CertificateFolder
-from penstock.client.certificates.names import NodeNames
+from penstock.client.certificates.names import NodeHostnames
 from penstock.client.certificates.pem import hosts_of, read_certificates
 from tests.client.certificates.made import DAYS, LIFETIMES, NOW, certificates
 
@@ -73,7 +73,7 @@ def test_a_certificate_serves_only_its_purpose(tmp_path: Path, server: str, clie
 
 def test_a_second_call_adds_and_renews_with_the_same_authorities_and_keys(tmp_path: Path) -> None:
     before = contents(certificates(tmp_path, "alice", hosts=("broker-1.example",)))
-    written = CertificateFolder(tmp_path, LATER, LIFETIMES).add([NodeNames(2, ("broker-2.example",))], ["bob"])
+    written = CertificateFolder(tmp_path, LATER, LIFETIMES).add([NodeHostnames(2, ("broker-2.example",))], ["bob"])
     assert [path.name for path in written] == ["node-2.pem", "peer-2.pem", "bob.pem"]
     assert before.items() <= contents(tmp_path).items()
 
@@ -142,5 +142,5 @@ def test_damaged_folders_are_refused(tmp_path: Path, change: object, told: str) 
 
 def test_a_node_needs_a_host_the_first_time(tmp_path: Path) -> None:
     with pytest.raises(CertificateError, match=r"node 7 has no certificate yet: .* --node 7=broker"):
-        CertificateFolder(tmp_path / "tls", NOW, LIFETIMES).add([NodeNames(7, ())], [])
+        CertificateFolder(tmp_path / "tls", NOW, LIFETIMES).add([NodeHostnames(7, ())], [])
     assert not (tmp_path / "tls").exists()

@@ -3,19 +3,19 @@
 import pytest
 
 from penstock.client.certificates.errors import CertificateError
-from penstock.client.certificates.names import NodeNames, check_user, parse_node
+from penstock.client.certificates.names import NodeHostnames, check_user, parse_node
 
 
 @pytest.mark.parametrize(
     ("text", "node"),
     [
-        ("1", NodeNames(1, ())),
-        ("2=broker-2.example", NodeNames(2, ("broker-2.example",))),
-        ("3=broker_3, 10.0.0.3,::1,10.0.0.3", NodeNames(3, ("broker_3", "10.0.0.3", "::1"))),
-        ("4=*.example", NodeNames(4, ("*.example",))),
+        ("1", NodeHostnames(1, ())),
+        ("2=broker-2.example", NodeHostnames(2, ("broker-2.example",))),
+        ("3=broker_3, 10.0.0.3,::1,10.0.0.3", NodeHostnames(3, ("broker_3", "10.0.0.3", "::1"))),
+        ("4=*.example", NodeHostnames(4, ("*.example",))),
     ],
 )
-def test_nodes_and_their_hosts(text: str, node: NodeNames) -> None:
+def test_nodes_and_their_hosts(text: str, node: NodeHostnames) -> None:
     assert parse_node(text) == node
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from penstock.client.cli.record_lines import decode
+from penstock.client.cli.records.lines import decode_json_line
 from penstock.protocol.batch import NewRecord, build
 from tests.client.reference_server import Cluster, reference_cluster
 from tests.forks import program
@@ -415,7 +415,7 @@ async def test_consume_writes_files_of_records(penstock: Penstock) -> None:
         "orders,0,1,1970-01-01 00:00:02.000,,'=1+1,",
     ]
     lines = (await penstock(*arguments, "--format", "jsonl")).out.splitlines()
-    assert [decode(line)[:2] for line in lines] == [(b"k", b'{"n": 1}'), (None, b"=1+1")]
+    assert [decode_json_line(line)[:2] for line in lines] == [(b"k", b'{"n": 1}'), (None, b"=1+1")]
     failed = await penstock("consume", "nowhere", "--format", "jsonl")
     assert (failed.code, failed.out) == (1, b"")
     assert b"UNKNOWN_TOPIC" in failed.err

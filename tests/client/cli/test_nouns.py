@@ -31,7 +31,7 @@ def test_a_command_does_not_wait_for_the_code_of_others() -> None:
         "import sys\n"
         "from penstock.client.cli import run\n"
         "run(['topic', 'list', '--help'])\n"
-        "others = {'bench', 'dev', 'consume', 'schema', 'backup'}\n"
+        "others = {'tools.bench', 'tools.dev', 'records.consume', 'records.schema', 'tools.backup'}\n"
         "print(*(name for name in others if f'penstock.client.cli.{name}' in sys.modules), end='', file=sys.stderr)\n"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

@@ -140,4 +140,4 @@ def test_the_library_is_needed_only_to_make_certificates(tmp_path: Path) -> None
     assert penstock("topic", "--help").returncode == 0
     done = penstock("certificates", "create", str(tmp_path))
     assert done.returncode == 1
-    assert "pip install 'penstock[node]'" in done.stderr
+    assert "pip install '/path/to/penstock[node]'" in done.stderr

@@ -10,15 +10,15 @@ import grpc
 import pytest
 
 from penstock.client.clock import SystemClock
-from penstock.client.consumer.consume_stream import ConsumeStream
-from penstock.client.consumer.cursor import Cursor
+from penstock.client.consumer.consume_stream import LeaderConsumeStream
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.records import TopicPartition
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb
 from tests.client.conftest import until
 
 TOPIC_ID = b"t" * 16
-FIRST, SECOND = (Cursor(TOPIC_ID, TopicPartition("orders", partition), 0) for partition in range(2))
+FIRST, SECOND = (PartitionCursor(TOPIC_ID, TopicPartition("orders", partition), 0) for partition in range(2))
 
 
 class Call:
@@ -82,7 +82,7 @@ async def test_a_partition_is_assigned_again_whatever_was_being_written_when_the
 
     reader: Any = SimpleNamespace(broken=lambda *_: None)
     broker: Any = Broker(breaks)
-    stream = ConsumeStream("leader", reader, pb.ConsumeStart(), 1_000, Clock())
+    stream = LeaderConsumeStream("leader", reader, pb.ConsumeStart(), 1_000, Clock())
     running = asyncio.create_task(stream.run(broker, random.Random(1)))
     try:
         stream.assign(FIRST)
@@ -110,7 +110,7 @@ async def test_a_response_that_cannot_be_parsed_is_a_fault_of_the_stream() -> No
     await server.start()
     faults: asyncio.Queue[Any] = asyncio.Queue()
     reader: Any = SimpleNamespace(broken=lambda _, cursors, fault: faults.put_nowait((cursors, fault)))
-    stream = ConsumeStream("leader", reader, pb.ConsumeStart(), 1_000, SystemClock())
+    stream = LeaderConsumeStream("leader", reader, pb.ConsumeStart(), 1_000, SystemClock())
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         broker: Any = SimpleNamespace(ready=lambda _: asyncio.sleep(0, SimpleNamespace(channel=channel)))
         running = asyncio.create_task(stream.run(broker, random.Random(1)))

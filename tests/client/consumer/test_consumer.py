@@ -22,7 +22,7 @@ from penstock.client import (
     UnknownTopicError,
 )
 from penstock.client.clock import SystemClock
-from penstock.client.consumer.cursor import Cursor
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetcher import MAX_FAULTS
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.protocol.batch import NewRecord, build, header_of, seal
@@ -182,10 +182,10 @@ async def test_an_error_from_before_a_seek_moves_nothing(cluster: Cluster, monke
     fill(cluster)
     async with Consumer(cluster.bootstrap(), start="earliest") as consumer:
         await consumer.assign([P0], start=10)
-        fetcher = consumer._reading.fetcher
+        fetcher = consumer._runtime.fetcher
         cursor, find = fetcher.cursors[P0], fetcher._offset
 
-        async def find_late(cursor: Cursor, to: Literal["earliest", "latest"]) -> int:
+        async def find_late(cursor: PartitionCursor, to: Literal["earliest", "latest"]) -> int:
             await until(lambda: cursor not in fetcher._places)
             return await find(cursor, to)
 
@@ -223,7 +223,7 @@ async def test_a_cut_of_what_was_not_given_out_goes_unnoticed(cluster: Cluster) 
         await read(consumer, 3)
         cluster.truncate("orders", 0, 40)
         cluster.lead("orders", 0, 2)
-        fetched = consumer._reading.fetcher.cursors[P0]
+        fetched = consumer._runtime.fetcher.cursors[P0]
         await until(lambda: fetched.fetch_offset <= 40)
         fill(cluster, batches=4)
         assert [record.offset for record in await read(consumer, 57)] == list(range(3, 60))
@@ -315,7 +315,7 @@ async def test_prefetch_is_bounded_and_the_credit_comes_back(cluster: Cluster) -
         await read(consumer, 1)
         for _ in range(50):
             await asyncio.sleep(0)
-        cursor = consumer._reading.fetcher.cursors[P0]
+        cursor = consumer._runtime.fetcher.cursors[P0]
         assert cursor.fetch_offset - cursor.position <= 12
         assert [record.offset for record in await read(consumer, 99)] == list(range(1, 100))
         await consumer.seek(P0, "earliest")
@@ -354,7 +354,7 @@ async def test_an_error_that_a_seek_came_before_is_not_raised(cluster: Cluster) 
     fill(cluster)
     async with Consumer(cluster.bootstrap()) as consumer:
         await consumer.assign([P0], start=1000)
-        await until(lambda: bool(consumer._reading.fetcher.errors))
+        await until(lambda: bool(consumer._runtime.fetcher.errors))
         await consumer.seek(P0, 7)
         assert (await read(consumer, 1))[0].offset == 7
 

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.consumer.consume_stream import ConsumeStream, _Session
-from penstock.client.consumer.fetcher import Fetcher
+from penstock.client.consumer.consume_stream import LeaderConsumeStream, _ConsumeCall
+from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.v1 import consumer_service_pb2 as pb
 from penstock.v1 import record_pb2
 
@@ -15,17 +15,17 @@ FORMS = [record_pb2.StoredBatch(batch=BATCH), record_pb2.StoredBatch(kafka_batch
 
 @pytest.mark.parametrize("stored", FORMS, ids=["penstock", "kafka"])
 async def test_of_an_assignment_that_has_ended(stored: record_pb2.StoredBatch) -> None:
-    stream = ConsumeStream("h:1", None, pb.ConsumeStart(), 1_000, None)
-    session = stream._session = _Session(None)
+    stream = LeaderConsumeStream("h:1", None, pb.ConsumeStart(), 1_000, None)
+    session = stream._session = _ConsumeCall(None)
     stream._take(session, pb.ConsumedPartition(assignment_id=9, batches=[stored]))
     assert session.credit_bytes == BATCH.ByteSize()
 
 
 @pytest.mark.parametrize("stored", FORMS, ids=["penstock", "kafka"])
 async def test_of_a_former_leader(stored: record_pb2.StoredBatch, monkeypatch: pytest.MonkeyPatch) -> None:
-    stream = ConsumeStream("h:1", None, pb.ConsumeStart(), 1_000, None)
-    session = stream._session = _Session(None)
-    fetcher = object.__new__(Fetcher)
+    stream = LeaderConsumeStream("h:1", None, pb.ConsumeStart(), 1_000, None)
+    session = stream._session = _ConsumeCall(None)
+    fetcher = object.__new__(ConsumerFetcher)
     fetcher._streams = {"h:1": stream}
     monkeypatch.setattr(fetcher, "_place", lambda _: None)
     cursor = SimpleNamespace(is_stale=lambda _: True)

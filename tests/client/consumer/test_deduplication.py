@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -148,7 +149,7 @@ def test_an_effect_and_its_mark_are_one(path: Path) -> None:
         for _ in range(2):
             handle(record(1))
         assert made.duplicates == 1
-    with sqlite3.connect(path) as database:
+    with closing(sqlite3.connect(path)) as database, database:
         assert database.execute("SELECT value FROM effects").fetchall() == [(1,)]
     database.close()
 

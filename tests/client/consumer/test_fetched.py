@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.consumer import fetched as reading
-from penstock.client.consumer.cursor import Cursor
-from penstock.client.consumer.fetched_kafka import fetched
+from penstock.client.consumer.cursor import PartitionCursor
+from penstock.client.consumer.fetched import fetched
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Record, TopicPartition
 from penstock.internal.v1 import columns_pb2
@@ -162,7 +162,7 @@ def test_columns_have_the_fields_of_a_record() -> None:
 def test_what_cannot_be_read_is_told_after_what_comes_before_and_is_not_skipped() -> None:
     header = BatchHeader(pb.COMPRESSION_NONE, 1, 0, 0, 0, -1, -1, -1, transactional=False, control=False)
     good, bad = build([NewRecord(None, b"v", 0)]), seal(b"\xff", header)
-    cursor = Cursor(b"", HERE, 0)
+    cursor = PartitionCursor(b"", HERE, 0)
     batches = [pb.StoredBatch(base_offset=n, last_offset=n, batch=batch) for n, batch in enumerate((good, bad, good))]
     cursor.accept(consumer_service_pb2.ConsumedPartition(batches=batches), None, check_crc=True)
     assert [record.offset for record in cursor.take(3)[0]] == [0]

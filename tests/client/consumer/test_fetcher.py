@@ -10,11 +10,11 @@ import pytest
 
 from penstock.client.clock import SystemClock
 from penstock.client.consumer import fetcher as fetcher_module
-from penstock.client.consumer.cursor import Cursor
-from penstock.client.consumer.fetcher import Fetcher
+from penstock.client.consumer.cursor import PartitionCursor
+from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.errors import make_error
-from penstock.client.network.addressee import KnownCluster
-from penstock.client.network.catalog import Catalog, KnownTopic, Leadership
+from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.catalog import CachedTopicMetadata, LeaderAndEpoch, MetadataCatalog
 from penstock.client.records import PartitionOffset, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -35,15 +35,15 @@ class Stream:
     address = "leader:1"
 
     def __init__(self) -> None:
-        self.assigned: set[Cursor] = set()
+        self.assigned: set[PartitionCursor] = set()
 
-    def assign(self, cursor: Cursor) -> None:
+    def assign(self, cursor: PartitionCursor) -> None:
         self.assigned.add(cursor)
 
-    def unassign(self, cursor: Cursor) -> None:
+    def unassign(self, cursor: PartitionCursor) -> None:
         self.assigned.discard(cursor)
 
-    def fail(self, fetcher: Fetcher, cursor: Cursor, reason: Reason) -> None:
+    def fail(self, fetcher: ConsumerFetcher, cursor: PartitionCursor, reason: Reason) -> None:
         """The leader ends the assignment."""
         self.assigned.discard(cursor)
         fetcher.failed(cursor, PenstockError(reason, "injected"))
@@ -53,7 +53,7 @@ class Bench:
     """A fetcher that reads one partition from the stream."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.catalog = Catalog()
+        self.catalog = MetadataCatalog()
         self.catalog.brokers = {1: Stream.address}
         self.lead(0)
         metadata = SimpleNamespace(
@@ -64,9 +64,12 @@ class Bench:
         )
         config: Any = SimpleNamespace(after_deletion="earliest", isolation="read_committed", request_timeout_ms=1)
         session: Any = SimpleNamespace(
-            connections=SimpleNamespace(cluster=KnownCluster()), metadata=metadata, clock=Clock(), rng=random.Random(1)
+            connections=SimpleNamespace(cluster=ClusterIdentityGuard()),
+            metadata=metadata,
+            clock=Clock(),
+            rng=random.Random(1),
         )
-        self.fetcher, self.stream, self.answers = Fetcher(config, session), Stream(), asyncio.Event()
+        self.fetcher, self.stream, self.answers = ConsumerFetcher(config, session), Stream(), asyncio.Event()
         self.answer: int | PenstockError = 5
         monkeypatch.setattr(self.fetcher, "_stream_to", lambda _: self.stream)
         monkeypatch.setattr(fetcher_module, "list_offsets", self._list_offsets)
@@ -74,8 +77,8 @@ class Bench:
 
     def lead(self, leader_epoch: int) -> None:
         """Begin another leadership."""
-        partitions = (Leadership(1, leader_epoch),)
-        self.catalog.topics = {"orders": KnownTopic(b"t" * 16, "orders", partitions, 1_000, append_time=False)}
+        partitions = (LeaderAndEpoch(1, leader_epoch),)
+        self.catalog.topics = {"orders": CachedTopicMetadata(b"t" * 16, "orders", partitions, 1_000, append_time=False)}
 
     async def recovered(self) -> None:
         """Let the lookup of the offset end, and wait until the recovery is over."""

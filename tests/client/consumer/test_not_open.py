@@ -70,9 +70,9 @@ def test_blocking() -> None:
 async def test_opening_twice_opens_once() -> None:
     consumer = Consumer(REFUSING)
     await consumer.open()
-    opened = consumer._reading
+    opened = consumer._runtime
     async with consumer:
-        assert consumer._reading is opened
+        assert consumer._runtime is opened
 
 
 def test_opening_twice_in_the_blocking_consumer() -> None:

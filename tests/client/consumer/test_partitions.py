@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from penstock.client import Consumer, InvalidRequestError, TopicPartition, blocking
-from penstock.client.consumer.partitions import partitions_of
+from penstock.client.consumer.options import partitions_of
 from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
 

@@ -62,7 +62,7 @@ async def test_an_added_partition_is_read_once_it_has_a_leader(cluster: Cluster)
         cluster.touch()
         fill(cluster, 1)
         polling = asyncio.create_task(read(consumer, 1))
-        await until(lambda: consumer._reading.session.metadata.catalog.topics["orders"].partitions[1:] != ())
+        await until(lambda: consumer._runtime.session.metadata.catalog.topics["orders"].partitions[1:] != ())
         assert consumer.assignment() == (P0,)
         cluster.lead("orders", 1, 3)
         assert (await polling)[0].partition == 1
@@ -74,7 +74,7 @@ async def test_assigning_ends_it(cluster: Cluster) -> None:
         await consumer.assign([P0], "earliest")
         cluster.grow("orders", 2)
         cluster.touch()
-        known = consumer._reading.session.metadata.catalog.topics
+        known = consumer._runtime.session.metadata.catalog.topics
         await until(lambda: len(known["orders"].partitions) == 2)
         await consumer.end_offsets([P1])
         assert consumer.assignment() == (P0,)

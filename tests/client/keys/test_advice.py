@@ -4,23 +4,30 @@ from collections.abc import Iterable
 
 import pytest
 
-from penstock.client.keys.advice import Finding, advise, named, percent
-from penstock.client.keys.spread import LogSize, Spread, spread_of
-from penstock.client.keys.tally import Tally
+from penstock.client.keys.distribution import (
+    KeyDistribution,
+    KeySkewFinding,
+    LogSize,
+    advise,
+    named,
+    percent,
+    spread_of,
+)
+from penstock.client.keys.sketches import KeyCounter
 from penstock.protocol.keys import partition_of
 from tests.client.keys.test_counting import record
 
 
-def spread(keys: Iterable[bytes | None], partitions: int, now: int | None = None) -> Spread:
+def spread(keys: Iterable[bytes | None], partitions: int, now: int | None = None) -> KeyDistribution:
     """Place records as producers do, those without a key in turn. `now`: partitions were added since."""
-    tally = Tally()
+    tally = KeyCounter()
     for number, key in enumerate(keys):
         at = number % partitions if key is None else partition_of(key, partitions)
         tally.add(at, [record(key, b"value")])
     return spread_of(tally, [LogSize(at, 0, None) for at in range(now or partitions)], 10, is_complete=True)
 
 
-def findings(found: Spread) -> list[Finding]:
+def findings(found: KeyDistribution) -> list[KeySkewFinding]:
     return [one.finding for one in advise("orders", found, bytes.decode)]
 
 
@@ -30,14 +37,14 @@ MANY = [b"%d" % number for number in range(4000)]
 def test_a_heavy_key_is_named_with_its_partition() -> None:
     found = spread([*MANY[:390], *[b"eu"] * 610], 6)
     (one,) = advise("orders", found, bytes.decode)
-    assert one.finding is Finding.HEAVY_KEY
+    assert one.finding is KeySkewFinding.HEAVY_KEY
     assert one.text.startswith(
         f"key `eu` has 61 % of the records: partition {partition_of(b'eu', 6)} will be the limit"
     )
 
 
 def test_a_key_that_is_heavy_in_bytes_only_is_named() -> None:
-    tally = Tally()
+    tally = KeyCounter()
     for key in MANY[:100]:
         tally.add(partition_of(key, 4), [record(key, b"x" * (100_000 if key == b"7" else 10))])
     found = spread_of(tally, [LogSize(at, 0, None) for at in range(4)], 3, is_complete=True)
@@ -47,18 +54,18 @@ def test_a_key_that_is_heavy_in_bytes_only_is_named() -> None:
 @pytest.mark.parametrize(
     ("found", "expected"),
     [
-        (spread([], 3), [Finding.EMPTY]),
-        (spread(MANY, 6), [Finding.EVEN]),
-        (spread([b"eu"] * 50, 1), [Finding.EVEN]),
-        (spread([None] * 50, 3), [Finding.NO_KEYS]),
-        (spread([None] * 50 + MANY, 3), [Finding.SOME_WITHOUT_KEY]),
-        (spread(MANY, 3, now=4), [Finding.IDLE_PARTITIONS, Finding.KEYS_ELSEWHERE]),
-        (spread([b"a", b"b", b"c"] * 9, 12), [Finding.HEAVY_KEY, Finding.FEW_KEYS]),
-        (spread([key for key in MANY if partition_of(key, 4) != 3 or key < b"12"], 4), [Finding.EVEN]),
-        (spread([key for key in MANY if partition_of(key, 4) == 3 or key < b"12"], 4), [Finding.UNEVEN]),
+        (spread([], 3), [KeySkewFinding.EMPTY]),
+        (spread(MANY, 6), [KeySkewFinding.EVEN]),
+        (spread([b"eu"] * 50, 1), [KeySkewFinding.EVEN]),
+        (spread([None] * 50, 3), [KeySkewFinding.NO_KEYS]),
+        (spread([None] * 50 + MANY, 3), [KeySkewFinding.SOME_WITHOUT_KEY]),
+        (spread(MANY, 3, now=4), [KeySkewFinding.IDLE_PARTITIONS, KeySkewFinding.KEYS_ELSEWHERE]),
+        (spread([b"a", b"b", b"c"] * 9, 12), [KeySkewFinding.HEAVY_KEY, KeySkewFinding.FEW_KEYS]),
+        (spread([key for key in MANY if partition_of(key, 4) != 3 or key < b"12"], 4), [KeySkewFinding.EVEN]),
+        (spread([key for key in MANY if partition_of(key, 4) == 3 or key < b"12"], 4), [KeySkewFinding.UNEVEN]),
     ],
 )
-def test_each_case_is_recognized(found: Spread, expected: list[Finding]) -> None:
+def test_each_case_is_recognized(found: KeyDistribution, expected: list[KeySkewFinding]) -> None:
     assert findings(found) == expected
 
 

@@ -5,9 +5,7 @@ from collections import Counter, defaultdict
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.keys.different_keys import DifferentKeys
-from penstock.client.keys.heavy_keys import LONGEST_KEY, SEVERAL, HeavyKeys
-from penstock.client.keys.tally import Tally
+from penstock.client.keys.sketches import LONGEST_KEY, SEVERAL, DistinctKeyEstimator, HeavyKeySketch, KeyCounter
 from penstock.client.records import Record
 from penstock.protocol.keys import partition_of
 
@@ -21,7 +19,7 @@ def record(key: bytes | None, value: bytes | None = b"", partition: int = 0, hea
 
 @given(st.lists(PARTS, max_size=20), st.integers(1, 30))
 def test_a_counter_is_never_too_high_and_too_low_by_no_more_than_it_says(parts, capacity: int) -> None:
-    heavy = HeavyKeys(capacity)
+    heavy = HeavyKeySketch(capacity)
     records, size = Counter[bytes](), Counter[bytes]()
     places = defaultdict(set)
     for partition, counted in parts:
@@ -44,7 +42,7 @@ def test_a_counter_is_never_too_high_and_too_low_by_no_more_than_it_says(parts, 
 
 
 def test_a_heavy_key_is_found_among_many_and_memory_stays() -> None:
-    heavy = HeavyKeys(capacity=1000)
+    heavy = HeavyKeySketch(capacity=1000)
     for part in range(200):
         heavy.add(0, {b"%d" % number: (1, 10) for number in range(part * 1000, part * 1000 + 1000)})
         heavy.add(1, {b"busy": (20, 0), b"large": (1, 900)})
@@ -54,7 +52,7 @@ def test_a_heavy_key_is_found_among_many_and_memory_stays() -> None:
 
 
 def test_long_keys_take_little_memory_and_stay_different() -> None:
-    heavy = HeavyKeys()
+    heavy = HeavyKeySketch()
     long = [b"k" * 1_000_000 + b"%d" % number for number in range(3)]
     heavy.add(0, {key: (number + 1, 0) for number, key in enumerate(long)})
     found = heavy.heaviest(10)
@@ -64,7 +62,7 @@ def test_long_keys_take_little_memory_and_stay_different() -> None:
 
 def test_different_keys_are_exact_and_then_estimated() -> None:
     for kind in (b"%d", b"customer-%08d", b"%d@example.com"):
-        different = DifferentKeys(capacity=2000)
+        different = DistinctKeyEstimator(capacity=2000)
         different.add(0, [kind % (number % 2000) for number in range(6000)])
         assert (different.count, different.is_exact) == (2000, True)
         different.add(0, [kind % number for number in range(100_000)])
@@ -75,7 +73,7 @@ def test_different_keys_are_exact_and_then_estimated() -> None:
 
 @given(st.sets(st.binary(max_size=8), min_size=1), st.integers(1, 12), st.integers(1, 12))
 def test_the_share_of_moved_keys_is_that_of_the_real_partitioner(keys, before: int, after: int) -> None:
-    different = DifferentKeys()
+    different = DistinctKeyEstimator()
     for key in keys:
         different.add(partition_of(key, before), [key])
     moved = sum(partition_of(key, before) != partition_of(key, after) for key in keys)
@@ -85,14 +83,14 @@ def test_the_share_of_moved_keys_is_that_of_the_real_partitioner(keys, before: i
 
 
 def test_a_key_in_two_partitions_is_elsewhere() -> None:
-    different = DifferentKeys()
+    different = DistinctKeyEstimator()
     for partition in (0, 1):
         different.add(partition, [b"a"])
     assert different.share_elsewhere(2) == 1
 
 
 def test_the_tally_counts_tombstones_headers_and_records_without_key() -> None:
-    tally = Tally()
+    tally = KeyCounter()
     tally.add(0, [record(b"ab", b"cde", headers=[("h", b"1"), ("i", None)]), record(b"ab", None), record(None, b"x")])
     tally.add(1, [record(b"", None)], weight=2.5)
     assert (tally.records, tally.size, tally.keyless) == (5.5, 2 + 3 + 3 + 2 + 1, 1)

@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.local.cluster import DevCluster, DevClusterError, NodeState
+from penstock.client.local.cluster import DetachedProcess, DevCluster, DevClusterError, DevNodeState
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_config
 from penstock.client.local.ports import free_ports, port_in_use
-from penstock.client.local.processes import DetachedProcess
 from penstock.node.settings import config as node_configuration
 
 PROGRAM = (sys.executable, str(Path(__file__).parent / "fake_penstockd.py"))
@@ -42,9 +41,9 @@ def test_start_serves_and_another_program_finds_and_stops_it(make: Make, tmp_pat
     found = DevCluster.find(tmp_path)
     assert found is not None
     assert found.bootstrap == ",".join(node.client for node in cluster.plan.nodes)
-    assert [found.state(node_id) for node_id in found.node_ids] == [NodeState.SERVING] * 3
+    assert [found.state(node_id) for node_id in found.node_ids] == [DevNodeState.SERVING] * 3
     assert found.stop(timeout_s=60.0) == []
-    assert [cluster.state(node_id) for node_id in cluster.node_ids] == [NodeState.STOPPED] * 3
+    assert [cluster.state(node_id) for node_id in cluster.node_ids] == [DevNodeState.STOPPED] * 3
 
 
 def test_data_and_format_mark_outlive_a_restart_and_go_with_delete(make: Make, tmp_path: Path) -> None:
@@ -112,7 +111,7 @@ def test_a_node_that_never_serves_is_told(make: Make) -> None:
     cluster.start()
     with pytest.raises(DevClusterError, match="node 1 is not serving after 1 s"):
         cluster.wait_serving(timeout_s=1.0)
-    assert cluster.state(1) is NodeState.STARTING
+    assert cluster.state(1) is DevNodeState.STARTING
 
 
 def test_a_node_that_ignores_sigterm_is_killed(make: Make) -> None:
@@ -153,7 +152,7 @@ def test_a_reused_pid_is_never_signalled(make: Make) -> None:
 def test_a_process_that_ended_is_gone_though_nobody_waited_for_it(tmp_path: Path) -> None:
     process = DetachedProcess.spawn([sys.executable, "-c", "pass"], tmp_path / "log")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("penstock.client.local.processes._children", {})  # as another program sees it: a zombie
+        patch.setattr("penstock.client.local.cluster._children", {})  # as another program sees it: a zombie
         os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
         assert not process.is_alive()
         assert not process.send(signal.SIGTERM)

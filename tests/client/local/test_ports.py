@@ -4,8 +4,6 @@ import socket
 import subprocess
 import sys
 
-import pytest
-
 from penstock.client.local import ports
 
 
@@ -15,7 +13,6 @@ def test_ports_differ_and_nobody_listens_on_them() -> None:
     assert not any(ports.port_in_use(port) for port in found)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reservations need Linux's abstract socket names")
 def test_a_port_that_another_program_plans_to_use_is_not_given_out() -> None:
     (port,) = ports.free_ports(1)
     code = f"from penstock.client.local import ports; print(ports._reserve({port}), ports.port_in_use({port}))"

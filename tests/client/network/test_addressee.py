@@ -7,14 +7,14 @@ import grpc
 import pytest
 
 from penstock.client.errors import RequestTimeoutError
-from penstock.client.network.addressee import FOR_ONE_NODE, GONE_AFTER_S, KnownCluster
-from penstock.client.network.catalog import Catalog
-from penstock.client.network.connection import Connections
+from penstock.client.network.addressee import FOR_ONE_NODE, GONE_AFTER_S, ClusterIdentityGuard
+from penstock.client.network.catalog import MetadataCatalog
+from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
 from penstock.node.guard.access.call_rules import RULES
-from penstock.node.services.client_addressee_check import refusal
-from penstock.raft.addressee import Addressee
+from penstock.node.services.rpc.addressee_check import client_refusal
+from penstock.raft.addressee import NodeAddressee
 from penstock.raft.cluster_uuid import UPGRADED
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.client.reference_server import Cluster
@@ -29,17 +29,17 @@ def test_the_methods_for_one_node_exist() -> None:
 def test_a_node_is_named_only_if_the_address_is_its_alone() -> None:
     nodes = [(1, "a", True), (2, "a", False), (3, "b", True), (4, "shared", False), (5, "shared", False)]
     brokers = [pb.Broker(node_id=node_id, host=host, port=1, fenced=fenced) for node_id, host, fenced in nodes]
-    catalog = Catalog()
+    catalog = MetadataCatalog()
     catalog.learn(pb.ClusterMetadata(brokers=brokers), ())
     assert [catalog.addressee_at(f"{host}:1") for host in ("a", "b", "shared", "other")] == [2, 3, None, None]
 
 
-def refused_by(cluster: KnownCluster, *nodes_know: str) -> list[bool]:
-    return [refusal(Addressee("c", uuid, 1), dict(cluster.named)) is not None for uuid in nodes_know]
+def refused_by(cluster: ClusterIdentityGuard, *nodes_know: str) -> list[bool]:
+    return [client_refusal(NodeAddressee("c", uuid, 1), dict(cluster.named)) is not None for uuid in nodes_know]
 
 
 def test_a_client_follows_its_cluster_through_the_upgrade_that_gives_it_a_uuid() -> None:
-    cluster = KnownCluster()
+    cluster = ClusterIdentityGuard()
     for _ in range(2):
         assert cluster.learn("c", "")
         assert refused_by(cluster, UPGRADED, "upgraded:x") == [False, False]
@@ -47,31 +47,33 @@ def test_a_client_follows_its_cluster_through_the_upgrade_that_gives_it_a_uuid()
     assert refused_by(cluster, UPGRADED, "upgraded:x", "upgraded:y") == [True, False, True]
     assert not cluster.learn("d", "upgraded:x")
     assert (cluster.cluster_id, cluster.cluster_uuid) == ("c", "upgraded:x")
-    starting = refusal(Addressee("c", "", 1), dict(cluster.named))
+    starting = client_refusal(NodeAddressee("c", "", 1), dict(cluster.named))
     assert starting is not None
     assert not starting.metadata
 
 
 @pytest.mark.parametrize("uuid", ["x", "upgraded:x"])
 def test_a_client_that_knows_a_uuid_takes_no_metadata_without_it(uuid: str) -> None:
-    cluster = KnownCluster()
+    cluster = ClusterIdentityGuard()
     assert [cluster.learn("c", said) for said in (uuid, "", "y", uuid)] == [True, False, False, True]
 
 
 def test_a_cluster_without_a_uuid_is_not_one_that_was_founded_with_it() -> None:
-    cluster = KnownCluster()
+    cluster = ClusterIdentityGuard()
     assert cluster.learn("c", "")
     assert not cluster.learn("c", "x")
     assert refused_by(cluster, "x") == [True]
 
 
-def stranger_stays(cluster: KnownCluster, address: str, seconds: float = GONE_AFTER_S, since_s: int = 0) -> None:
+def stranger_stays(
+    cluster: ClusterIdentityGuard, address: str, seconds: float = GONE_AFTER_S, since_s: int = 0
+) -> None:
     for now_s in range(since_s, since_s + int(seconds) + 1):
         cluster.is_not_at(address, now_s)
 
 
 def test_a_cluster_is_gone_only_if_it_is_nowhere_and_another_stays_at_most_bootstrap_addresses() -> None:
-    cluster, everywhere = KnownCluster(["a", "b", "dead"]), ["a", "b", "c", "dead"]
+    cluster, everywhere = ClusterIdentityGuard(["a", "b", "dead"]), ["a", "b", "c", "dead"]
     cluster.addresses = ("a", "c")
     stranger_stays(cluster, "a")
     stranger_stays(cluster, "b", GONE_AFTER_S - 1)
@@ -84,7 +86,7 @@ def test_a_cluster_is_gone_only_if_it_is_nowhere_and_another_stays_at_most_boots
 
 
 def test_of_a_stranger_that_comes_again_only_the_stays_count() -> None:
-    cluster = KnownCluster(["a"])
+    cluster = ClusterIdentityGuard(["a"])
     stranger_stays(cluster, "a", 2)
     stranger_stays(cluster, "a", GONE_AFTER_S - 3, since_s=18)
     assert not cluster.is_gone(["a"])
@@ -103,7 +105,7 @@ def test_of_a_stranger_that_comes_again_only_the_stays_count() -> None:
     ],
 )
 def test_whether_two_clients_may_have_the_same_cluster(one: str, other: str, is_same: bool) -> None:
-    first, second = KnownCluster(), KnownCluster()
+    first, second = ClusterIdentityGuard(), ClusterIdentityGuard()
     first.learn("c", one)
     second.learn("c", other)
     assert (first.may_be(second), second.may_be(first)) == (is_same, is_same)
@@ -136,7 +138,9 @@ def test_a_misled_channel_is_closed_when_its_last_call_has_ended() -> None:
 
         methods = {"Stream": grpc.stream_stream_rpc_method_handler(serve)}
         await world.start(grpc.method_handlers_generic_handler("test", methods))
-        connections = Connections(None, lambda address, _, options: SimChannel(world.network, "c", address, options))
+        connections = BrokerConnectionPool(
+            None, lambda address, _, options: SimChannel(world.network, "c", address, options)
+        )
         former = await connections.ready("s:7000")
         call = former.channel.stream_stream("/test/Stream")()
         former.addressed.is_misled = True

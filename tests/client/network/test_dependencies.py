@@ -19,14 +19,17 @@ from tests.client.reference_server import Cluster
 CLIENT = Path(__file__).parents[3] / "client"
 OF_THE_MACHINE = {
     "clock.py",
+    "exits.py",
     "network/dependencies.py",
     "network/heartbeat_thread.py",
     "network/forks.py",
     "security/probe.py",
+    "uwsgi.py",
 }
-"""The modules with the real dependencies, and what looks after forks."""
+"""The modules with the real dependencies, and what looks after forks and exits."""
 BESIDE_THE_LOOP = (
-    "backup/stores/",
+    "backup/folder_store.py",
+    "backup/s3_store.py",
     "consumer/deduplication.py",
     "consumer/marks.py",
     "bench/",
@@ -113,10 +116,10 @@ async def test_all_three_clients_use_the_seams_they_are_given(cluster: Cluster) 
 def test_topics_are_learned_in_the_order_of_the_metadata_whatever_the_hash_seed() -> None:
     """The order of a set of names differs between processes. It would make simulations differ too."""
     program = (
-        "from penstock.client.network.catalog import Catalog\n"
+        "from penstock.client.network.catalog import MetadataCatalog\n"
         "from penstock.v1 import cluster_service_pb2 as c, topic_service_pb2 as t\n"
         "names = [f'topic-{n}' for n in range(20)]\n"
-        "catalog = Catalog()\n"
+        "catalog = MetadataCatalog()\n"
         "topics = [t.Topic(topic_id=name.encode(), name=name) for name in names]\n"
         "catalog.learn(c.ClusterMetadata(metadata_version=1, topics=topics), None)\n"
         "assert list(catalog.topics) == names, list(catalog.topics)\n"

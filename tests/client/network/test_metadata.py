@@ -18,7 +18,7 @@ async def test_a_refresh_that_no_broker_answered_is_repeated_soon(
     """Nobody asks for it again: who needs a new leader waits for the news."""
     monkeypatch.setattr(metadata_module, "REFRESH_INTERVAL_MS", 3_600_000)
     async with Consumer(cluster.bootstrap()) as consumer:
-        metadata = consumer._reading.session.metadata
+        metadata = consumer._runtime.session.metadata
         refresh, failures = metadata.refresh, iter([Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN])
         refreshed = False
 

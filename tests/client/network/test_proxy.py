@@ -9,9 +9,9 @@ import pytest
 
 from penstock.client import Admin
 from penstock.client.errors import RefusedError
-from penstock.client.network.connection import Connections
+from penstock.client.network.connection import BrokerConnectionPool
+from penstock.client.network.connection_errors import EXCEPTIONS, VARIABLES, proxy_for
 from penstock.client.network.dependencies import dial
-from penstock.client.network.proxy import EXCEPTIONS, VARIABLES, proxy_for
 from tests.client.reference_server import Cluster
 
 BROKER = "broker.test:9092"
@@ -85,7 +85,7 @@ def test_this_machine_is_reached_directly(address: str) -> None:
 async def test_brokers_on_this_machine_are_reached_in_spite_of_a_dead_proxy(cluster: Cluster, dead: str) -> None:
     async with Admin(cluster.bootstrap()) as admin:
         assert await admin.list_topics() == []
-    with Connections(None, dial).dial_blocking(cluster.bootstrap().split(",")[0]) as channel:
+    with BrokerConnectionPool(None, dial).dial_blocking(cluster.bootstrap().split(",")[0]) as channel:
         await asyncio.to_thread(grpc.channel_ready_future(channel).result, 60)
 
 

@@ -11,9 +11,9 @@ import pytest
 from penstock.client import Admin, Consumer, Producer, RequestTimeoutError, TopicPartition, UnavailableError, blocking
 from penstock.client.clock import SystemClock
 from penstock.client.errors import RefusedError
-from penstock.client.network.addressee import KnownCluster
+from penstock.client.network.addressee import ClusterIdentityGuard
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.retry import REFUSED_TIMEOUT_MS, Caller, CallPolicy
+from penstock.client.network.retry import REFUSED_TIMEOUT_MS, CallRetryPolicy, RetryingCaller
 from penstock.protocol.reasons import Reason
 from tests.client.reference_server import Cluster
 
@@ -120,12 +120,12 @@ async def test_a_cluster_that_was_reached_is_waited_for(cluster: Cluster) -> Non
 
 
 class Brokers:
-    """Replaces Connections. Each address has an error."""
+    """Replaces BrokerConnectionPool. Each address has an error."""
 
     def __init__(self, **errors: UnavailableError) -> None:
         self.errors = errors
         self.is_closed = False
-        self.cluster = KnownCluster()
+        self.cluster = ClusterIdentityGuard()
 
     def gives_up(self, error: RefusedError) -> bool:
         return True
@@ -140,7 +140,7 @@ async def test_only_where_all_addresses_refuse(other: str, is_soon: bool) -> Non
     brokers: Any = Brokers(
         a=refused if other == "refuses" else UnavailableError(Reason.NOT_SERVING, "silent"), b=refused
     )
-    caller = Caller(brokers, lambda: ("a", "b"), clock, random.Random(1))
+    caller = RetryingCaller(brokers, lambda: ("a", "b"), clock, random.Random(1))
     with pytest.raises(RequestTimeoutError):
-        await caller.call(lambda _: None, None, object, CallPolicy(10_000))
+        await caller.call(lambda _: None, None, object, CallRetryPolicy(10_000))
     assert (clock.now_ms <= SOON_MS) == is_soon

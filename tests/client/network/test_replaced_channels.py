@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from penstock.client.errors import UnavailableError
-from penstock.client.network.connection import Connections
+from penstock.client.network.connection import BrokerConnectionPool
 from tests.simulation.kernel.contract_worlds import SimWorld
 from tests.simulation.kernel.rpc import SimChannel
 
@@ -25,7 +25,7 @@ def test_few_channels_stay_open_and_calls_do_not_stand_still(address, is_replace
             return sum(channel.get_state() is not grpc.ChannelConnectivity.SHUTDOWN for channel in channels)
 
         await world.start()
-        connections = Connections(None, dial)
+        connections = BrokerConnectionPool(None, dial)
         await connections.ready(address)
         world.served.close()
         world.network.move("s")

@@ -10,10 +10,10 @@ from penstock.client.errors import BufferFullError, InvalidRequestError, RecordT
 from penstock.client.producer.accumulator import (
     BATCH_OVERHEAD,
     RECORD_MEMORY,
-    Accumulator,
     AccumulatorLimits,
-    Lane,
+    PartitionBatchQueue,
     PendingBatch,
+    RecordAccumulator,
 )
 from penstock.protocol.batch import parse, read, serialized_head
 from penstock.v1 import record_pb2 as pb
@@ -32,12 +32,12 @@ def accumulator(
     batch_bytes: int = 400,
     buffer_bytes: int = 4000,
     compression: "pb.Compression.ValueType" = pb.COMPRESSION_NONE,
-) -> Accumulator:
-    return Accumulator(AccumulatorLimits(batch_bytes, buffer_bytes, 5, 1000, compression), time)
+) -> RecordAccumulator:
+    return RecordAccumulator(AccumulatorLimits(batch_bytes, buffer_bytes, 5, 1000, compression), time)
 
 
-def lane(made: Accumulator, partition: int = 0, max_batch_bytes: int = 2000) -> Lane:
-    out = Lane(b"t" * 16, "orders", partition)
+def lane(made: RecordAccumulator, partition: int = 0, max_batch_bytes: int = 2000) -> PartitionBatchQueue:
+    out = PartitionBatchQueue(b"t" * 16, "orders", partition)
     made.fit(out, max_batch_bytes)
     return out
 
@@ -46,7 +46,7 @@ def serialized(batch: PendingBatch) -> bytes:
     return serialized_head(batch.sealed.header, batch.sealed.records) + batch.sealed.records
 
 
-def values(of: Lane) -> list[bytes | None]:
+def values(of: PartitionBatchQueue) -> list[bytes | None]:
     out: list[bytes | None] = []
     for batch in of.closed:
         header, sealed = parse(serialized(batch))

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from penstock.client import BufferFullError, Delivery, blocking
-from penstock.client.blocking import sending
+from penstock.client.blocking import record_sender
 from tests.client.conftest import ServedCluster
 
 INSIDE = "inside its own callback"
@@ -31,7 +31,7 @@ def during_a_callback(producer: blocking.Producer, act: Callable[[], Any]) -> An
 
 
 def test_it_may_send_until_the_memory_is_full(served: ServedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sending, "HANDOVER_RECORDS", 3)
+    monkeypatch.setattr(record_sender, "HANDOVER_RECORDS", 3)
     served.cluster.create("orders")
     with blocking.Producer(served.cluster.bootstrap()) as producer:
         sent = during_a_callback(producer, lambda: [producer.send("orders", b"%d" % number) for number in range(3)])
@@ -43,7 +43,7 @@ def test_it_may_send_until_the_memory_is_full(served: ServedCluster, monkeypatch
 
 
 def test_it_may_not_wait_for_memory(served: ServedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sending, "HANDOVER_RECORDS", 1)
+    monkeypatch.setattr(record_sender, "HANDOVER_RECORDS", 1)
     served.cluster.create("orders")
     with blocking.Producer(served.cluster.bootstrap()) as producer:
         assert during_a_callback(producer, producer.wait_for_room) is None  # there is room

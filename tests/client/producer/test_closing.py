@@ -12,7 +12,7 @@ from penstock.client import (
     RecordTooLargeError,
     blocking,
 )
-from penstock.client.blocking import sending
+from penstock.client.blocking import record_sender
 from tests.client.conftest import ServedCluster, is_ours, until
 from tests.client.reference_server import Cluster
 
@@ -36,7 +36,7 @@ def test_the_blocking_producer_reports_what_it_had_not_begun_to_send(
     served: ServedCluster, monkeypatch: pytest.MonkeyPatch, told: bool
 ) -> None:
     """The memory is full, so records wait for the background thread: so many that it refuses the last ones late."""
-    monkeypatch.setattr(sending, "RECORDS_A_TURN", 1)
+    monkeypatch.setattr(record_sender, "RECORDS_A_TURN", 1)
     served.cluster.create("orders")
     producer = blocking.Producer(served.cluster.bootstrap(), buffer_bytes=2_000)
     producer.open()

@@ -21,7 +21,7 @@ ADDED = st.tuples(CONTENT, CONTENT, TIMES, st.sampled_from([None, "waiter"]))
 
 
 def begin(kind: Any, keyed: bool, room: int, free: int) -> Any:
-    memory, batch = kind.Memory(), kind.Collected()
+    memory, batch = kind.BufferMemory(), kind.BatchColumns()
     memory.used_bytes, memory.buffer_bytes = 100, 100 + free
     batch.memory, batch.room, batch.timestamp_ms, batch.has_waiters = memory, room, 5, False
     batch.values, batch.keys, batch.waiters = [], [] if keyed else None, []

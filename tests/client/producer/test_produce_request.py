@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.client.producer.accumulator import Sealed
-from penstock.client.producer.produce_request import PRODUCE, ProduceRequest
+from penstock.client.producer.accumulator import EncodedBatch
+from penstock.client.producer.produce_stream import PRODUCE, ProduceRequestBuilder
 from penstock.protocol.batch import (
     NOT_STAMPED,
     BatchHeader,
@@ -21,9 +21,9 @@ from penstock.v1 import producer_service_pb2 as pb
 STAMPS = [NOT_STAMPED, ProducerStamp(7, 0, 0), ProducerStamp(1 << 62, 32_767, 2**31 - 1)]
 
 
-def sealed(size: int, compression: int = 1, stamp: ProducerStamp = NOT_STAMPED) -> Sealed:
+def sealed(size: int, compression: int = 1, stamp: ProducerStamp = NOT_STAMPED) -> EncodedBatch:
     batch = build([NewRecord(b"k", b"x" * size, 5), NewRecord(None, None, -3)], compression, stamp)
-    return Sealed(header_of(batch), batch.records)
+    return EncodedBatch(header_of(batch), batch.records)
 
 
 def settings() -> pb.ProduceRequest:
@@ -50,7 +50,7 @@ def test_a_batch_is_what_protobuf_makes_of_it(compression: int, stamp: ProducerS
 
 def test_a_request_is_what_protobuf_makes_of_it() -> None:
     expected = settings()
-    request = ProduceRequest(settings().SerializeToString())
+    request = ProduceRequestBuilder(settings().SerializeToString())
     assert request.serialized() == expected.SerializeToString()
     for number, size in enumerate((0, 100, 20_000)):
         for stamp in STAMPS:
@@ -67,7 +67,7 @@ def test_a_batch_sent_again_has_the_stamp_that_it_is_sent_with() -> None:
     made = sealed(100)
     sent = []
     for stamp in (STAMPS[1], STAMPS[2], STAMPS[1]):
-        request = ProduceRequest(b"")
+        request = ProduceRequestBuilder(b"")
         request.add_batch(place(1), made, stamp)
         sent.append(request.serialized())
         batch = pb.ProduceRequest.FromString(sent[-1]).batches[0].batch

@@ -8,10 +8,10 @@ import pytest
 
 from penstock.client.clock import SystemClock
 from penstock.client.network.retry import Backoff
-from penstock.client.producer.accumulator import Accumulator, AccumulatorLimits
+from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
 from penstock.client.producer.dispatcher import STUCK_MS
-from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, LeaderStream, SendLane
-from penstock.client.producer.sequencing import Window
+from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, LeaderProduceStream, PartitionSendQueue
+from penstock.client.producer.sequencing import InFlightBatchWindow
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, record_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -44,19 +44,19 @@ class Bench:
 
     def __init__(self, lanes: int) -> None:
         self.clock = Clock()
-        self.accumulator = Accumulator(
+        self.accumulator = RecordAccumulator(
             AccumulatorLimits(BATCH_BYTES, 1 << 20, 5, 1000, record_pb2.COMPRESSION_NONE), lambda: 0
         )
         owner: Any = Owner()
         template = pb.ProduceRequest(acks=common_pb2.ACKS_ALL)
-        self.stream = LeaderStream("leader", owner, self.accumulator, template, self.clock)
-        self.lanes = [SendLane(b"t" * 16, "orders", partition) for partition in range(lanes)]
+        self.stream = LeaderProduceStream("leader", owner, self.accumulator, template, self.clock)
+        self.lanes = [PartitionSendQueue(b"t" * 16, "orders", partition) for partition in range(lanes)]
         for lane in self.lanes:
-            lane.window = Window(lane.closed, Backoff(random.Random(1)), idempotent=True, max_in_flight=5)
+            lane.window = InFlightBatchWindow(lane.closed, Backoff(random.Random(1)), idempotent=True, max_in_flight=5)
             lane.window.adopt(1, 0)
             self.accumulator.fit(lane, 10_000)
 
-    def due(self, lane: SendLane, size: int = 10) -> None:
+    def due(self, lane: PartitionSendQueue, size: int = 10) -> None:
         """Add a record whose linger time is over."""
         self.accumulator.append_record(lane, None, b"x" * size, (), 7, None)
         assert lane.open is not None

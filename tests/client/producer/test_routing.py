@@ -5,19 +5,19 @@ from collections import Counter
 
 import pytest
 
-from penstock.client.producer.accumulator import Accumulator, AccumulatorLimits
-from penstock.client.producer.produce_stream import SendLane
-from penstock.client.producer.routing import Route
+from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
+from penstock.client.producer.partitioner import TopicPartitioner
+from penstock.client.producer.produce_stream import PartitionSendQueue
 from penstock.protocol.compression import COMPRESSIONS
 
 PARTITIONS, PRODUCERS = 4, 1_000
 LIMITS = AccumulatorLimits(1_000, 10_000, 5, 60_000, COMPRESSIONS["none"])
 
 
-def new_route(seed: int) -> Route:
-    route = Route(b"t" * 16, "orders", Accumulator(LIMITS, lambda: 0), random.Random(seed))
+def new_route(seed: int) -> TopicPartitioner:
+    route = TopicPartitioner(b"t" * 16, "orders", RecordAccumulator(LIMITS, lambda: 0), random.Random(seed))
     for partition in range(PARTITIONS):
-        route.add_lane(SendLane(route.topic_id, route.topic, partition))
+        route.add_lane(PartitionSendQueue(route.topic_id, route.topic, partition))
     return route
 
 

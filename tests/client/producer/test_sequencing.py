@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from penstock.client.errors import OutcomeUnknownError, UnavailableError, make_error
 from penstock.client.network.retry import INITIAL_BACKOFF_MS, Backoff
-from penstock.client.producer.sequencing import MAX_PRODUCER_EPOCH, Settled, Window
+from penstock.client.producer.sequencing import MAX_PRODUCER_EPOCH, BatchSendResult, InFlightBatchWindow
 from penstock.protocol.batch import BatchHeader, ProducerStamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
@@ -102,17 +102,19 @@ class LossyPartition(RuleBasedStateMachine):
     def begin(self, in_flight: int, near_last_epoch: bool) -> None:
         self.now_ms = 0
         self.closed: deque[Batch] = deque()
-        self.window: Window[Batch, int] = Window(self.closed, FixedBackoff(), idempotent=True, max_in_flight=in_flight)
+        self.window: InFlightBatchWindow[Batch, int] = InFlightBatchWindow(
+            self.closed, FixedBackoff(), idempotent=True, max_in_flight=in_flight
+        )
         self.window.adopt(7, MAX_PRODUCER_EPOCH - 2 if near_last_epoch else 0)
         self.next_producer = 8
         self.log = Log()
         self.pipe = Pipe(0)
         self.old: list[Pipe] = []
         self.batches: list[Batch] = []
-        self.settled: dict[int, Settled[Batch, int]] = {}
+        self.settled: dict[int, BatchSendResult[Batch, int]] = {}
         self.attempts = 0
 
-    def take(self, settled: list[Settled[Batch, int]]) -> None:
+    def take(self, settled: list[BatchSendResult[Batch, int]]) -> None:
         for one in settled:
             assert one.batch.number not in self.settled, "settled twice"
             self.settled[one.batch.number] = one
@@ -278,15 +280,19 @@ TestLossyPartition.settings = settings(
 )
 
 
-def window(*, idempotent: bool = True) -> tuple[Window[Batch, int], deque[Batch]]:
+def window(*, idempotent: bool = True) -> tuple[InFlightBatchWindow[Batch, int], deque[Batch]]:
     closed: deque[Batch] = deque(Batch(number, 2, 100) for number in range(8))
-    made: Window[Batch, int] = Window(closed, FixedBackoff(), idempotent=idempotent, max_in_flight=5)
+    made: InFlightBatchWindow[Batch, int] = InFlightBatchWindow(
+        closed, FixedBackoff(), idempotent=idempotent, max_in_flight=5
+    )
     if idempotent:
         made.adopt(7, 0)
     return made, closed
 
 
-def send_all(made: Window[Batch, int], first_attempt: int, now_ms: float = 0) -> list[tuple[int, ProducerStamp]]:
+def send_all(
+    made: InFlightBatchWindow[Batch, int], first_attempt: int, now_ms: float = 0
+) -> list[tuple[int, ProducerStamp]]:
     out: list[tuple[int, ProducerStamp]] = []
     while (flight := made.next_to_send(now_ms)) is not None:
         made.sent(flight, first_attempt + len(out))
@@ -300,7 +306,9 @@ def test_five_batches_are_under_way_with_rising_sequences() -> None:
 
 
 def test_nothing_is_sent_before_there_is_a_producer_id() -> None:
-    made: Window[Batch, int] = Window(deque([Batch(0, 1, 9)]), FixedBackoff(), idempotent=True, max_in_flight=5)
+    made: InFlightBatchWindow[Batch, int] = InFlightBatchWindow(
+        deque([Batch(0, 1, 9)]), FixedBackoff(), idempotent=True, max_in_flight=5
+    )
     assert made.needs_producer
     assert made.next_to_send(0) is None
 
@@ -317,7 +325,7 @@ def test_a_retry_waits_for_what_is_under_way_and_keeps_sequences_and_order() -> 
 
 
 def test_a_new_leader_that_is_not_ready_is_asked_again_soon() -> None:
-    made = Window(deque([Batch(0, 1, 9999)]), Backoff(Random(1)), idempotent=True, max_in_flight=5)
+    made = InFlightBatchWindow(deque([Batch(0, 1, 9999)]), Backoff(Random(1)), idempotent=True, max_in_flight=5)
     made.adopt(7, 0)
     for attempt in range(9):  # the former leader is gone
         send_all(made, attempt, 9999)
@@ -404,9 +412,11 @@ def test_an_answer_that_no_longer_counts_changes_nothing(attempt: int) -> None:
     assert len(made.flights) == 5
 
 
-def in_transaction() -> Window[Batch, int]:
+def in_transaction() -> InFlightBatchWindow[Batch, int]:
     closed: deque[Batch] = deque(Batch(number, 2, 100) for number in range(8))
-    made: Window[Batch, int] = Window(closed, FixedBackoff(), idempotent=True, max_in_flight=5, transactional=True)
+    made: InFlightBatchWindow[Batch, int] = InFlightBatchWindow(
+        closed, FixedBackoff(), idempotent=True, max_in_flight=5, transactional=True
+    )
     made.join(7, 3)
     return made
 

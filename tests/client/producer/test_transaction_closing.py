@@ -167,7 +167,7 @@ def test_a_blocking_producer_that_is_closed_by_another_thread_leaves_nobody_wait
     served: ServedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither in `send` nor for a result, and the block says what has happened."""
-    monkeypatch.setattr("penstock.client.blocking.sending.HANDOVER_RECORDS", 10)
+    monkeypatch.setattr("penstock.client.blocking.record_sender.HANDOVER_RECORDS", 10)
     served.cluster.create("orders")
     producer = blocking.Producer(served.cluster.bootstrap(), transactional_id="billing")
     producer.open()

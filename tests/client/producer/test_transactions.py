@@ -298,7 +298,7 @@ async def test_a_wrong_use_says_what_to_do(orders: Cluster) -> None:
     [
         ({"transactional_id": ""}, Reason.INVALID_TRANSACTIONAL_ID),
         ({"transactional_id": "x" * 250}, Reason.INVALID_TRANSACTIONAL_ID),
-        ({"transactional_id": "a", "transaction_timeout_ms": 900_001}, Reason.INVALID_ARGUMENT),
+        ({"transactional_id": "a", "transaction_timeout_ms": 2**31}, Reason.INVALID_ARGUMENT),
         ({"transactional_id": "a", "acks": "leader"}, Reason.INVALID_ARGUMENT),
         ({"transactional_id": "a", "idempotence": False}, Reason.INVALID_ARGUMENT),
     ],

@@ -3,7 +3,7 @@
 import pytest
 
 from penstock.client.errors import make_error
-from penstock.client.producer.unread import NOTHING_READ, last_read
+from penstock.client.producer.produce_stream import NOTHING_READ, last_read
 from penstock.protocol.reasons import Reason
 
 

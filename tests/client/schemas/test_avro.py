@@ -13,8 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from penstock.client import InvalidSchemaError, Schema
-from penstock.client.schemas.codec import EncodingError, SchemaText
-from penstock.client.schemas.frame import head_of
+from penstock.client.schemas.codec import EncodingError, SchemaText, head_of
 from tests.client.schemas.models import Address, Card, Cash, Color, Order
 
 TIMES = st.datetimes(timezones=st.just(UTC))

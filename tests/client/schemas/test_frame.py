@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.schemas.frame import MAX_ID, NotFramedError, decode_path, encode_path, head_of, id_of
+from penstock.client.schemas.codec import MAX_ID, NotFramedError, decode_path, encode_path, head_of, id_of
 
 
 @given(st.integers(0, MAX_ID), st.binary())

@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given, settings
 
 from penstock.client import InvalidSchemaError, Schema
-from penstock.client.schemas.codec import EncodingError, SchemaText
-from penstock.client.schemas.frame import head_of
+from penstock.client.schemas.codec import EncodingError, SchemaText, head_of
 from penstock.client.schemas.json_codec import JsonCodec
 from tests.client.schemas.models import Address, Order
 from tests.client.schemas.test_avro import ORDERS

@@ -17,8 +17,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from penstock.client import Schema
-from penstock.client.schemas.codec import Codec, SchemaText
-from penstock.client.schemas.frame import head_of, id_of
+from penstock.client.schemas.codec import SchemaCodec, SchemaText, head_of, id_of
 from penstock.v1 import cluster_service_pb2, topic_service_pb2
 from tests.client.schemas.models import Address, Card, Cash, Color, Order
 
@@ -59,7 +58,7 @@ def registry() -> SchemaRegistryClient:
     return client
 
 
-def check(theirs: Callable[..., Any], read: Callable[..., Any], ours: Codec, value: Any, given: Any) -> None:
+def check(theirs: Callable[..., Any], read: Callable[..., Any], ours: SchemaCodec, value: Any, given: Any) -> None:
     """`given`: the value as their serializer takes it."""
     data = theirs(given, CONTEXT)
     assert head_of(id_of(data)) + ours.encode(value) == data

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from penstock.client import InvalidRequestError, InvalidSchemaError, Schema
-from penstock.client.schemas.codec import Format, SchemaText
-from penstock.client.schemas.missing import MissingLibraryError, library
+from penstock.client.schemas.codec import Format, MissingLibraryError, SchemaText, library
 from penstock.client.schemas.schema import text_of
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from tests.client.schemas.models import Card
@@ -49,7 +48,7 @@ RECORD = b'{"type": "record", "name": "R",\r\n "fields": []}\r\n'
 
 def test_files_are_read_as_people_save_them(tmp_path: Path) -> None:
     file = tmp_path / "order.avsc"
-    for data in (RECORD, b"\xef\xbb\xbf" + RECORD):
+    for data in (RECORD, b"\xef\xbb\xbf" + RECORD, RECORD.decode().encode("utf-16")):
         file.write_bytes(data)
         for given in (file, str(file)):
             assert Schema(given).codec("avro").schema.text == RECORD.decode().replace("\r", "")
@@ -59,7 +58,7 @@ def test_files_are_read_as_people_save_them(tmp_path: Path) -> None:
     ("data", "message"),
     [
         (b'{"doc": "caf\xe9"}', "0xe9 in line 1, as in Latin-1: save it as UTF-8"),
-        ('{"type": "string"}'.encode("utf-16"), "is UTF-16: save it as UTF-8"),
+        (b"\x1f\x8b\x08\0", "is compressed with gzip"),
         (b" \n", "is empty"),
     ],
 )
@@ -84,7 +83,9 @@ def test_the_text_of_a_proto_file_is_no_path(text: str, wanted: Format | None) -
 
 
 def test_a_missing_library_names_the_command() -> None:
-    with pytest.raises(MissingLibraryError, match=r"Avro needs nobody_has_this, .*: pip install 'penstock\[schemas\]'"):
+    with pytest.raises(
+        MissingLibraryError, match=r"Avro needs nobody_has_this, .*: pip install '/path/to/penstock\[schemas\]'"
+    ):
         library("nobody_has_this.part", "Avro")
 
 

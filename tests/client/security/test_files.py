@@ -13,10 +13,16 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from penstock.client import InvalidRequestError, tls
 from penstock.client.certificates.pem import read_certificates, read_key
-from penstock.client.security.authorities import system_authorities
-from penstock.client.security.credentials import FileCredentials, credentials_from, presented_by, renewed
-from penstock.client.security.settings import MAX_TOKEN, TlsSettings, settings_from
-from penstock.client.security.validity import valid_until
+from penstock.client.security.credentials import (
+    FileCredentials,
+    credentials_from,
+    presented_by,
+    renewed,
+    system_authorities,
+)
+from penstock.client.security.failures import valid_until
+from penstock.client.security.settings import CredentialSettings, settings_from
+from penstock.protocol.bearer import MAX_TOKEN
 from tests.client.certificates.made import DAYS, NOW, certificates
 
 
@@ -27,14 +33,14 @@ def folder(tmp_path: Path) -> Path:
 
 def test_the_environment() -> None:
     assert settings_from({"PENSTOCK_TLS_CA": "", "HOME": "/"}) is None
-    assert settings_from({"PENSTOCK_TLS_CA": "ca.pem"}) == TlsSettings("ca.pem")
-    assert settings_from({"PENSTOCK_TOKEN": "s3cret"}) == TlsSettings("system", token="s3cret")
+    assert settings_from({"PENSTOCK_TLS_CA": "ca.pem"}) == CredentialSettings("ca.pem")
+    assert settings_from({"PENSTOCK_TOKEN": "s3cret"}) == CredentialSettings("system", token="s3cret")
     assert credentials_from({}) is None
     assert isinstance(credentials_from({"PENSTOCK_TLS_CA": "system"}), grpc.ChannelCredentials)
 
 
 def test_a_token_is_never_shown() -> None:
-    assert "s3cret" not in repr(TlsSettings(token="s3cret"))
+    assert "s3cret" not in repr(CredentialSettings(token="s3cret"))
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ async def test_a_reader_is_told_if_each_refusal_comes_before_it_has_named_its_pa
     async def never(*_: object) -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("penstock.client.consumer.consume_stream.ConsumeStream._write", never)
+    monkeypatch.setattr("penstock.client.consumer.consume_stream.LeaderConsumeStream._write", never)
     monkeypatch.setattr("penstock.client.consumer.fetcher.MAX_FAULTS", 3)
     guard.refused = {"Consume"}
     async with Consumer(guarded.bootstrap(), topics="orders") as consumer, asyncio.timeout(60):

@@ -2,10 +2,11 @@
 
 import socket
 import struct
+from collections.abc import Mapping, Sequence
 from typing import Any, Self
 
-from penstock.node.listeners.kafka.versions import API_VERSIONS, APIS
-from penstock.node.listeners.kafka.wire import Out
+from penstock.node.listeners.kafka.server.versions import API_VERSIONS, APIS
+from penstock.node.listeners.kafka.wire import WriteBuffer
 from tests.node.listeners.kafka.generated import both_ways
 
 TIMEOUT_S = 60.0
@@ -28,20 +29,30 @@ class RawClient:
     def __exit__(self, *exc: object) -> None:
         self._socket.close()
 
-    def call(self, name: str, version: int | None = None, **fields: Any) -> Any:
+    def call(self, name: str, version: int | None = None, *, client_id: str | None = None, **fields: Any) -> Any:
         """Send a request, by default of the last version, and return its response. Raises ConnectionError."""
+        return self.together(name, version, [fields], client_id)[0]
+
+    def together(
+        self, name: str, version: int | None, requests: Sequence[Mapping[str, Any]], client_id: str | None = None
+    ) -> list[Any]:
+        """Send requests in one piece, and then read their responses."""
         api = BY_NAME[name]
         version = api.last if version is None else version
-        out = Out()
-        layouts = both_ways(f"{name}Request")
-        layouts.writers[version](out, layouts.message(**fields))
-        header = struct.pack(">hhih", api.key, version, 7, -1) + (b"\0" if version >= layouts.flexible else b"")
-        body = header + b"".join(out.buffers())
-        self._socket.sendall(struct.pack(">i", len(body)) + body)
-        frame = self._received(struct.unpack(">i", self._received(4))[0])
-        answer = both_ways(f"{name}Response")
+        layouts, answer = both_ways(f"{name}Request"), both_ways(f"{name}Response")
+        named = (client_id or "").encode()
+        header = struct.pack(">hhih", api.key, version, 7, -1 if client_id is None else len(named)) + named
+        header += b"\0" if version >= layouts.flexible else b""
+        sent = b""
+        for fields in requests:
+            out = WriteBuffer()
+            layouts.writers[version](out, layouts.message(**fields))
+            body = header + b"".join(out.buffers())
+            sent += struct.pack(">i", len(body)) + body
+        self._socket.sendall(sent)
+        frames = [self._received(struct.unpack(">i", self._received(4))[0]) for _ in requests]
         has_tags = version >= answer.flexible and api.key != API_VERSIONS
-        return answer.read(version, memoryview(frame), 5 if has_tags else 4)
+        return [answer.read(version, memoryview(frame), 5 if has_tags else 4) for frame in frames]
 
     def bare(self, token: bytes) -> bytes:
         """Send a frame without a header, and return the one that answers it. Raises ConnectionError."""

@@ -1,4 +1,4 @@
-"""Each API with the rights that the table api_rules.py names, and without one of them."""
+"""Each API with the permissions that the table in authorization.py names, and without one of them."""
 
 import json
 from collections.abc import Iterator
@@ -17,8 +17,8 @@ from penstock.node.guard.access.call_rules import (
     TOPIC,
     TRANSACTIONAL_ID,
 )
-from penstock.node.listeners.kafka.api_rules import FOR_EVERYBODY, RULES
-from penstock.node.listeners.kafka.versions import APIS
+from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
+from penstock.node.listeners.kafka.server.versions import APIS
 from tests.kafka.access.users import Users
 
 NAME = "secret"
@@ -72,6 +72,7 @@ REQUESTS = {
     "ElectLeaders": asked(2, topic_partitions=[(NAME, [0])], timeout_ms=9000),
     "AlterPartitionReassignments": asked(0, topics=[(NAME, [(0, [1])])], timeout_ms=9000),
     "ListPartitionReassignments": asked(0, topics=None),
+    "DescribeProducers": asked(0, topics=[(NAME, [0])]),
     "DescribeTransactions": asked(0, transactional_ids=[NAME]),
     "OffsetDelete": asked(0, group_id=NAME, topics=[(NAME, [(0,)])]),
     "DescribeClientQuotas": asked(1),

@@ -25,6 +25,7 @@ fn run(way: &str, o: &Options) -> Result<Report, String> {
     let time = Duration::from_secs(o.seconds);
     match way {
         "walk" | "live" if !o.trace.is_empty() => Ok(search::again(&o.rules, &o.trace, way == "live", o.cut)),
+        "explore" if o.rules.colocated != 0 => Err("explore takes nodes for interchangeable: use walk".into()),
         "explore" => Ok(search::explore(&o.rules, time, o.most)),
         "walk" => Ok(search::wander(&o.rules, time, o.seed, o.steps, o.enough)),
         "live" => Ok(search::settle(&o.rules, time, o.seed, o.steps, o.cut)),

@@ -50,7 +50,8 @@ impl Options {
     pub fn parse<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Result<Options, String> {
         let bounds =
             Bounds { log: 2, values: 2, producers: 1, epochs: 3, messages: 3, open: 3, any: 1, guard: 1, ..NONE };
-        let rules = Rules { without: Switches::default(), old: 0, filled: 0, emptied: false, ignored: 0, bounds };
+        let without = Switches::default();
+        let rules = Rules { without, old: 0, colocated: 0, filled: 0, emptied: false, ignored: 0, bounds };
         let mut options = Options {
             rules,
             seconds: 60,
@@ -76,7 +77,8 @@ impl Options {
                 text.split_whitespace().try_for_each(|argument| self.set(argument))?;
             }
             "without" => self.rules.without = Switches::parse(value)?,
-            "old" => self.rules.old = (0..N).filter(|&i| value.contains(["A", "B", "C"][i])).map(bit).sum(),
+            "old" => self.rules.old = nodes(value),
+            "colocated" => self.rules.colocated = nodes(value),
             "ignore" => self.rules.ignored = ignored(value)?,
             "trace" => self.trace = self.trace_of(value)?,
             "filled" => self.rules.filled = number()? as u8,
@@ -106,6 +108,10 @@ impl Options {
 /// An action as it is written in a trace.
 pub fn spell(action: &Action) -> String {
     format!("{action:?}").replace(' ', "")
+}
+
+fn nodes(names: &str) -> u8 {
+    (0..N).filter(|&i| names.contains(["A", "B", "C"][i])).map(bit).sum()
 }
 
 fn ignored(names: &str) -> Result<u32, String> {

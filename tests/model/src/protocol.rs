@@ -66,6 +66,8 @@ pub struct Rules {
     pub without: Switches,
     /// The nodes that were built before rule 43.
     pub old: u8,
+    /// The nodes that are the two ends of a move within one machine.
+    pub colocated: u8,
     /// How many records are committed at the beginning.
     pub filled: u8,
     /// C has lost its disk at the beginning.
@@ -82,6 +84,11 @@ pub struct Step<'a> {
 }
 
 impl Rules {
+    /// What these members count towards min_insync_replicas.
+    pub fn copies(&self, members: u8) -> u32 {
+        (members & !self.colocated).count_ones() + (members & self.colocated != 0) as u32
+    }
+
     pub fn initial(&self) -> State {
         initial(self.old, self.filled, self.emptied)
     }
@@ -232,7 +239,7 @@ impl Step<'_> {
     fn produce(&mut self, i: usize, producer: u8) -> Option<()> {
         let (node, bounds) = (&self.s.nodes[i], &self.rules.bounds);
         when(node.up == 1 && node.leading != 0 && node.resigned == 0 && node.end < bounds.log)?;
-        when(self.off(AppendsBelowMin) || node.view.isr.count_ones() >= 2)?;
+        when(self.off(AppendsBelowMin) || self.copies_for_leader(node.view.isr) >= 2)?;
         let sequence = self.last_sequence(i, producer) + 1;
         when(sequence <= bounds.values)?;
         let entry = node.leading << 4 | (4 * producer + sequence);
@@ -405,11 +412,12 @@ impl Step<'_> {
 
     /// The ELR follows from each change of the ISR (rule 9).
     fn set_isr(&mut self, isr: u8) {
+        let rules = self.rules;
         let (none, kept, late) = (self.off(NoElr), self.off(ElrNotEmptied), self.off(ElrEnteredLate));
         let meta = &mut self.s.meta;
         let removed = meta.isr & !isr;
-        let enter = if late && meta.isr.count_ones() >= 2 { 0 } else { removed };
-        meta.elr = match isr.count_ones() {
+        let enter = if late && rules.copies(meta.isr) >= 2 { 0 } else { removed };
+        meta.elr = match rules.copies(isr) {
             _ if none => 0,
             2.. if kept => meta.elr & !isr,
             2.. => 0,

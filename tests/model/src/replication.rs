@@ -372,7 +372,14 @@ impl Step<'_> {
     fn below_min(&self, l: usize) -> bool {
         let node = &self.s.nodes[l];
         let counted = if self.off(PendingIsEnough) { node.view.isr | node.pending } else { node.view.isr };
-        counted.count_ones() < 2
+        self.copies_for_leader(counted) < 2
+    }
+
+    pub fn copies_for_leader(&self, members: u8) -> u32 {
+        match self.off(MachineCountsTwice) {
+            true => members.count_ones(),
+            false => self.rules.copies(members),
+        }
     }
 
     /// The followers that the high watermark waits for (rule 5).

@@ -14,6 +14,7 @@ const SEARCHES: &[&str] = &[
     "walk profile=start emptied=1 seconds=20",
     "walk profile=compaction emptied=1 seconds=20",
     "walk profile=full seconds=25",
+    "walk profile=members colocated=AB seconds=10",
     "live profile=start emptied=1 seconds=10",
     "live profile=compaction emptied=1 seconds=10 cut=1",
 ];

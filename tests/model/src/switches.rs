@@ -34,6 +34,7 @@ switches! {
     HwNotFrozen "8-hw" "the high watermark moves below min_insync_replicas"
     AppendsBelowMin "8-append" "appends are accepted below min_insync_replicas"
     PendingIsEnough "8-pending" "members of a proposed ISR count towards min_insync_replicas"
+    MachineCountsTwice "8-machine" "the leader counts both ends of a move within one machine"
     NoElr "9-none" "there is no ELR"
     ElrNeverLeads "9-never" "nobody is elected from the ELR"
     ElrNotEmptied "9-kept" "the ELR keeps its members when the ISR is large enough again"

@@ -3,11 +3,11 @@
 from collections import deque
 from collections.abc import Callable
 
-from penstock.raft.cluster import Applied
+from penstock.raft.cluster import AppliedRaftEntry
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.machine import MetadataMachine
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.machine import MetadataStateMachine
+from penstock.raft.metadata.view import MetadataCache
 from tests.raft.metadata.metadata_world import CLUSTER
 
 
@@ -17,7 +17,7 @@ class FakeConsensus:
     cluster_id = CLUSTER
     cluster_uuid = ""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: MetadataCache) -> None:
         self.on_leadership: list[Callable[[int | None, int], None]] = []
         self.on_gone: list[Callable[[int], None]] = []
         self.gone: set[int] = set()
@@ -27,7 +27,7 @@ class FakeConsensus:
         self.term = 0
         self.voters: dict[int, str] = {1: "node1:9092", 2: "node2:9092", 3: "node3:9092"}
         self.voter_journals = dict.fromkeys(self.voters, b"")
-        self.machine = MetadataMachine(view.publish)
+        self.machine = MetadataStateMachine(view.publish)
         self.index = 0
         self.failures: deque[Exception] = deque()
         """The next submits raise these instead of applying."""
@@ -58,7 +58,7 @@ class FakeConsensus:
         self.index += 1
         return self.machine.apply(self.index, command)
 
-    async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> Applied:
+    async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> AppliedRaftEntry:
         """Apply a command, or fail as requested."""
         if term not in (None, self.term):
             raise SubmitRefused("this node does not lead in that term")
@@ -69,7 +69,7 @@ class FakeConsensus:
         result = self.apply(command)
         if self.lost:
             raise self.lost.popleft()
-        return Applied(self.index, result)
+        return AppliedRaftEntry(self.index, result)
 
     async def barrier(self, timeout_s: float, term: int | None = None) -> int:
         """Everything is always applied."""

@@ -5,23 +5,23 @@ from collections.abc import Callable
 from pathlib import Path
 
 from penstock.internal.v1 import controller_pb2_grpc, metadata_pb2, raft_pb2_grpc
-from penstock.node.cluster.controller import Controller, ControllerClient, ControllerService
-from penstock.node.cluster.peers import Peer, PeerChannels, refuses
-from penstock.node.cluster.session import Session
-from penstock.node.services.addressee_check import AddresseeCheck, at_both_paths
-from penstock.node.services.server import new_server
-from penstock.node.settings.config import Endpoint, Limits
+from penstock.node.cluster.controller import Controller, ControllerClient, controller_service
+from penstock.node.cluster.peers import PeerChannelPool, PeerEndpoint, refuses
+from penstock.node.cluster.session import BrokerLifecycleManager
+from penstock.node.services.rpc.addressee_check import PeerAddresseeInterceptor, at_both_paths
+from penstock.node.services.rpc.server import new_server
+from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.raft.cluster import RaftConfig, RaftNode
 from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, uuid_given_by
 from penstock.raft.metadata.image import PartitionInfo
-from penstock.raft.metadata.machine import MetadataMachine
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.machine import MetadataStateMachine
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import CLUSTER, id16
 
 WAIT_S = 60.0
-LIMITS = Limits(preferred_leader_delay_ms=500, session_timeout_ms=60_000)
+LIMITS = NodeLimits(preferred_leader_delay_ms=500, session_timeout_ms=60_000)
 """The session timeout is too long to fence anyone, since a busy machine may be slow. Dead nodes refuse connections."""
 
 
@@ -33,6 +33,8 @@ class MetadataNode:
         self.data_dir = root / f"node{node_id}"
         self.ports = ports
         self.starts = 0
+        self.machine = ""
+        self.supported_level = SUPPORTED_LEVEL
         self.is_up = False
 
     def format(self) -> None:
@@ -40,9 +42,9 @@ class MetadataNode:
 
     async def start(self) -> None:
         self.starts += 1
-        self.view = View()
+        self.view = MetadataCache()
         voters = {node_id: f"127.0.0.1:{port}" for node_id, port in self.ports.items()}
-        machine = MetadataMachine(self.view.publish)
+        machine = MetadataStateMachine(self.view.publish)
         config = RaftConfig(
             self.node_id,
             self.data_dir,
@@ -53,15 +55,15 @@ class MetadataNode:
         )
         self.raft = RaftNode(config, machine)
         await self.raft.start()
-        self.peers = PeerChannels(lambda node_id: Peer(self._address(node_id)), self.raft.addressee)
+        self.peers = PeerChannelPool(lambda node_id: PeerEndpoint(self._address(node_id)), self.raft.addressee)
         self.controller = Controller(self.raft, self.view, LIMITS, lambda node_id: refuses(self._address(node_id)))
         self.client = ControllerClient(self.node_id, self.controller, lambda: self.raft.leader, self.peers.to)
         self.raft.on_leadership.append(self.client.on_leadership)
-        self.session = Session(self._registration, self.client, self.view, LIMITS)
-        self.server = new_server([AddresseeCheck(lambda: self.raft.addressee(self.node_id))])
+        self.session = BrokerLifecycleManager(self._registration, self.client, self.view, LIMITS)
+        self.server = new_server([PeerAddresseeInterceptor(lambda: self.raft.addressee(self.node_id))])
         raft_pb2_grpc.add_RaftServiceServicer_to_server(self.raft.servicer(), at_both_paths(self.server))
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(
-            ControllerService(self.controller), at_both_paths(self.server)
+            controller_service(self.controller), at_both_paths(self.server)
         )
         self.server.add_insecure_port(f"127.0.0.1:{self.ports[self.node_id]}")
         await self.server.start()
@@ -91,7 +93,8 @@ class MetadataNode:
             client_address=address,
             peer_address=address,
             durability=common.DURABILITY_COMMIT,
-            supported_level=SUPPORTED_LEVEL,
+            supported_level=self.supported_level,
+            machine=self.machine,
             journal_id=self.raft.journal_id,
             may_vote=self.raft.may_vote,
         )

@@ -2,7 +2,8 @@
 
 import pytest
 
-from penstock.node.cluster.clock_trust import SETTLE_MS, TOLERANCE_MS, ClockTrust
+from penstock.node.cluster.clock_trust import SETTLE_MS, TOLERANCE_MS, ClockSkewDetector
+from penstock.node.cluster.vitals.conditions import of_clock
 
 WALL = 1_700_000_000_000
 STEP_MS = 200
@@ -12,7 +13,7 @@ class Clocks:
     """A node's two clocks and what the controller says of the others', in virtual time."""
 
     def __init__(self, *, told: bool = True) -> None:
-        self.trust = ClockTrust()
+        self.trust = ClockSkewDetector()
         self.now_ms = 5_000
         self.ahead_ms = 0
         """Of this node's wall clock."""
@@ -31,7 +32,7 @@ class Clocks:
 
 
 def test_rule_30_clocks_that_agree_are_trusted_once_the_others_were_heard() -> None:
-    assert not ClockTrust().trusted
+    assert not ClockSkewDetector().trusted
     clocks = Clocks()
     assert clocks.trust.trusted
     clocks.run(10 * SETTLE_MS, 1_000)
@@ -116,10 +117,58 @@ def test_rule_30_a_clock_that_nobody_confirms_is_never_trusted() -> None:
 def test_of_two_clocks_that_differ_none_is_trusted_and_only_one_that_is_known_to_be_off_is_named(
     was_agreed: bool, ahead_ms: int, named_ms: int
 ) -> None:
-    trust = ClockTrust()
+    trust = ClockSkewDetector()
     if was_agreed:
         trust.on_cluster_time(WALL, 0)
     trust.on_cluster_time(WALL + 3_600_000, 0, is_disputed=True)
     for now_ms in (0, 2 * TOLERANCE_MS):
         trust.observe(WALL + ahead_ms + now_ms, now_ms)
         assert (trust.trusted, trust.ahead_ms) == (False, named_ms)
+
+
+@pytest.mark.parametrize(
+    ("ahead_ms", "stamped_ms"),
+    [(-TOLERANCE_MS - 1, 0), (-TOLERANCE_MS, -TOLERANCE_MS), (0, 0), (86_400_000, 86_400_000)],
+)
+def test_only_a_clock_that_is_behind_the_last_agreed_time_is_corrected(ahead_ms, stamped_ms):
+    trust = ClockSkewDetector()
+    assert trust.corrected(WALL + ahead_ms, 0) == WALL + ahead_ms
+    trust.on_cluster_time(WALL, 0)
+    trust.on_cluster_time(WALL - 3_600_000, 1_000, is_disputed=True)
+    assert trust.corrected(WALL + 5_000 + ahead_ms, 5_000) == WALL + 5_000 + stamped_ms
+
+
+def test_a_corrected_clock_is_not_trusted_although_it_is_in_the_middle_of_clocks_that_differ():
+    trust = ClockSkewDetector()
+    trust.on_cluster_time(WALL, 0)
+    trust.on_cluster_time(WALL - 3_600_000, 0, is_disputed=True)
+    trust.observe(WALL - 3_600_000, 0)
+    assert (trust.trusted, trust.ahead_ms) == (False, -3_600_000)
+
+
+@pytest.mark.parametrize("ahead_ms", [-3_600_000, 0])
+def test_rule_30_a_time_that_is_disputed_is_stamped_with_but_deletes_nothing(ahead_ms):
+    trust = ClockSkewDetector()
+    trust.on_cluster_time(WALL, 0, is_disputed=True)
+    trust.observe(WALL + ahead_ms, 0)
+    assert (trust.corrected(WALL + ahead_ms, 0), trust.trusted) == (WALL, False)
+
+
+def test_a_clock_that_nobody_confirms_is_named_after_a_while():
+    clocks = Clocks(told=False)
+    clocks.run(SETTLE_MS, 1_000)
+    assert not list(of_clock(1, clocks.trust))
+    clocks.run(1_000)
+    assert "is confirmed by no majority" in str(list(of_clock(1, clocks.trust)))
+    clocks.told = True
+    clocks.run(STEP_MS)
+    assert not list(of_clock(1, clocks.trust))
+
+
+def test_rule_30_a_clock_that_was_alone_is_corrected_by_a_second_one():
+    trust = ClockSkewDetector()
+    trust.on_cluster_time(WALL - 3_600_000, 0, is_alone=True)
+    trust.observe(WALL - 3_600_000, 0)
+    assert trust.trusted
+    trust.on_cluster_time(WALL, 0, is_disputed=True)
+    assert trust.corrected(WALL - 3_600_000, 0) == WALL

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from penstock.node.cluster import producer_ids
-from penstock.node.cluster.producer_ids import BLOCK, ProducerIds
+from penstock.node.cluster.producer_ids import BLOCK, ProducerIdManager
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -27,9 +27,9 @@ class Allocator:
 
 async def test_rule_15_ids_come_from_committed_blocks_and_each_once_on_all_nodes_and_restarts() -> None:
     controller = Allocator()
-    nodes = [ProducerIds(controller), ProducerIds(controller)]
+    nodes = [ProducerIdManager(controller), ProducerIdManager(controller)]
     given = list(await asyncio.gather(*(nodes[turn % 2].next(1) for turn in range(2 * BLOCK + 10))))
-    restarted = ProducerIds(controller)  # the rest of its former block is never used
+    restarted = ProducerIdManager(controller)  # the rest of its former block is never used
     given += [await restarted.next(1) for _ in range(5)]
     assert len(set(given)) == len(given)
     assert max(given) < controller.next_id == 5 * BLOCK
@@ -37,7 +37,7 @@ async def test_rule_15_ids_come_from_committed_blocks_and_each_once_on_all_nodes
 
 async def test_rule_15_a_lost_answer_gives_out_nothing() -> None:
     controller = Allocator()
-    ids = ProducerIds(controller)
+    ids = ProducerIdManager(controller)
     controller.fails = True
     with pytest.raises(PenstockError):
         await ids.next(1)
@@ -48,7 +48,7 @@ async def test_rule_15_a_lost_answer_gives_out_nothing() -> None:
 async def test_rule_15_ids_with_a_remainder_are_each_given_once_and_never_to_others() -> None:
     controller = Allocator()
     controller.next_id = 7  # blocks begin anywhere
-    nodes = [ProducerIds(controller), ProducerIds(controller)]
+    nodes = [ProducerIdManager(controller), ProducerIdManager(controller)]
     given: list[int] = []
     for turn in range(3 * BLOCK):
         ids, remainder = nodes[turn % 2], turn * turn % 16
@@ -62,13 +62,13 @@ async def test_rule_15_ids_with_a_remainder_are_each_given_once_and_never_to_oth
 
 async def test_a_block_serves_all_remainders() -> None:
     controller = Allocator()
-    ids = ProducerIds(controller)
+    ids = ProducerIdManager(controller)
     assert {await ids.next_with(remainder, 16) for remainder in range(16)} == set(range(16))
     assert controller.next_id == BLOCK
 
 
 async def test_an_id_that_is_there_does_not_wait_for_the_controller() -> None:
-    ids = ProducerIds(Allocator())
+    ids = ProducerIdManager(Allocator())
     await ids.next(1)
     ids._allocate = lambda *_: asyncio.Event().wait()
     waiting = asyncio.create_task(ids.next_with(0, 4))
@@ -89,6 +89,6 @@ async def test_the_timeouts_of_callers_do_not_add_up(monkeypatch) -> None:
         raise PenstockError(Reason.NO_CONTROLLER, "")
 
     monkeypatch.setattr(producer_ids, "loop_s", lambda: now_s)
-    ids = ProducerIds(silent)
+    ids = ProducerIdManager(silent)
     await asyncio.gather(*(ids.next(20) for _ in range(10)), return_exceptions=True)
     assert now_s == pytest.approx(20, abs=0.1)

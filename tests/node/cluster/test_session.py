@@ -10,11 +10,11 @@ import pytest
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2
-from penstock.node.cluster.session import Session, registration
-from penstock.node.settings.config import Endpoint, Limits, NodeConfig
+from penstock.node.cluster.session import BrokerLifecycleManager, registration
+from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import StoreIdentity
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
@@ -25,7 +25,7 @@ NO_CONTROLLER = PenstockError(Reason.NO_CONTROLLER, "as told")
 class FakeController:
     """Registers nodes in a World. Other answers are given by the test, in order."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: MetadataCache) -> None:
         self.world = World.with_nodes(0)
         self.view = view
         self.calls: list[str] = []
@@ -36,6 +36,8 @@ class FakeController:
         self.start_ids: list[bytes] = []
         self.heartbeats: list[pb.HeartbeatRequest] = []
         self.cluster_ms = 0
+        self.clocks = {"wall_time_ms": 1}
+        """What it says of the time at a registration."""
         self.takes_s = 0.0
         """How long it would take to answer a heartbeat."""
 
@@ -54,7 +56,7 @@ class FakeController:
         self.known = True
         if not self.hold_view:
             self.show()
-        return pb.RegisterResponse(node_epoch=self.world.index, kept_places=kept)
+        return pb.RegisterResponse(node_epoch=self.world.index, kept_places=kept, **self.clocks)
 
     async def heartbeat(self, request: pb.HeartbeatRequest, timeout_s: float) -> pb.HeartbeatResponse:
         self.calls.append("drain" if request.draining else "heartbeat")
@@ -78,17 +80,17 @@ class Stand:
 
     def __init__(self, session_timeout_ms: int = 1_500) -> None:
         self.now_ms = 0
-        self.view = View()
+        self.view = MetadataCache()
         self.controller = FakeController(self.view)
         self.changes: list[tuple[int | None, bool]] = []
         self.accepted: list[bytes] = []
-        self.cluster_times: list[tuple[int, int, bool]] = []
+        self.cluster_times: list[tuple[int, int, bool, bool]] = []
         self.store_state: common.StoreState.ValueType = common.STORE_STATE_OK
-        self.session = Session(
+        self.session = BrokerLifecycleManager(
             lambda: metadata_pb2.Registration(node_id=1, start_ids=[b"old", b"new"]),
             self.controller,
             self.view,
-            Limits(session_timeout_ms=session_timeout_ms),
+            NodeLimits(session_timeout_ms=session_timeout_ms),
             lambda: self.now_ms,
         )
         self.session.wall_clock = lambda: 1_000_000 + self.now_ms
@@ -127,7 +129,7 @@ async def test_it_registers_and_serves_once_the_view_has_it(stand: Stand) -> Non
 
 
 async def test_a_busy_controller_that_answers_late_keeps_the_session() -> None:
-    stand = Stand(Limits().session_timeout_ms)
+    stand = Stand(NodeLimits().session_timeout_ms)
     stand.controller.takes_s = 1.4
     await stand.session.start()
     await stand.until(lambda: stand.session.serving)
@@ -286,4 +288,29 @@ async def test_heartbeats_tell_the_store_and_the_clock_at_once_when_it_changed(s
     await stand.until(lambda: len(stand.controller.heartbeats) == 2)
     told = [(beat.store_state, beat.wall_time_ms) for beat in stand.controller.heartbeats]
     assert told == [(1, 1_000_300), (3, 1_000_305)]
-    await stand.until(lambda: stand.cluster_times == [(777, 305, False)])
+    await stand.until(lambda: stand.cluster_times[1:] == [(777, 305, False, True)])
+
+
+@pytest.mark.parametrize(
+    ("clocks", "heard"),
+    [({}, []), ({"median_high_ms": 9}, [(9, 0, True)])],
+    ids=["controller of 0.9.0", "most nodes are silent"],
+)
+async def test_rule_30_it_serves_only_with_the_time_and_takes_a_few_clocks_meanwhile(stand: Stand, clocks, heard):
+    stand.controller.clocks = clocks
+    await stand.session.start()
+    await stand.until(lambda: stand.session.node_epoch is not None)
+    assert (stand.session.serving, [told[:3] for told in stand.cluster_times]) == (False, heard)
+    stand.controller.cluster_ms = 777
+    stand.pass_time(300)
+    await stand.until(lambda: stand.session.serving)
+
+
+@pytest.mark.parametrize(("middle_ms", "later_ms"), [(1_400_000, 1_800_000), (600_000, 1_000_000)])
+async def test_rule_30_it_finds_the_later_of_two_clocks_from_their_middle(stand: Stand, middle_ms, later_ms):
+    stand.controller.world = World.with_nodes(2)
+    stand.controller.show()
+    stand.controller.clocks = {"wall_time_ms": middle_ms, "clocks_disagree": True}
+    await stand.session.start()
+    await stand.until(lambda: stand.session.serving)
+    assert stand.cluster_times == [(later_ms, 0, True, False)]

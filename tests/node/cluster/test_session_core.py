@@ -1,33 +1,62 @@
 """When a node registers, heartbeats and may serve, in virtual time."""
 
-from penstock.node.cluster.session.core import RETRY_MS, Accepted, InView, SendHeartbeat, SendRegister, SessionCore
+from penstock.node.cluster.session.core import (
+    RETRY_MS,
+    TIME_WAIT_MS,
+    BrokerLifecycleCore,
+    RegistrationAccepted,
+    RegistrationInMetadata,
+    SendBrokerHeartbeat,
+    SendRegistration,
+)
 
 SESSION_MS, HEARTBEAT_MS = 1_500, 300
 
 
-def new() -> SessionCore:
-    return SessionCore(SESSION_MS, HEARTBEAT_MS)
+def new() -> BrokerLifecycleCore:
+    return BrokerLifecycleCore(SESSION_MS, HEARTBEAT_MS)
 
 
-def registered(now_ms: int = 0, node_epoch: int = 7) -> SessionCore:
+def registered(now_ms: int = 0, node_epoch: int = 7) -> BrokerLifecycleCore:
     """Return a core that registered at `now_ms` and whose view has the registration."""
     core = new()
-    assert core.tick(now_ms) == [SendRegister(0)]
-    assert core.on_registered(node_epoch, now_ms) == [Accepted(node_epoch)]
-    core.on_view(InView(node_epoch, fenced=False), now_ms)
+    assert core.tick(now_ms) == [SendRegistration(0)]
+    assert core.on_registered(node_epoch, now_ms) == [RegistrationAccepted(node_epoch)]
+    core.on_view(RegistrationInMetadata(node_epoch, fenced=False), now_ms)
     return core
 
 
 def test_it_registers_first_and_then_heartbeats() -> None:
     core = registered(1_000)
     assert core.tick(1_000 + HEARTBEAT_MS - 1) == []
-    assert core.tick(1_000 + HEARTBEAT_MS) == [SendHeartbeat(7, draining=False)]
+    assert core.tick(1_000 + HEARTBEAT_MS) == [SendBrokerHeartbeat(7, draining=False)]
+
+
+def serving_from(told_ms):
+    """Return when a node begins to serve whose controller knows the time only later."""
+    core = new()
+    core.tick(0)
+    core.on_registered(7, 0, clocks_pending=True)
+    core.on_view(RegistrationInMetadata(7, fenced=False), 0)
+    for now_ms in range(2 * TIME_WAIT_MS):
+        if core.tick(now_ms):
+            if now_ms >= told_ms:
+                core.on_time()
+            core.on_heartbeat(now_ms, 0, known=True)
+        if core.is_serving(now_ms):
+            return now_ms
+    return None
+
+
+def test_rule_30_a_node_that_starts_waits_for_the_time_but_not_for_ever():
+    assert serving_from(told_ms=2 * RETRY_MS) == 2 * RETRY_MS
+    assert serving_from(told_ms=10 * TIME_WAIT_MS) == TIME_WAIT_MS
 
 
 def test_it_registers_again_when_the_metadata_lacks_what_it_said() -> None:
     core = registered()
     core.correct(10)
-    assert core.tick(10) == [SendRegister(7)]
+    assert core.tick(10) == [SendRegistration(7)]
     core.on_registered(9, 11)
     core.correct(11)  # the view is that of the former registration
     assert core.tick(11) == []
@@ -35,7 +64,7 @@ def test_it_registers_again_when_the_metadata_lacks_what_it_said() -> None:
 
 def test_one_request_at_a_time() -> None:
     core = new()
-    assert core.tick(0) == [SendRegister(0)]
+    assert core.tick(0) == [SendRegistration(0)]
     assert core.tick(10_000) == []
     assert core.next_wake_ms(10_000) is None
 
@@ -46,7 +75,7 @@ def test_a_failed_attempt_is_repeated_soon_but_not_at_once() -> None:
     core.on_failure(10)
     assert core.next_wake_ms(10) == 10 + RETRY_MS
     assert core.tick(10 + RETRY_MS - 1) == []
-    assert core.tick(10 + RETRY_MS) == [SendRegister(0)]
+    assert core.tick(10 + RETRY_MS) == [SendRegistration(0)]
 
 
 def test_rule_26_nothing_is_served_before_the_view_has_the_registration() -> None:
@@ -54,9 +83,9 @@ def test_rule_26_nothing_is_served_before_the_view_has_the_registration() -> Non
     core.tick(0)
     core.on_registered(7, 0)
     assert not core.is_serving(0)
-    core.on_view(InView(3, fenced=False), 0)  # the view from before the restart
+    core.on_view(RegistrationInMetadata(3, fenced=False), 0)  # the view from before the restart
     assert not core.is_serving(0)
-    core.on_view(InView(7, fenced=False), 0)
+    core.on_view(RegistrationInMetadata(7, fenced=False), 0)
     assert core.is_serving(0)
 
 
@@ -71,7 +100,7 @@ def test_it_says_why_it_serves_nobody_unless_it_starts_or_stops() -> None:
     core = registered()
     assert core.trouble(SESSION_MS - 1) == ""
     assert core.trouble(SESSION_MS) == "no controller has answered for 1.5 s"
-    core.on_view(InView(7, fenced=True), 10)
+    core.on_view(RegistrationInMetadata(7, fenced=True), 10)
     assert "replaced" in core.trouble(10)
     core.drain(10)
     assert core.trouble(10) == ""
@@ -101,7 +130,7 @@ def test_a_failed_heartbeat_prolongs_nothing_and_the_next_answer_revives() -> No
         core.on_failure(now_ms + 10)
         now_ms += 10 + RETRY_MS
     assert not core.is_serving(now_ms)
-    assert core.tick(now_ms) == [SendHeartbeat(7, draining=False)]
+    assert core.tick(now_ms) == [SendBrokerHeartbeat(7, draining=False)]
     core.on_heartbeat(now_ms + 1, 0, known=True)
     assert core.is_serving(now_ms + 1)
 
@@ -117,37 +146,37 @@ def test_it_registers_again_when_the_controller_does_not_know_it() -> None:
     core.tick(HEARTBEAT_MS)
     core.on_heartbeat(HEARTBEAT_MS + 1, 0, known=False)
     assert not core.is_serving(HEARTBEAT_MS + 1)
-    assert core.tick(HEARTBEAT_MS + 1) == [SendRegister(7)]
+    assert core.tick(HEARTBEAT_MS + 1) == [SendRegistration(7)]
     core.on_registered(9, HEARTBEAT_MS + 2)
     assert not core.is_serving(HEARTBEAT_MS + 2)
-    core.on_view(InView(9, fenced=False), HEARTBEAT_MS + 3)
+    core.on_view(RegistrationInMetadata(9, fenced=False), HEARTBEAT_MS + 3)
     assert core.is_serving(HEARTBEAT_MS + 3)
 
 
 def test_it_registers_again_as_soon_as_its_view_shows_it_fenced() -> None:
     core = registered()
-    core.on_view(InView(7, fenced=True), 100)
+    core.on_view(RegistrationInMetadata(7, fenced=True), 100)
     assert not core.is_serving(100)
-    assert core.tick(100) == [SendRegister(7)]
+    assert core.tick(100) == [SendRegistration(7)]
 
 
 def test_an_older_registration_fenced_in_the_view_means_nothing() -> None:
     core = registered()
-    core.on_view(InView(5, fenced=True), 100)
+    core.on_view(RegistrationInMetadata(5, fenced=True), 100)
     assert core.tick(100) == []
 
 
 def test_a_drain_is_told_at_once_even_behind_a_request_under_way() -> None:
     core = registered()
     core.drain(10)
-    assert core.tick(10) == [SendHeartbeat(7, draining=True)]
+    assert core.tick(10) == [SendBrokerHeartbeat(7, draining=True)]
     core.on_heartbeat(20, 3, known=True)
     assert core.leaderships == 3
     core = registered()
     core.tick(HEARTBEAT_MS)
     core.drain(HEARTBEAT_MS + 1)
     core.on_heartbeat(HEARTBEAT_MS + 2, 0, known=True)
-    assert core.tick(HEARTBEAT_MS + 2) == [SendHeartbeat(7, draining=True)]
+    assert core.tick(HEARTBEAT_MS + 2) == [SendBrokerHeartbeat(7, draining=True)]
 
 
 def test_the_answer_to_a_heartbeat_from_before_the_drain_does_not_say_that_all_have_moved() -> None:
@@ -164,8 +193,8 @@ def test_who_drains_and_is_fenced_has_nothing_left_to_move_and_stays_away() -> N
     core.tick(10)
     core.on_heartbeat(20, 0, known=False)
     assert core.leaderships == 0
-    core.on_view(InView(7, fenced=True), 30)
-    assert core.tick(10_000) == [SendHeartbeat(7, draining=True)]
+    core.on_view(RegistrationInMetadata(7, fenced=True), 30)
+    assert core.tick(10_000) == [SendBrokerHeartbeat(7, draining=True)]
 
 
 def test_who_left_says_and_serves_nothing_more() -> None:
@@ -178,20 +207,20 @@ def test_who_left_says_and_serves_nothing_more() -> None:
 
 def test_rule_27_a_registration_names_the_latest_one_that_the_node_knows_of() -> None:
     core = new()
-    core.on_view(InView(3, fenced=False), 0)  # of the process before this one
-    assert core.tick(0) == [SendRegister(3)]
+    core.on_view(RegistrationInMetadata(3, fenced=False), 0)  # of the process before this one
+    assert core.tick(0) == [SendRegistration(3)]
     core.on_registered(7, 1)
-    core.on_view(InView(3, fenced=False), 2)  # the view is behind
+    core.on_view(RegistrationInMetadata(3, fenced=False), 2)  # the view is behind
     core.correct(2)
-    core.on_view(InView(7, fenced=True), 3)
-    assert core.tick(3) == [SendRegister(7)]
+    core.on_view(RegistrationInMetadata(7, fenced=True), 3)
+    assert core.tick(3) == [SendRegistration(7)]
 
 
 def test_rule_27_who_named_a_former_registration_names_the_present_one_at_once() -> None:
     core = new()
-    core.on_view(InView(9, fenced=False), 0)
-    assert core.tick(0) == [SendRegister(9)]
+    core.on_view(RegistrationInMetadata(9, fenced=False), 0)
+    assert core.tick(0) == [SendRegistration(9)]
     core.on_overtaken(0, 5)  # the cluster has forgotten the node
     assert not core.is_registered
     assert core.next_wake_ms(5) == 5
-    assert core.tick(5) == [SendRegister(0)]
+    assert core.tick(5) == [SendRegistration(0)]

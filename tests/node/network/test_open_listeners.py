@@ -6,14 +6,14 @@ from pathlib import Path
 from penstock.node.network.open_listeners import open_listeners
 from penstock.node.settings.access import AccessSettings
 from penstock.node.settings.config import Endpoint, NodeConfig
-from penstock.node.settings.tls import ClientTls, PeerTls
+from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings
 
 HERE, FILE = Endpoint("127.0.0.1", 1), Path("x")
 LOCAL = NodeConfig(1, FILE, HERE, HERE, HERE, HERE, {1: HERE}, kafka_listen=HERE, metrics_listen=HERE)
 REACHABLE = replace(
     LOCAL, client_listen=Endpoint("10.0.0.1", 1), peer_listen=Endpoint("10.0.0.1", 2), metrics_listen=Endpoint("::", 3)
 )
-TLS, PEER_TLS = ClientTls(FILE, FILE), PeerTls(FILE, FILE, FILE)
+TLS, PEER_TLS = ClientTlsSettings(FILE, FILE), PeerTlsSettings(FILE, FILE, FILE)
 
 
 def test_what_only_this_machine_reaches_is_not_open() -> None:

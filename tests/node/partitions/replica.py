@@ -6,10 +6,10 @@ The test commits what was written, sends the fetches of the one follower, and gi
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from penstock.node.partitions import AppendRequest, AppendResult, Partition, ReadRequest
-from penstock.node.partitions.replication.events import PartitionView, Position, SessionKey
-from penstock.node.partitions.replication.tail import TailBudget
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.partitions import AppendRequest, AppendResult, Partition, PartitionReadRequest
+from penstock.node.partitions.replication.events import FollowerPosition, LeaderAndIsr, ReplicaSessionKey
+from penstock.node.partitions.replication.tail import TailCacheBudget
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import is_commit
@@ -29,15 +29,15 @@ Answer = AppendResult | PenstockError
 class Question(NamedTuple):
     """What a leader has asked, and its callback."""
 
-    transaction: Transaction
-    answered: Callable[[Standing], None]
+    transaction: TransactionKey
+    answered: Callable[[TransactionRegistrationStatus], None]
 
 
 class FollowerSlot:
     """Nothing is really sent to the follower."""
 
     follower = 2
-    session = SessionKey(1, 1, 1)
+    session = ReplicaSessionKey(1, 1, 1)
 
     def wake(self) -> None:
         """See the protocol of this name."""
@@ -78,7 +78,7 @@ class Replica:
         self.queue: list[Write] = []
         self.questions: list[Question] = []
         self.clock_ms = 0
-        self.tail_budget = TailBudget(1 << 20)
+        self.tail_budget = TailCacheBudget(1 << 20)
         self.registrar = self
         if image is None:
             self.committer.commit([CreateLog(self.key)])
@@ -88,7 +88,7 @@ class Replica:
         self.partition = Partition(self.key, self)
         self.partition.topic_name = "t"
         self.partition.shell.attach(self.log)
-        self.partition.shell.on_view(PartitionView(1, leader_epoch, 1, (1, 2), frozenset({1, 2}), 1, 1), 1)
+        self.partition.shell.on_view(LeaderAndIsr(1, leader_epoch, 1, (1, 2), frozenset({1, 2}), 1, 1), 1)
         self.flush()
         assert self.partition.is_leader
         self.partition.shell.on_open(FollowerSlot(), self._position(mark))
@@ -122,7 +122,7 @@ class Replica:
     def follow(self, replica: Any, leader: int) -> None:
         """There is no other leader to be reached."""
 
-    def leave(self, replica: Any, session: SessionKey, *, retry: bool, at_once: bool = False) -> None:
+    def leave(self, replica: Any, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False) -> None:
         """There is no other leader to be reached."""
 
     async def read_cold(self, log: Log, start: int, end: int, max_bytes: int) -> list[LogBatch]:
@@ -133,7 +133,9 @@ class Replica:
     ) -> tuple[list[LogBatch], frozenset[int]]:
         return log.read_decided(start, end, max_bytes)
 
-    def ask(self, transaction: Transaction, participant: Any, answered: Callable[[Standing], None]) -> None:
+    def ask(
+        self, transaction: TransactionKey, participant: Any, answered: Callable[[TransactionRegistrationStatus], None]
+    ) -> None:
         assert participant == self.key
         self.questions.append(Question(transaction, answered))
 
@@ -151,9 +153,9 @@ class Replica:
         durable = self.partition.shell.leading().log.durable_end
         self.partition.shell.on_fetch(FollowerSlot(), self._position(durable if offset is None else offset))
 
-    def _position(self, offset: int) -> Position:
+    def _position(self, offset: int) -> FollowerPosition:
         log = self.partition.shell.leading().log
-        return Position(self.partition.leader_epoch, offset, log.epochs.epoch_below(offset), 0)
+        return FollowerPosition(self.partition.leader_epoch, offset, log.epochs.epoch_below(offset), 0)
 
     def replicate(self) -> None:
         """Everything that was written becomes committed."""
@@ -166,15 +168,15 @@ class Replica:
 
     def lose(self) -> None:
         """Another node leads."""
-        view = PartitionView(2, self.partition.leader_epoch + 1, 2, (1, 2), frozenset({1, 2}), 1, 1)
+        view = LeaderAndIsr(2, self.partition.leader_epoch + 1, 2, (1, 2), frozenset({1, 2}), 1, 1)
         self.partition.shell.on_view(view, 1)
 
-    def take_questions(self) -> list[Transaction]:
+    def take_questions(self) -> list[TransactionKey]:
         """What was asked since, without an answer."""
         asked, self.questions = self.questions, []
         return [question.transaction for question in asked]
 
-    def tell(self, standing: Standing) -> None:
+    def tell(self, standing: TransactionRegistrationStatus) -> None:
         """Answer all questions."""
         asked, self.questions = self.questions, []
         for question in asked:
@@ -191,7 +193,7 @@ class Replica:
             answers.append(error)
         return answers
 
-    def end(self, transaction: Transaction, committed: bool = True) -> list[PenstockError | None]:
+    def end(self, transaction: TransactionKey, committed: bool = True) -> list[PenstockError | None]:
         """As a coordinator does."""
         answers: list[PenstockError | None] = []
         self.partition.end_transaction(transaction, committed, answers.append)
@@ -200,7 +202,7 @@ class Replica:
     async def read(self, isolation: int = COMMITTED, offset: int = 0) -> list[LogBatch]:
         """Read all that the isolation allows."""
         batches: list[LogBatch] = []
-        while found := await self.partition.read(ReadRequest(offset, 1_000, isolation)):
+        while found := await self.partition.read(PartitionReadRequest(offset, 1_000, isolation)):
             batches += found
             offset = found[-1].last_offset + 1
         return batches

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from penstock.node.cluster.clock_trust import ClockTrust
-from penstock.node.partitions.cleanup.cleaner import AGAIN_MS, LOOK_MS, Cleaner, WallClock
+from penstock.node.cluster.clock_trust import ClockSkewDetector
+from penstock.node.partitions.cleanup.cleaner import AGAIN_MS, LOOK_MS, RetentionCleaner, RetentionClock
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import CheckpointHighWatermark, MoveStart, Store
 from penstock.storage.layout import BATCH_ROW_BYTES
@@ -63,10 +63,10 @@ class Bench:
         self.partitions: list[Any] = [self.replica]
         self.is_serving = True
         self.set(config)
-        self.cleaner = Cleaner(
+        self.cleaner = RetentionCleaner(
             lambda: self.partitions,
             lambda: self._image,
-            WallClock(lambda: NOW_MS, lambda: True),
+            RetentionClock(lambda: NOW_MS, lambda: True),
             lambda: self.is_serving,
         )
         self._now_ms = 0
@@ -225,10 +225,10 @@ async def test_many_growing_logs_get_fewer_checks(store: Store, monkeypatch: pyt
 
 
 async def test_rule_30_a_jump_is_noticed_before_the_new_time_is_used(store: Store) -> None:
-    bench, trust, wall_ms = Bench(store, TopicConfig(retention_time_ms=3_600_000)), ClockTrust(), NOW_MS
+    bench, trust, wall_ms = Bench(store, TopicConfig(retention_time_ms=3_600_000)), ClockSkewDetector(), NOW_MS
     trust.on_cluster_time(NOW_MS, 0)
     trust.observe(NOW_MS, 0)
-    bench.cleaner._wall = WallClock.judged_by(trust, lambda: wall_ms, lambda: 0)
+    bench.cleaner._wall = RetentionClock.judged_by(trust, lambda: wall_ms, lambda: 0)
     bench.replica.grow(committed=2)
     await bench.tick()
     assert trust.trusted

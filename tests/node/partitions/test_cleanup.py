@@ -4,8 +4,16 @@ from typing import NamedTuple
 
 import pytest
 
-from penstock.node.partitions.cleanup.retention import Choice, Retention, choose
-from penstock.node.partitions.cleanup.schedule import PAUSE_MS, SMALL_BYTES, Candidate, due_logs, is_due
+from penstock.node.partitions.cleanup.policy import (
+    PAUSE_MS,
+    SMALL_BYTES,
+    CompactionCandidate,
+    RetentionDecision,
+    RetentionPolicy,
+    choose_log_start,
+    due_logs,
+    is_due,
+)
 from penstock.storage import PartitionKey
 
 NOW_MS = 1_000_000
@@ -23,50 +31,52 @@ def batches(*sizes: int, age_ms: int = 0) -> list[Batch]:
     return [Batch(10 * at + 9, size, NOW_MS - age_ms + at) for at, size in enumerate(sizes)]
 
 
-def chosen(found: list[Batch], retention: Retention, *, mark: int = MARK, now_ms: int | None = NOW_MS) -> Choice:
-    return choose(found, sum(batch.size_bytes for batch in found), mark, retention, now_ms)
+def chosen(
+    found: list[Batch], retention: RetentionPolicy, *, mark: int = MARK, now_ms: int | None = NOW_MS
+) -> RetentionDecision:
+    return choose_log_start(found, sum(batch.size_bytes for batch in found), mark, retention, now_ms)
 
 
 @pytest.mark.parametrize(
     ("keep", "start"), [(100, None), (61, None), (60, 10), (59, 10), (31, 20), (30, 30), (29, 30), (1, 30)]
 )
 def test_by_size_at_least_what_was_asked_for_is_kept(keep: int, start: int | None) -> None:
-    choice = chosen(batches(20, 20, 10, 30), Retention(None, keep))
+    choice = chosen(batches(20, 20, 10, 30), RetentionPolicy(None, keep))
     assert choice.log_start_offset == start
 
 
 def test_by_size_it_is_known_when_the_next_one_goes() -> None:
     found = batches(20, 20, 10, 30)
-    choice = chosen(found, Retention(None, 61))
-    assert choice == Choice(None, False, None, 81)  # noqa: FBT003
-    assert chosen([*found, Batch(49, 1, NOW_MS)], Retention(None, 61)).log_start_offset == 10
+    choice = chosen(found, RetentionPolicy(None, 61))
+    assert choice == RetentionDecision(None, False, None, 81)  # noqa: FBT003
+    assert chosen([*found, Batch(49, 1, NOW_MS)], RetentionPolicy(None, 61)).log_start_offset == 10
 
 
 def test_by_time_the_latest_record_of_a_batch_decides() -> None:
     found = batches(20, 20, 20, age_ms=100)
-    assert chosen(found, Retention(99, 0)).log_start_offset == 10
-    assert chosen(found, Retention(98, 0)).log_start_offset == 20
-    assert chosen(found, Retention(100, 0)) == Choice(None, False, NOW_MS, None)  # noqa: FBT003
+    assert chosen(found, RetentionPolicy(99, 0)).log_start_offset == 10
+    assert chosen(found, RetentionPolicy(98, 0)).log_start_offset == 20
+    assert chosen(found, RetentionPolicy(100, 0)) == RetentionDecision(None, False, NOW_MS, None)  # noqa: FBT003
     late = [found[0]._replace(max_time_ms=NOW_MS + 5), *found[1:]]
-    assert chosen(late, Retention(10, 0)).log_start_offset is None, "one that is young keeps those behind it"
+    assert chosen(late, RetentionPolicy(10, 0)).log_start_offset is None, "one that is young keeps those behind it"
 
 
 def test_rule_30_nothing_goes_by_time_without_a_clock_to_be_trusted() -> None:
     found = batches(20, 20, 20, age_ms=100)
-    assert chosen(found, Retention(1, 0), now_ms=None).log_start_offset is None
-    assert chosen(found, Retention(1, 40), now_ms=None).log_start_offset == 10
+    assert chosen(found, RetentionPolicy(1, 0), now_ms=None).log_start_offset is None
+    assert chosen(found, RetentionPolicy(1, 40), now_ms=None).log_start_offset == 10
 
 
 def test_all_may_go_by_time_and_then_there_may_be_more() -> None:
-    choice = chosen(batches(20, 20, age_ms=100), Retention(1, 0))
-    assert choice == Choice(20, True, None, None)  # noqa: FBT003
+    choice = chosen(batches(20, 20, age_ms=100), RetentionPolicy(1, 0))
+    assert choice == RetentionDecision(20, True, None, None)  # noqa: FBT003
 
 
 def test_only_what_is_committed_goes() -> None:
     found = batches(20, 20, 20, age_ms=100)
-    assert chosen(found, Retention(1, 0), mark=19).log_start_offset == 10
-    assert chosen(found, Retention(1, 0), mark=20).log_start_offset == 20
-    assert chosen(found, Retention(None, 1), mark=9).log_start_offset is None
+    assert chosen(found, RetentionPolicy(1, 0), mark=19).log_start_offset == 10
+    assert chosen(found, RetentionPolicy(1, 0), mark=20).log_start_offset == 20
+    assert chosen(found, RetentionPolicy(None, 1), mark=9).log_start_offset is None
 
 
 # ---- schedule
@@ -74,9 +84,9 @@ def test_only_what_is_committed_goes() -> None:
 LARGE = 10 * SMALL_BYTES
 
 
-def candidate(number: int = 0, **changes: object) -> Candidate:
+def candidate(number: int = 0, **changes: object) -> CompactionCandidate:
     key = PartitionKey(bytes(16), number)
-    fields = Candidate(key, LARGE, 0, None, 0.5, 0, None, None, None, was_vain=False)
+    fields = CompactionCandidate(key, LARGE, 0, None, 0.5, 0, None, None, None, was_vain=False)
     return fields._replace(**changes)  # type: ignore[arg-type]
 
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from penstock.node.partitions import converted as module
-from penstock.node.partitions.converted import ConvertedBatches
-from penstock.node.partitions.visibility import visible
+from penstock.node.partitions import batch_formats
+from penstock.node.partitions.batch_formats import BatchConversionCache
+from penstock.node.partitions.transactions import visible
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.protocol.kafka_batch import HIDDEN, is_kafka, parse_kafka
 from penstock.protocol.payload import Conversion, record_batch_of
@@ -25,7 +25,7 @@ PLAIN = [batch(0, [10, 11]), as_kafka(batch(2, [12])), batch(3, [13])]
 def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Record what is converted, and how."""
     seen: list[str] = []
-    at_once, in_pieces = module._at_once, module._in_pieces
+    at_once, in_pieces = batch_formats._at_once, batch_formats._in_pieces
 
     def once(conversion: Conversion) -> bytes | None:
         seen.append("at once")
@@ -35,8 +35,8 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         seen.append("in pieces")
         return await in_pieces(conversion)
 
-    monkeypatch.setattr(module, "_at_once", once)
-    monkeypatch.setattr(module, "_in_pieces", pieces)
+    monkeypatch.setattr(batch_formats, "_at_once", once)
+    monkeypatch.setattr(batch_formats, "_in_pieces", pieces)
     return seen
 
 
@@ -46,7 +46,7 @@ def large(count: int, compression: int = record_pb2.COMPRESSION_NONE, size: int 
 
 
 async def test_kafkas_clients_get_kafkas_batches_in_order(steps: list[str]) -> None:
-    converted = ConvertedBatches()
+    converted = BatchConversionCache()
     for _ in range(2):
         buffers = await converted.kafka_bytes(HERE, PLAIN, END)
         assert buffers[3] is PLAIN[1].payload, "it is not touched"
@@ -57,7 +57,7 @@ async def test_kafkas_clients_get_kafkas_batches_in_order(steps: list[str]) -> N
 
 
 async def test_released_clients_get_record_batches(steps: list[str]) -> None:
-    converted = ConvertedBatches()
+    converted = BatchConversionCache()
     for _ in range(2):
         found = await converted.record_batches(HERE, PLAIN)
         assert not any(is_kafka(one.payload) for one in found)
@@ -70,14 +70,14 @@ async def test_released_clients_get_record_batches(steps: list[str]) -> None:
 async def test_empty_batches_are_left_out_where_others_follow() -> None:
     batches = [batch(at, [at]) for at in range(4)]
     shown = visible(batches, frozenset({1, 3}))
-    buffers = await ConvertedBatches().kafka_bytes(HERE, shown, END)
+    buffers = await BatchConversionCache().kafka_bytes(HERE, shown, END)
     assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == [0, 2, 3]
 
 
 async def test_an_empty_batch_at_the_end_becomes_a_control_record_at_its_last_offset() -> None:
     """Clients on librdkafka report a position before an empty batch."""
     shown = visible([batch(at, [at]) for at in range(4)], frozenset({2, 3}))
-    buffers = await ConvertedBatches().kafka_bytes(HERE, shown, END)
+    buffers = await BatchConversionCache().kafka_bytes(HERE, shown, END)
     assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == [0, 1, 3]
     assert buffers[-1] == HIDDEN
 
@@ -87,19 +87,19 @@ async def test_an_empty_batch_at_the_end_becomes_a_control_record_at_its_last_of
 async def test_a_last_record_that_compaction_has_removed_is_passed_at_the_end(form, lost, end, told) -> None:
     one = batch(5, [1, 2])
     one = form(one._replace(last_offset=one.last_offset + lost))
-    buffers = await ConvertedBatches().kafka_bytes(HERE, [one], end)
+    buffers = await BatchConversionCache().kafka_bytes(HERE, [one], end)
     assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == ([5, 8] if told else [5])
     assert (buffers[-1] == HIDDEN) is told
 
 
 async def test_append_times_are_told() -> None:
     one = batch(0, [5], append_time_ms=77, timestamp_type=common_pb2.TIMESTAMP_TYPE_APPEND)
-    _, payload = await ConvertedBatches().kafka_bytes(HERE, [one], END)
+    _, payload = await BatchConversionCache().kafka_bytes(HERE, [one], END)
     assert payload == as_kafka(one).payload
 
 
 async def test_the_same_place_of_another_partition_or_another_batch_there_is_another_batch(steps: list[str]) -> None:
-    converted = ConvertedBatches()
+    converted = BatchConversionCache()
     one, other = batch(0, [1], value=b"one"), batch(0, [1], value=b"two")
     made = [(await converted.kafka_bytes(HERE, [found], END))[1] for found in (one, other)]
     assert made == [as_kafka(one).payload, as_kafka(other).payload]
@@ -108,17 +108,17 @@ async def test_the_same_place_of_another_partition_or_another_batch_there_is_ano
 
 
 async def test_no_more_is_kept_than_said(steps: list[str]) -> None:
-    converted = ConvertedBatches(kept_bytes=3 * 1500)
+    converted = BatchConversionCache(kept_bytes=3 * 1500)
     batches = [batch(at, [at], value=b"v" * 1000) for at in range(4)]
     for one in (*batches, batches[3], batches[0]):
         await converted.kafka_bytes(HERE, [one], END)
     assert len(steps) == 5, "the first one was forgotten"
-    assert converted._used == sum(len(kept) + module.ENTRY_BYTES for kept in converted._kept.values()) <= 4500
+    assert converted._used == sum(len(kept) + batch_formats.ENTRY_BYTES for kept in converted._kept.values()) <= 4500
 
 
 @pytest.mark.parametrize("codec", [record_pb2.COMPRESSION_NONE, record_pb2.COMPRESSION_ZSTD])
 async def test_large_batches_leave_room_for_others(steps: list[str], codec: int) -> None:
-    converted = ConvertedBatches()
+    converted = BatchConversionCache()
     turns: list[int] = []
     others = asyncio.create_task(count(turns))
     many = large(3 * PIECE_RECORDS, codec)
@@ -139,7 +139,7 @@ async def test_many_small_batches_leave_room_for_others_too(steps: list[str]) ->
     ]
     turns: list[int] = []
     other = asyncio.create_task(count(turns))
-    await ConvertedBatches().kafka_bytes(HERE, batches, END)
+    await BatchConversionCache().kafka_bytes(HERE, batches, END)
     other.cancel()
     assert steps == ["at once"] * len(batches)
     assert len(turns) >= len(batches) // 2 - 1
@@ -152,8 +152,8 @@ async def count(turns: list[int]) -> None:
 
 
 async def test_few_records_may_be_large_too(steps: list[str]) -> None:
-    few = large(3, record_pb2.COMPRESSION_ZSTD, size=module.AT_ONCE_BYTES)
-    await ConvertedBatches().record_batches(HERE, [as_kafka(few)])
+    few = large(3, record_pb2.COMPRESSION_ZSTD, size=batch_formats.AT_ONCE_BYTES)
+    await BatchConversionCache().record_batches(HERE, [as_kafka(few)])
     assert steps == ["at once", "in pieces"]
 
 
@@ -161,7 +161,7 @@ async def test_what_is_not_readable_stays_so_for_its_readers_alone() -> None:
     broken = large(2)
     message = record_pb2.RecordBatch.FromString(broken.payload)
     message.records = b"\x0b"
-    buffers = await ConvertedBatches().kafka_bytes(
+    buffers = await BatchConversionCache().kafka_bytes(
         HERE, [broken._replace(payload=message.SerializeToString()), PLAIN[2]], END
     )
     assert len(buffers) == 4

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.partitions.kafka_level import allow_kafka_batches, takes_kafka_batches
+from penstock.node.partitions.batch_formats import allow_kafka_batches, takes_kafka_batches
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import KAFKA_LEVEL

@@ -11,17 +11,15 @@ from unittest import mock
 import pytest
 
 from penstock.node.partitions.cleanup import log_compactor
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
-from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Compactor
-from penstock.node.partitions.cleanup.schedule import PAUSE_MS
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor, PlannedCompactionWrite
+from penstock.node.partitions.cleanup.policy import PAUSE_MS
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write, compaction
 from penstock.storage.batch_records import contents_of
-from penstock.storage.compaction_run import End, Run, Task
+from penstock.storage.compaction import ENTRY_BYTES, CompactionParameters, CompactionRun, CompactionSummary
 from penstock.storage.log import Log
-from penstock.storage.offset_map import ENTRY_BYTES
 from penstock.v1 import common_pb2
 from tests.storage.support import append, batch, commit, done, new_log, new_store
 
@@ -70,12 +68,12 @@ class Bench:
         self._store = store
         self.log = log
         topic = self.topic = SimpleNamespace(config=config, internal=False)
-        self.compactor = Compactor(
+        self.compactor = LogCompactor(
             lambda: [self.replica, *self.others],  # type: ignore[list-item]  # all that is asked of it
             lambda: SimpleNamespace(topics={log.key.topic_id: topic}),  # type: ignore[arg-type, return-value]
             self._submit,
             self,
-            WallClock(lambda: NOW_MS, lambda: True),
+            RetentionClock(lambda: NOW_MS, lambda: True),
             CompactionLimits(1, key_bytes),
         )
 
@@ -85,17 +83,17 @@ class Bench:
     async def close(self) -> None:
         self.closed.set()
 
-    async def plan(self, log: Log, task: Task) -> AsyncGenerator[PlannedWrite, None]:
+    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
         self.runs += 1
-        run = Run(log, task)
+        run = CompactionRun(log, task)
         self.when_planned()
         for item in run.steps():
-            if isinstance(item, End):
+            if isinstance(item, CompactionSummary):
                 at = item.cleaned_offset
                 write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
-                yield PlannedWrite(write, last=True, due_ms=item.due_ms, is_partial=item.is_partial)
+                yield PlannedCompactionWrite(write, last=True, due_ms=item.due_ms, is_partial=item.is_partial)
             else:
-                yield PlannedWrite(Compact(log, run.content, *item[:5]))
+                yield PlannedCompactionWrite(Compact(log, run.content, *item[:5]))
         if self._grows:
             self.more()
 
@@ -340,7 +338,7 @@ async def test_rule_30_nothing_is_compacted_without_a_clock_to_be_trusted(store:
     """A tombstone would wait from a time long ago, and young records would count as old."""
     log, is_trusted = new_log(store), False
     bench = Bench(store, log, TopicConfig(cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT), grows=False)
-    bench.compactor._wall = WallClock(lambda: NOW_MS, lambda: is_trusted)
+    bench.compactor._wall = RetentionClock(lambda: NOW_MS, lambda: is_trusted)
     append(store, log, record(0, b"key", VALUE), record(1, b"key", None))
     done(store, CheckpointHighWatermark(log, 2))
     assert not await bench.compactor.compact_due()

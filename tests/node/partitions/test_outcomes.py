@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
-from penstock.node.partitions.outcomes import BEGUN_AT_ONCE, Outcomes
+from penstock.node.partitions.replicas import BEGUN_AT_ONCE, WriteOutcomeDispatcher
 from penstock.storage import CreateLog, ExpireProducers, Outcome, PartitionKey
 
 
@@ -17,7 +17,7 @@ def cheap(count: int) -> list[Outcome]:
 
 async def test_costly_outcomes_come_one_portion_in_a_turn_and_later_ones_do_not_overtake_them() -> None:
     portions: list[Sequence[Outcome]] = []
-    outcomes, first, second = Outcomes(portions.append), created(2 * BEGUN_AT_ONCE + 1), cheap(1)
+    outcomes, first, second = WriteOutcomeDispatcher(portions.append), created(2 * BEGUN_AT_ONCE + 1), cheap(1)
     outcomes.on_commit(first)
     outcomes.on_commit(second)
     for turns in (1, 2, 3, 3):
@@ -29,7 +29,10 @@ async def test_costly_outcomes_come_one_portion_in_a_turn_and_later_ones_do_not_
 
 async def test_other_commits_come_whole_and_at_once() -> None:
     portions: list[Sequence[Outcome]] = []
-    outcomes, commits = Outcomes(portions.append), [cheap(10 * BEGUN_AT_ONCE) + created(1), created(BEGUN_AT_ONCE)]
+    outcomes, commits = (
+        WriteOutcomeDispatcher(portions.append),
+        [cheap(10 * BEGUN_AT_ONCE) + created(1), created(BEGUN_AT_ONCE)],
+    )
     for commit in commits:
         outcomes.on_commit(commit)
     assert portions == commits

@@ -12,8 +12,8 @@ from penstock.node.partitions import Partition, replicas
 from penstock.node.partitions.replicas import (
     CHECKPOINT_TICKS,
     TICK_MS,
-    Replicas,
-    ReplicationDependencies,
+    ReplicaManager,
+    ReplicaManagerDependencies,
     ReplicationOptions,
 )
 from penstock.raft.metadata.image import NO_LEADER, Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
@@ -36,8 +36,8 @@ class Node:
         self._queue: list[Write] = []
         self.now_ms = 0
         unused: Any = None
-        dependencies = ReplicationDependencies(lambda: self.now_ms, random.Random(1), *[unused] * 5)
-        self._new = lambda: Replicas(("c", 1), self.store, self._queue.append, ReplicationOptions(), dependencies)
+        dependencies = ReplicaManagerDependencies(lambda: self.now_ms, random.Random(1), *[unused] * 5)
+        self._new = lambda: ReplicaManager(("c", 1), self.store, self._queue.append, ReplicationOptions(), dependencies)
         self.replicas = self._new()
         node = NodeInfo(1, 1, b"s", b"t", Address("h", 1), Address("h", 2))
         partitions = tuple(PartitionInfo(index, (1,), (1,), (), 1, 0, 0, 1) for index in range(PARTITIONS))

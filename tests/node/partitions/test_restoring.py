@@ -3,7 +3,7 @@
 import pytest
 
 from penstock.internal.v1 import data_pb2 as twin
-from penstock.node.services.restored_batches import MAX_SPAN, restored
+from penstock.node.requests.validation import MAX_SPAN, admit_restored
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import seal_kafka
@@ -24,7 +24,7 @@ def stored(base: int, last: int | None = None, content=None, **fields) -> twin.S
 
 def refusal(batch: twin.StoredBatch) -> str:
     with pytest.raises(PenstockError) as caught:
-        restored(batch)
+        admit_restored(batch)
     assert caught.value.reason is Reason.INVALID_BATCH
     return caught.value.message
 
@@ -32,7 +32,7 @@ def refusal(batch: twin.StoredBatch) -> str:
 async def test_a_log_may_begin_above_0_and_have_gaps() -> None:
     replica, answers = Replica(leader_epoch=4), []
     for batch in (stored(0, 999, EMPTY), stored(1000), stored(1001, 1005)):
-        replica.partition.restore_batch(restored(batch), TIMEOUT_MS, answers.append)
+        replica.partition.restore_batch(admit_restored(batch), TIMEOUT_MS, answers.append)
     assert answers == []
     replica.replicate()
     assert [answer.base_offset for answer in answers] == [0, 1000, 1001]
@@ -45,14 +45,14 @@ def test_a_batch_that_does_not_continue_the_log_is_refused() -> None:
     replica = Replica()
     for base in (1, 5):
         with pytest.raises(PenstockError) as caught:
-            replica.partition.restore_batch(restored(stored(base)), TIMEOUT_MS, print)
+            replica.partition.restore_batch(admit_restored(stored(base)), TIMEOUT_MS, print)
         assert caught.value.reason is Reason.EXPECTED_OFFSET_MISMATCH
         assert caught.value.metadata == {"log_end_offset": "0"}
 
 
 def test_it_fails_if_the_batch_does_not_reach_the_replicas_in_time() -> None:
     replica, answers = Replica(), []
-    replica.partition.restore_batch(restored(stored(0)), TIMEOUT_MS, answers.append)
+    replica.partition.restore_batch(admit_restored(stored(0)), TIMEOUT_MS, answers.append)
     replica.flush()
     replica.tick(TIMEOUT_MS)
     assert reason(answers) is Reason.OUTCOME_UNKNOWN
@@ -75,5 +75,5 @@ def test_what_a_backup_never_has_is_refused() -> None:
 def test_a_batch_of_a_kafka_client_stays_one() -> None:
     header = header_of(build([NewRecord(None, b"v", 0)]))
     payload = seal_kafka(header._replace(record_count=0).stamped(NOT_STAMPED), 3, b"")
-    batch = restored(twin.StoredBatch(base_offset=0, last_offset=3, kafka_batch=payload))
+    batch = admit_restored(twin.StoredBatch(base_offset=0, last_offset=3, kafka_batch=payload))
     assert batch.payload == payload

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.partitions.transactions import ASK_AGAIN_MS, ASK_NAMED_MS
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.errors import PenstockError
@@ -13,11 +13,11 @@ from penstock.storage import LogBatch
 from penstock.v1 import common_pb2
 from tests.node.partitions.replica import COMMITTED, TIMEOUT_MS, UNCOMMITTED, Replica, reason, request
 
-FIRST = Transaction(7, 3)
-NEXT = Transaction(7, 4)
+FIRST = TransactionKey(7, 3)
+NEXT = TransactionKey(7, 4)
 
 
-def batch_of(transaction: Transaction, sequence: int = 0, **options: object) -> object:
+def batch_of(transaction: TransactionKey, sequence: int = 0, **options: object) -> object:
     return request(ProducerStamp(*transaction, sequence), **options)  # type: ignore[arg-type]
 
 
@@ -39,7 +39,10 @@ def test_rule_33_a_result_waits_until_the_batch_is_committed_and_registered(
     replica: Replica, committed_first: bool
 ) -> None:
     answers = replica.send(batch_of(FIRST))
-    steps: list[Callable[[], None]] = [replica.replicate, lambda: replica.tell(Standing.REGISTERED)]
+    steps: list[Callable[[], None]] = [
+        replica.replicate,
+        lambda: replica.tell(TransactionRegistrationStatus.REGISTERED),
+    ]
     for step in steps if committed_first else reversed(steps):
         assert answers == []
         step()
@@ -58,7 +61,7 @@ def test_rule_33_a_duplicate_waits_for_the_registration_too(replica: Replica) ->
     replica.replicate()
     again = replica.send(batch_of(FIRST))
     assert first == again == []
-    replica.tell(Standing.REGISTERED)
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
     assert reason(first) is reason(again) is None
     assert again[0].duplicate  # type: ignore[union-attr]
 
@@ -79,7 +82,7 @@ def test_rule_33_where_the_producer_names_the_partition_no_registration_is_waite
     replica.tick(ASK_NAMED_MS - 1)
     assert replica.questions == []
     replica.tick(1)  # its program may be gone
-    assert [question.transaction for question in replica.questions] == [Transaction(*FIRST)]
+    assert [question.transaction for question in replica.questions] == [TransactionKey(*FIRST)]
 
 
 def test_rule_33_a_new_leader_does_not_know_what_is_named(replica: Replica) -> None:
@@ -89,7 +92,7 @@ def test_rule_33_a_new_leader_does_not_know_what_is_named(replica: Replica) -> N
     again = successor.send(batch_of(FIRST))
     successor.replicate()
     assert again == []
-    successor.tell(Standing.REGISTERED)
+    successor.tell(TransactionRegistrationStatus.REGISTERED)
     assert reason(again) is None
 
 
@@ -100,7 +103,7 @@ def test_rule_33_without_an_answer_in_time_the_outcome_is_unknown(replica: Repli
     assert held == []
     replica.tick(1)
     assert reason(held) is Reason.OUTCOME_UNKNOWN
-    replica.tell(Standing.REGISTERED)
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
     assert len(held) == 1
 
 
@@ -110,7 +113,7 @@ def test_rule_33_at_the_end_of_a_leadership_what_is_held_back_is_unknown(replica
     late = replica.questions[0]
     replica.lose()
     assert reason(held) is Reason.OUTCOME_UNKNOWN
-    late.answered(Standing.REGISTERED)
+    late.answered(TransactionRegistrationStatus.REGISTERED)
     assert len(held) == 1
 
 
@@ -131,11 +134,11 @@ def test_rule_34_a_leader_asks_at_the_first_batch_and_again_until_it_knows(repli
     replica.send(batch_of(FIRST))
     replica.send(batch_of(FIRST, 1))
     assert [question.transaction for question in replica.questions] == [FIRST]
-    replica.tell(Standing.UNKNOWN)
+    replica.tell(TransactionRegistrationStatus.UNKNOWN)
     assert replica.questions == []
     replica.tick()
     assert [question.transaction for question in replica.questions] == [FIRST]
-    replica.tell(Standing.REGISTERED)
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
     replica.tick(ASK_AGAIN_MS - 1)
     assert replica.questions == []
     replica.tick(1)
@@ -152,25 +155,27 @@ def test_rule_34_a_new_leader_asks_about_what_it_finds_open(replica: Replica) ->
     heir.fetch()
     assert again == []
     assert [question.transaction for question in heir.questions] == [FIRST]
-    heir.tell(Standing.REGISTERED)
+    heir.tell(TransactionRegistrationStatus.REGISTERED)
     assert reason(again) is None
 
 
-@pytest.mark.parametrize("standing", [Standing.COMMITTED, Standing.ABORTED])
-def test_rule_34_a_decision_in_an_answer_is_appended_as_the_marker(replica: Replica, standing: Standing) -> None:
+@pytest.mark.parametrize("standing", [TransactionRegistrationStatus.COMMITTED, TransactionRegistrationStatus.ABORTED])
+def test_rule_34_a_decision_in_an_answer_is_appended_as_the_marker(
+    replica: Replica, standing: TransactionRegistrationStatus
+) -> None:
     held = replica.send(batch_of(FIRST))
     replica.replicate()
     replica.tell(standing)
     replica.replicate()
-    assert replica.markers() == [(1, standing is Standing.COMMITTED)]
-    assert reason(held) is (None if standing is Standing.COMMITTED else Reason.TRANSACTION_OVER)
+    assert replica.markers() == [(1, standing is TransactionRegistrationStatus.COMMITTED)]
+    assert reason(held) is (None if standing is TransactionRegistrationStatus.COMMITTED else Reason.TRANSACTION_OVER)
 
 
 def test_rule_34_a_decision_is_appended_when_the_store_has_room_again(replica: Replica) -> None:
     replica.send(batch_of(FIRST))
     replica.replicate()
     replica.disk.full = True
-    replica.tell(Standing.ABORTED)
+    replica.tell(TransactionRegistrationStatus.ABORTED)
     replica.tick()
     assert reason(replica.send(batch_of(FIRST, 1))) is Reason.STORE_FULL
     replica.disk.full = False
@@ -185,7 +190,7 @@ def test_rule_34_a_decision_is_appended_when_the_store_has_room_again(replica: R
 
 def test_rule_36_a_marker_ends_its_transaction_and_is_answered_when_it_is_committed(replica: Replica) -> None:
     replica.send(batch_of(FIRST))
-    replica.tell(Standing.REGISTERED)
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
     replica.replicate()
     ended = replica.end(FIRST)
     replica.flush()
@@ -200,7 +205,7 @@ def test_rule_36_a_marker_ends_its_transaction_and_is_answered_when_it_is_commit
 def test_rule_36_nothing_of_an_epoch_is_appended_after_its_marker(replica: Replica) -> None:
     replica.send(batch_of(FIRST))
     replica.end(FIRST, committed=False)
-    for late in (batch_of(FIRST), batch_of(FIRST, 1), batch_of(Transaction(7, 2))):
+    for late in (batch_of(FIRST), batch_of(FIRST, 1), batch_of(TransactionKey(7, 2))):
         assert reason(replica.send(late)) is Reason.TRANSACTION_OVER
     assert replica.send(batch_of(NEXT)) == []
 
@@ -230,8 +235,8 @@ def test_rule_36_an_end_before_its_batch_keeps_the_batch_out(replica: Replica) -
 
 def test_rule_36_a_marker_leaves_other_transactions_open(replica: Replica) -> None:
     replica.send(batch_of(FIRST))
-    replica.send(batch_of(Transaction(8, 3)))
-    replica.end(Transaction(8, 3))
+    replica.send(batch_of(TransactionKey(8, 3)))
+    replica.end(TransactionKey(8, 3))
     assert reason(replica.end(NEXT)) is Reason.TRANSACTION_ENDING  # a former one is open
     replica.replicate()
     assert replica.markers() == [(2, True)]
@@ -240,7 +245,7 @@ def test_rule_36_a_marker_leaves_other_transactions_open(replica: Replica) -> No
 
 def test_rule_36_a_marker_whose_write_failed_is_written_again(replica: Replica) -> None:
     replica.send(batch_of(FIRST))
-    replica.tell(Standing.REGISTERED)
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
     replica.replicate()
     ended = replica.end(FIRST)
     replica.disk.full = True
@@ -267,11 +272,11 @@ def test_ends_are_answered_when_the_leadership_ends(replica: Replica) -> None:
 
 def test_rule_37_the_next_transaction_waits_for_the_end_of_the_former_one(replica: Replica) -> None:
     replica.send(batch_of(FIRST))
-    replica.tell(Standing.REGISTERED)
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
     assert reason(replica.send(batch_of(NEXT))) is Reason.TRANSACTION_ENDING
     assert reason(replica.send(batch_of(NEXT, 1))) is Reason.TRANSACTION_ENDING  # not: out of order
     assert [question.transaction for question in replica.questions] == [FIRST]
-    replica.tell(Standing.ABORTED)
+    replica.tell(TransactionRegistrationStatus.ABORTED)
     assert replica.send(batch_of(NEXT)) == []
 
 
@@ -320,10 +325,10 @@ async def test_aborted_batches_are_empty_for_committed_reads_whether_remembered_
 ) -> None:
     replica.partition._participant.aborts._limit = remembered
     for epoch in range(4):
-        replica.send(batch_of(Transaction(7, epoch)))
+        replica.send(batch_of(TransactionKey(7, epoch)))
         replica.send(request())
-        replica.send(batch_of(Transaction(7, epoch), 1))
-        replica.end(Transaction(7, epoch), committed=epoch == 2)
+        replica.send(batch_of(TransactionKey(7, epoch), 1))
+        replica.end(TransactionKey(7, epoch), committed=epoch == 2)
         replica.replicate()
     gaps = [(0, 0, 0), (1, 1, 1), (2, 4, 0), (5, 5, 1), (6, 7, 0)]  # neighbours become one
     rest = [(8, 8, 1), (9, 9, 1), (10, 10, 1), (11, 12, 0), (13, 13, 1), (14, 15, 0)]

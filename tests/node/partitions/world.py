@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.batch import ProducerStamp, parse, read
 from penstock.protocol.errors import PenstockError
 from tests.node.partitions.replica import Answer, Replica, request
@@ -117,16 +117,20 @@ class World:
             if self.rng.random() < 0.8:
                 question.answered(self.standing(question.transaction))
 
-    def standing(self, transaction: Transaction) -> Standing:
+    def standing(self, transaction: TransactionKey) -> TransactionRegistrationStatus:
         epoch = transaction.producer_epoch
         if epoch > self.epoch:
-            return Standing.UNKNOWN
+            return TransactionRegistrationStatus.UNKNOWN
         if epoch < self.epoch or (epoch in self.decided and not self.registered):
-            return Standing.ABORTED
+            return TransactionRegistrationStatus.ABORTED
         if epoch in self.decided:
-            return Standing.COMMITTED if self.decided[epoch] else Standing.ABORTED
+            return (
+                TransactionRegistrationStatus.COMMITTED
+                if self.decided[epoch]
+                else TransactionRegistrationStatus.ABORTED
+            )
         self.registered = True
-        return Standing.REGISTERED
+        return TransactionRegistrationStatus.REGISTERED
 
     def decide(self) -> None:
         """The client ends its transaction: a commit if all was acknowledged. Or the coordinator's patience is over."""
@@ -153,7 +157,7 @@ class World:
             if error is None and epoch == self.epoch:
                 self.go_on()
 
-        replica.partition.end_transaction(Transaction(PRODUCER, epoch), committed, done)
+        replica.partition.end_transaction(TransactionKey(PRODUCER, epoch), committed, done)
 
     def go_on(self) -> None:
         """The transaction has ended: its outcome is visible from now on, and the client may begin the next one."""

@@ -7,11 +7,11 @@ import grpc
 import pytest
 
 from penstock.internal.v1 import controller_pb2 as pb
-from penstock.node.parts.groups import Groups
-from penstock.node.settings.config import Limits
+from penstock.node.parts.groups import ConsumerGroupSubsystem
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 
 
 async def _no_channel(node_id: int) -> grpc.aio.Channel | None:
@@ -25,16 +25,15 @@ async def test_a_topic_of_offsets_that_is_made_and_not_shown_in_time_is_metadata
         return pb.EnsureInternalTopicResponse(metadata_version=7)
 
     parts: Any = SimpleNamespace(
-        config=SimpleNamespace(node_id=1, limits=Limits()),
-        view=View(),
+        config=SimpleNamespace(node_id=1, limits=NodeLimits()),
+        view=MetadataCache(),
         replicas=None,
         locator=SimpleNamespace(check_serving=lambda: None),
-        consumer=None,
         controller=SimpleNamespace(ensure_internal_topic=ensure),
         wall=None,
         registrar=None,
     )
-    groups = Groups(parts, _no_channel)
+    groups = ConsumerGroupSubsystem(parts, _no_channel)
     with pytest.raises(PenstockError) as caught:
         await groups.coordinators.ensure_topic("g", 0.01)
     assert caught.value.reason is Reason.METADATA_BEHIND

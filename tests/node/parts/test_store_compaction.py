@@ -15,11 +15,10 @@ import pytest
 
 from penstock.client import Admin, BrokerDescription, PenstockError, Producer, UnavailableError
 from penstock.node.cluster.downtime_checks import objections, single_replica_partitions
-from penstock.node.cluster.rebalancing.retiring import check_downtime
+from penstock.node.cluster.node_admin import check_downtime
 from penstock.node.parts import store_compaction
-from penstock.node.parts.platform import Platform, store_options
-from penstock.node.parts.stand_in import StandIn
-from penstock.node.parts.store_compaction import StoreCompaction, compact_now
+from penstock.node.parts.platform import HostPlatform, store_options
+from penstock.node.parts.store_compaction import CompactionProbeResponder, StoreCompactionHandler, compact_now
 from penstock.node.settings.config import load
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
@@ -30,7 +29,7 @@ from tests.node.parts.compacting_node import HANGS
 from tests.node.test_main import Node, penstockd
 from tests.storage.support import new_store
 from tests.storage.test_copying import grown
-from tests.storage.test_room import MIB, du
+from tests.storage.test_disk_space import MIB, du
 
 WAIT_S = 200
 SERVES = '"serving, node_epoch'
@@ -143,7 +142,7 @@ class Requests:
     def __init__(self, path: Path, known: MetadataImage, check: Callable[[], None] = lambda: None) -> None:
         self.begun = 0
         self.store = new_store(path)
-        self.compaction = StoreCompaction(1, self.store, lambda: known, check, self._begin)
+        self.compaction = StoreCompactionHandler(1, self.store, lambda: known, check, self._begin)
 
     def _begin(self) -> None:
         self.begun += 1
@@ -320,9 +319,9 @@ async def test_the_log_says_that_it_begins_goes_on_and_ends(
     monkeypatch.setattr(copying, "check_state", check_when_told)
     monkeypatch.setattr(store_compaction, "REPORT_S", 0.01)
     caplog.set_level(logging.INFO)
-    config, platform = load(node.config), Platform()
+    config, platform = load(node.config), HostPlatform()
     monkeypatch.setattr(platform, "catch_signals", lambda _: None)
-    compacting = asyncio.create_task(compact_now(config, platform, StandIn(config)))
+    compacting = asyncio.create_task(compact_now(config, platform, CompactionProbeResponder(config)))
     async with asyncio.timeout(WAIT_S):
         while not re.search(r"the copy has [1-9]\d* bytes", caplog.text):  # noqa: ASYNC110  nothing tells when
             await asyncio.sleep(0.01)

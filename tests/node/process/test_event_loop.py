@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 from penstock.node.process import event_loop
-from penstock.node.process.event_loop import NodeLoop
+from penstock.node.process.event_loop import NodeEventLoop
 
 
 def test_nothing_is_left_behind_after_one_turn() -> None:
@@ -51,7 +51,7 @@ def test_what_grpc_registers_is_read_so(monkeypatch: pytest.MonkeyPatch) -> None
         await server.stop(None)
         return answer
 
-    assert uvloop.run(call(), loop_factory=NodeLoop) == b"x"
+    assert uvloop.run(call(), loop_factory=NodeEventLoop) == b"x"
     assert turns
 
 
@@ -64,7 +64,7 @@ def test_the_descriptor_of_a_pipe_is_closed_once(*, reads: bool, is_cancelled: b
     class Watched(io.FileIO):
         def close(self) -> None:
             if not self.closed:
-                found_open.append(Path(f"/proc/self/fd/{self.fileno()}").exists())
+                found_open.append(Path(f"/dev/fd/{self.fileno()}").exists())
             super().close()
 
     async def connect_and_close() -> None:
@@ -83,5 +83,5 @@ def test_the_descriptor_of_a_pipe_is_closed_once(*, reads: bool, is_cancelled: b
                 await asyncio.sleep(0)
         os.close(write if reads else read)
 
-    uvloop.run(asyncio.wait_for(connect_and_close(), 60), loop_factory=NodeLoop)
+    uvloop.run(asyncio.wait_for(connect_and_close(), 60), loop_factory=NodeEventLoop)
     assert found_open == [True]

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from penstock.node.process.log_folding import Folding
+from penstock.node.process.log_output import RepeatedWarningFilter
 
 LOG = logging.getLogger("penstock.test")
 FAILED = "partition %s: append failed: %s"
@@ -13,7 +13,7 @@ FAILED = "partition %s: append failed: %s"
 @pytest.fixture
 def seconds_pass(caplog):
     due = []
-    folding = Folding(lambda _, call: due.append(call))
+    folding = RepeatedWarningFilter(lambda _, call: due.append(call))
     caplog.handler.addFilter(folding)
 
     def call_all():

@@ -57,7 +57,7 @@ def test_logfmt(capsys: pytest.CaptureFixture) -> None:
 
 
 def test_warnings_of_many_partitions_are_folded(capsys: pytest.CaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.node.process.log_folding.FOLD_S", 3600.0)
+    monkeypatch.setattr("penstock.node.process.log_output.FOLD_S", 3600.0)
     configure_logging("info", 3)
     for index in range(3):
         logging.getLogger("penstock.test").warning("partition %s: append failed", index)

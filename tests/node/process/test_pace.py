@@ -3,11 +3,11 @@
 import asyncio
 from collections import Counter
 
-from penstock.node.process.pace import TURN_ITEMS, Pace
+from penstock.node.process.scheduling import TURN_ITEMS, LoopWorkBudget
 
 
 async def test_the_work_of_all_tasks_together_is_limited_in_each_turn_and_all_get_their_share() -> None:
-    pace, turn, done = Pace(), 0, list[tuple[int, int]]()
+    pace, turn, done = LoopWorkBudget(), 0, list[tuple[int, int]]()
 
     async def work(number: int) -> None:
         for _ in range(8):
@@ -24,7 +24,7 @@ async def test_the_work_of_all_tasks_together_is_limited_in_each_turn_and_all_ge
 
 
 async def test_a_task_that_is_cancelled_while_it_waits_holds_up_nobody() -> None:
-    pace = Pace()
+    pace = LoopWorkBudget()
     await pace.admit(TURN_ITEMS)
     first, second = asyncio.create_task(pace.admit(1)), asyncio.create_task(pace.admit(1))
     await asyncio.sleep(0)

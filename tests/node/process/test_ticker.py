@@ -2,7 +2,7 @@
 
 import asyncio
 
-from penstock.node.process.ticker import Ticker
+from penstock.node.process.scheduling import PeriodicTaskRunner
 
 
 async def test_a_failing_step_stops_nothing_and_is_told_once_for_each_kind_of_error():
@@ -15,7 +15,7 @@ async def test_a_failing_step_stops_nothing_and_is_told_once_for_each_kind_of_er
         calls.append(("failing", now_ms))
         raise KeyError if now_ms < 3 else ValueError
 
-    ticker = Ticker({"expire sessions": failing, "count": lambda now_ms: calls.append(("sound", now_ms))})
+    ticker = PeriodicTaskRunner({"expire sessions": failing, "count": lambda now_ms: calls.append(("sound", now_ms))})
     try:
         for now_ms in (1, 2, 3):
             ticker.tick(now_ms)

@@ -2,21 +2,21 @@
 
 from typing import Any, cast
 
-from penstock.node.process.usage import StoreUsage, Usage
-from penstock.node.services.cluster_service import ClusterService
-from penstock.node.services.reader import MetadataReader
+from penstock.node.process.usage import ProcessUsage, StoreUsage
+from penstock.node.services.admin.cluster_service import ClusterService
+from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.raft.metadata.image import EMPTY_IMAGE
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import common_pb2
 
 
 def test_usage_grows_and_counts_what_was_done() -> None:
-    before = Usage.now()
-    while Usage.now().cpu_time_ms == before.cpu_time_ms:
+    before = ProcessUsage.now()
+    while ProcessUsage.now().cpu_time_ms == before.cpu_time_ms:
         pass  # which costs processor time
     held = bytearray(b"x") * (32 << 20)
-    after = Usage.now()
+    after = ProcessUsage.now()
     assert after.uptime_ms >= before.uptime_ms
     assert after.resident_bytes >= len(held)
 
@@ -24,7 +24,7 @@ def test_usage_grows_and_counts_what_was_done() -> None:
 async def test_it_is_told_by_a_node_that_does_not_serve_yet() -> None:
     nothing: Any = None
     store = StoreUsage(1, 2, 3, 4, common_pb2.STORE_STATE_NEARLY_FULL, retention_paused=True)
-    reader = MetadataReader(View(EMPTY_IMAGE), lambda: False)
+    reader = MetadataReader(MetadataCache(EMPTY_IMAGE), lambda: False)
     service = ClusterService(7, reader, lambda: None, lambda: store, nothing, nothing, client=nothing)
     context: Any = None
     used = await service.GetBrokerUsage(pb.GetBrokerUsageRequest(), cast("Any", context))

@@ -2,10 +2,10 @@
 
 from penstock.internal.v1 import controller_pb2, schemas_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.schemas.checking import Checker
-from penstock.node.schemas.registrar import Registrar, Registration
-from penstock.node.schemas.registry import Draft, ReferenceText
-from penstock.raft.metadata.view import View
+from penstock.node.schemas.checking import SchemaCheckWorker
+from penstock.node.schemas.registrar import SchemaRegistrar, SchemaRegistration
+from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import schema_service_pb2 as v1
 from tests.raft.metadata.metadata_world import World
 
@@ -26,12 +26,12 @@ class SchemaNode:
 
     def __init__(self, world: World | None = None, **levels: int) -> None:
         self.world = world or World.with_nodes(**levels)
-        self.view = View(self.world.image)
-        self.checker = Checker()
+        self.view = MetadataCache(self.world.image)
+        self.checker = SchemaCheckWorker()
         self.tasks = 0
         self.barriers = 0
         self.before_change: list[object] = []
-        self.registrar = Registrar(self.view, lambda: True, self, self, self.barrier)
+        self.registrar = SchemaRegistrar(self.view, lambda: True, self, self, self.barrier)
 
     async def run(self, task: schemas_pb2.SchemaTask) -> schemas_pb2.SchemaAnswer:
         self.tasks += 1
@@ -60,8 +60,8 @@ class SchemaNode:
         self, subject: str, text: str, *uses: tuple[str, str, int], **options: object
     ) -> tuple[int, int]:
         """Register an Avro schema. Return its id and version."""
-        draft = Draft(v1.SCHEMA_TYPE_AVRO, text, tuple(ReferenceText(*use) for use in uses))
-        found = await self.registrar.register(Registration(subject, draft, **options), 1.0)  # type: ignore[arg-type]
+        draft = SubmittedSchema(v1.SCHEMA_TYPE_AVRO, text, tuple(UnresolvedSchemaReference(*use) for use in uses))
+        found = await self.registrar.register(SchemaRegistration(subject, draft, **options), 1.0)  # type: ignore[arg-type]
         return found.version.schema_id, found.version.version
 
     async def configure(self, subject: str = "", **rules: int) -> None:

@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator
 import pytest
 
 from penstock.internal.v1 import schemas_pb2 as pb
-from penstock.node.schemas.checker import CheckerProcess
+from penstock.node.schemas.checker import SchemaCheckerProcess
 from penstock.v1 import schema_service_pb2 as v1
 
 
 @pytest.fixture
-async def checker() -> AsyncIterator[CheckerProcess]:
-    checker = CheckerProcess()
+async def checker() -> AsyncIterator[SchemaCheckerProcess]:
+    checker = SchemaCheckerProcess()
     yield checker
     await checker.close()
 
@@ -21,7 +21,9 @@ def task(text: str) -> pb.SchemaTask:
     return pb.SchemaTask(type=v1.SCHEMA_TYPE_AVRO, text=text)
 
 
-async def test_tasks_are_answered_in_one_process_and_it_is_replaced_when_it_has_ended(checker: CheckerProcess) -> None:
+async def test_tasks_are_answered_in_one_process_and_it_is_replaced_when_it_has_ended(
+    checker: SchemaCheckerProcess,
+) -> None:
     answers = await asyncio.gather(*(checker.run(task(text)) for text in ('"int"', "{", '"long"')))
     assert [bool(answer.invalid) for answer in answers] == [False, True, False]
     connection = checker._connection
@@ -31,7 +33,7 @@ async def test_tasks_are_answered_in_one_process_and_it_is_replaced_when_it_has_
     assert not (await checker.run(task('"int"'))).invalid
 
 
-async def test_a_caller_that_gives_up_does_not_disturb_the_next(checker: CheckerProcess) -> None:
+async def test_a_caller_that_gives_up_does_not_disturb_the_next(checker: SchemaCheckerProcess) -> None:
     first = asyncio.ensure_future(checker.run(task('"int"')))
     await asyncio.sleep(0)
     first.cancel()
@@ -39,7 +41,7 @@ async def test_a_caller_that_gives_up_does_not_disturb_the_next(checker: Checker
 
 
 async def test_a_task_beyond_its_processor_time_ends_the_process_and_is_refused(
-    checker: CheckerProcess, monkeypatch: pytest.MonkeyPatch
+    checker: SchemaCheckerProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     endless = f"import sys; sys.argv = ['']; {ENDLESS}"
     monkeypatch.setattr("penstock.node.schemas.checker.COMMAND", ("-c", endless))
@@ -54,6 +56,6 @@ from penstock.node.schemas import checker_process as process, checking
 process.TASK_CPU_S = 0.2
 def endless(self, task):
     while True: pass
-checking.Checker.answer = endless
+checking.SchemaCheckWorker.answer = endless
 process.main(sys.stdin.buffer, sys.stdout.buffer)
 """

@@ -10,11 +10,12 @@ import sys
 import pytest
 
 from penstock.node.schemas.avro import AvroFormat, compatibility
-from penstock.node.schemas.format import InvalidSchemaError, Reference
-from penstock.node.schemas.json import JsonFormat, proof
+from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
+from penstock.node.schemas.json import JsonSchemaFormat
+from penstock.node.schemas.json import compatibility as comparison
 from penstock.node.schemas.json_text import MAX_NESTING, MAX_SCHEMA_BYTES
 
-FORMATS = [AvroFormat(), JsonFormat()]
+FORMATS = [AvroFormat(), JsonSchemaFormat()]
 DRAFT = "https://json-schema.org/draft/2020-12/schema"
 
 
@@ -54,7 +55,7 @@ def calls(action):
 )
 def test_a_text_above_a_limit_is_refused(format_, text, message):
     def parse():
-        with pytest.raises(InvalidSchemaError, match=message):
+        with pytest.raises(SchemaParseError, match=message):
             format_.parse(text, ())
 
     assert calls(parse) < 10_000
@@ -63,9 +64,9 @@ def test_a_text_above_a_limit_is_refused(format_, text, message):
 @pytest.mark.parametrize("format_", FORMATS)
 def test_references_count_for_the_size(format_):
     half = json.dumps({"type": "string", "title": "a" * (MAX_SCHEMA_BYTES // 2)})
-    format_.parse('"string"' if isinstance(format_, AvroFormat) else "{}", [Reference("a", half)])
-    with pytest.raises(InvalidSchemaError, match="the limit is"):
-        format_.parse(half, [Reference("a", half)])
+    format_.parse('"string"' if isinstance(format_, AvroFormat) else "{}", [ReferencedSchema("a", half)])
+    with pytest.raises(SchemaParseError, match="the limit is"):
+        format_.parse(half, [ReferencedSchema("a", half)])
 
 
 @pytest.mark.parametrize("depth", [MAX_NESTING - 1, MAX_NESTING + 1])
@@ -75,7 +76,7 @@ def test_the_deepest_schemas_are_read_and_compared(depth):
         for _ in range(depth if inner else depth - 1):
             schema = {"type": "array", "items": schema}
         if depth > MAX_NESTING:
-            with pytest.raises(InvalidSchemaError, match="nested more than"):
+            with pytest.raises(SchemaParseError, match="nested more than"):
                 format_.parse(json.dumps(schema), ())
         else:
             parsed = format_.parse(json.dumps(schema), ())
@@ -154,7 +155,7 @@ def json_circle(length):
 
 
 @pytest.mark.parametrize(
-    ("format_", "circle", "module"), [(FORMATS[0], avro_circle, compatibility), (FORMATS[1], json_circle, proof)]
+    ("format_", "circle", "module"), [(FORMATS[0], avro_circle, compatibility), (FORMATS[1], json_circle, comparison)]
 )
 def test_a_comparison_that_would_take_too_long_is_refused(monkeypatch, format_, circle, module):
     # Two circles of 11 and 13 types meet in 143 pairs.

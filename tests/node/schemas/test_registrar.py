@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.schemas.errors import Refusal, SchemaError
-from penstock.node.schemas.registrar import Registration
-from penstock.node.schemas.registry import Draft, ReferenceText, version_of
+from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
+from penstock.node.schemas.registrar import SchemaRegistration
+from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, version_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
@@ -23,8 +23,8 @@ def node() -> SchemaNode:
 
 async def refusal(
     node: SchemaNode, subject: str, text: str, *uses: tuple[str, str, int], **options: object
-) -> SchemaError:
-    with pytest.raises(SchemaError) as caught:
+) -> SchemaRegistryError:
+    with pytest.raises(SchemaRegistryError) as caught:
         await node.register(subject, text, *uses, **options)
     return caught.value
 
@@ -45,7 +45,7 @@ async def test_a_known_text_is_found_without_reading_it(node: SchemaNode) -> Non
 async def test_a_refusal_names_subject_version_field_and_rule(node: SchemaNode) -> None:
     await node.register("orders", record("x"))
     error = await refusal(node, "orders", record("x", "total"))
-    assert error.refusal is Refusal.INCOMPATIBLE
+    assert error.refusal is RegistryErrorKind.INCOMPATIBLE
     assert error.reason is Reason.INCOMPATIBLE_SCHEMA
     for part in ("orders", "version 1", "total", "BACKWARD"):
         assert part in error.message
@@ -69,7 +69,7 @@ async def test_levels(node: SchemaNode, level: int, wider: bool, narrower: bool)
         if fits:
             assert (await node.register(subject, new))[1] == 2
         else:
-            assert (await refusal(node, subject, new)).refusal is Refusal.INCOMPATIBLE
+            assert (await refusal(node, subject, new)).refusal is RegistryErrorKind.INCOMPATIBLE
 
 
 async def test_only_transitive_levels_look_at_all_versions(node: SchemaNode) -> None:
@@ -119,7 +119,7 @@ async def test_references(node: SchemaNode) -> None:
     assert await node.register("c", outer, ("Order", "a", 1)) == (3, 1)
     for missing in (("Base", "base", 2), ("Base", "nowhere", 1)):
         error = await refusal(node, "d", order, missing)
-        assert error.refusal is Refusal.INVALID_SCHEMA
+        assert error.refusal is RegistryErrorKind.INVALID_SCHEMA
         assert missing[1] in error.message
 
 
@@ -133,7 +133,7 @@ async def test_references_cannot_use_one_name_for_two_schemas(node: SchemaNode) 
 async def test_a_schema_that_refers_to_its_own_subject_in_a_circle_is_refused(node: SchemaNode) -> None:
     await node.register("a", record("x", name="A"))
     circle = '{"type":"record","name":"A","fields":[{"name":"x","type":"string"},{"name":"a","type":["null","A"]}]}'
-    assert (await refusal(node, "a", circle, ("A", "a", 1))).refusal is Refusal.INVALID_SCHEMA
+    assert (await refusal(node, "a", circle, ("A", "a", 1))).refusal is RegistryErrorKind.INVALID_SCHEMA
 
 
 async def test_what_is_missing_is_looked_for_in_complete_metadata(node: SchemaNode) -> None:
@@ -143,7 +143,7 @@ async def test_what_is_missing_is_looked_for_in_complete_metadata(node: SchemaNo
     node.view._image = behind  # as on another node that is slow
     assert (await node.registrar.read(lambda registry: version_of(registry, "a"))).version == 1
     assert node.barriers > 0
-    with pytest.raises(SchemaError):
+    with pytest.raises(SchemaRegistryError):
         await node.registrar.read(lambda registry: version_of(registry, "b"))
 
 
@@ -163,20 +163,20 @@ async def test_without_a_controller_nothing_is_called_missing(
 async def test_a_read_only_subject_takes_no_schema_and_deletes_none(node: SchemaNode) -> None:
     await node.register("a", INT)
     await node.configure("a", mode=metadata.SCHEMA_MODE_READ_ONLY)
-    assert (await refusal(node, "a", LONG)).refusal is Refusal.READ_ONLY
+    assert (await refusal(node, "a", LONG)).refusal is RegistryErrorKind.READ_ONLY
     assert await node.register("a", INT) == (1, 1)
-    with pytest.raises(SchemaError, match="read-only"):
+    with pytest.raises(SchemaRegistryError, match="read-only"):
         await node.registrar.delete("a", node.world.image.schemas.subjects["a"].versions, 1.0)
 
 
 async def test_an_import_keeps_ids(node: SchemaNode) -> None:
-    assert (await refusal(node, "a", INT, schema_id=100)).refusal is Refusal.READ_ONLY
+    assert (await refusal(node, "a", INT, schema_id=100)).refusal is RegistryErrorKind.READ_ONLY
     await node.configure("a", mode=metadata.SCHEMA_MODE_IMPORT)
-    assert (await refusal(node, "a", INT)).refusal is Refusal.READ_ONLY
+    assert (await refusal(node, "a", INT)).refusal is RegistryErrorKind.READ_ONLY
     assert await node.register("a", INT, schema_id=100, version=3) == (100, 3)
     assert await node.register("a", STRING, schema_id=90, version=4) == (90, 4)  # no comparison
     assert await node.register("a", INT, schema_id=100, version=3) == (100, 3)
-    assert (await refusal(node, "a", INT, schema_id=101)).refusal is Refusal.ID_TAKEN
+    assert (await refusal(node, "a", INT, schema_id=101)).refusal is RegistryErrorKind.ID_TAKEN
     await node.configure("a", mode=0)
     assert await node.register("b", LONG) == (101, 1)
 
@@ -191,12 +191,12 @@ OLD = [
 
 @pytest.mark.parametrize("old", OLD)
 async def test_an_import_brings_schemas_that_may_no_longer_be_new(node: SchemaNode, old: str) -> None:
-    assert (await refusal(node, "a", old)).refusal is Refusal.INVALID_SCHEMA
+    assert (await refusal(node, "a", old)).refusal is RegistryErrorKind.INVALID_SCHEMA
     await node.configure("a", mode=metadata.SCHEMA_MODE_IMPORT)
     assert await node.register("a", old, schema_id=7) == (7, 1)
     await node.configure("a", mode=0)
     assert await node.register("a", old.replace(",", ", ")) == (7, 1)  # producers register what they write with
-    assert (await node.registrar.check(Registration("a", Draft(v1.SCHEMA_TYPE_AVRO, INT))))[0][
+    assert (await node.registrar.check(SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, INT))))[0][
         0
     ].rule == "type_mismatch"
     assert await node.register("b", INT, ("old", "a", 1)) == (8, 1)
@@ -204,7 +204,7 @@ async def test_an_import_brings_schemas_that_may_no_longer_be_new(node: SchemaNo
 
 @pytest.mark.parametrize("subject", ["", "x" * 1001, "a\nb"])
 async def test_bad_subjects(node: SchemaNode, subject: str) -> None:
-    assert (await refusal(node, subject, INT)).refusal is Refusal.INVALID_SUBJECT
+    assert (await refusal(node, subject, INT)).refusal is RegistryErrorKind.INVALID_SUBJECT
 
 
 @pytest.mark.parametrize("text", ["", " ", "{", '"nothing"', '"' + "x" * 10_000_000 + '"', "[" * 100_000])
@@ -222,12 +222,12 @@ async def test_an_older_node_in_the_cluster_keeps_schemas_out() -> None:
 async def test_check_says_what_would_be_refused_and_changes_nothing(node: SchemaNode) -> None:
     await node.register("a", record("x"))
     before = node.world.image
-    asked = Registration("a", Draft(v1.SCHEMA_TYPE_AVRO, record("y")))
+    asked = SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("y")))
     problems, level = await node.registrar.check(asked)
     assert [(problem.version, problem.forward) for problem in problems] == [(1, False)]
     assert level == v1.COMPATIBILITY_BACKWARD
     assert await node.registrar.check(asked, only=1) == (problems, level)
-    unknown = Registration("b", Draft(v1.SCHEMA_TYPE_AVRO, record("y")))
+    unknown = SchemaRegistration("b", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("y")))
     assert (await node.registrar.check(unknown))[0] == []
     assert node.world.image is before
 
@@ -235,8 +235,8 @@ async def test_check_says_what_would_be_refused_and_changes_nothing(node: Schema
 async def test_find(node: SchemaNode) -> None:
     await node.register("a", record("x"))
     for text, expected in ((record("x"), 1), (record("x") + "\n", 1), (record("y"), None)):
-        found = await node.registrar.find(Registration("a", Draft(v1.SCHEMA_TYPE_AVRO, text)))
+        found = await node.registrar.find(SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, text)))
         assert (found and found.version.version) == expected
-    missing = Draft(v1.SCHEMA_TYPE_AVRO, record("x"), (ReferenceText("n", "s", 1),))
-    with pytest.raises(SchemaError):
-        await node.registrar.find(Registration("a", missing))
+    missing = SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("x"), (UnresolvedSchemaReference("n", "s", 1),))
+    with pytest.raises(SchemaRegistryError):
+        await node.registrar.find(SchemaRegistration("a", missing))

@@ -8,13 +8,12 @@ from urllib.parse import quote
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.guard.quotas.meter import Quotas
-from penstock.node.network.http import bodies
-from penstock.node.network.http import connection as http_connection
-from penstock.node.schemas.rest.listener import SchemaListener
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.network import http_server
+from penstock.node.schemas.rest.listener import SchemaRegistryListener
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
-from penstock.raft.metadata.quota_image import QuotaEntity
+from penstock.raft.metadata.quotas import QuotaEntity
 from tests.node.schemas.http_client import Answer, HttpClient
 from tests.node.schemas.schema_node import INT, LONG, STRING, SchemaNode, record
 
@@ -46,7 +45,7 @@ class Rest:
 @pytest.fixture
 async def rest() -> AsyncIterator[Rest]:
     node, (port,) = SchemaNode(), free_ports(1)
-    listener = SchemaListener(node.registrar, Endpoint("127.0.0.1", port))
+    listener = SchemaRegistryListener(node.registrar, Endpoint("127.0.0.1", port))
     await listener.start()
     http = HttpClient(port)
     yield Rest(http, node)
@@ -263,9 +262,9 @@ async def test_requests_follow_each_other_on_one_connection(rest: Rest) -> None:
 async def test_slow_and_malformed_requests_end_their_connection(rest: Rest, monkeypatch: pytest.MonkeyPatch) -> None:
     assert b" 400 " in await rest.http.raw(b"nonsense\r\n\r\n")
     assert b" 431 " in await rest.http.raw(b"GET /" + b"a" * 100_000 + b" HTTP/1.1\r\n")
-    monkeypatch.setattr(http_connection, "HEAD_S", 0.05)
+    monkeypatch.setattr(http_server, "HEAD_S", 0.05)
     assert await rest.http.raw(b"GET /subjects HTTP/1.1\r\n") == b""
-    monkeypatch.setattr(bodies, "BODY_S", 0.05)
+    monkeypatch.setattr(http_server, "BODY_S", 0.05)
     head = b"POST /subjects/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\n"
     assert await rest.http.raw(head + b"{") == b""
     assert await rest.ok("GET", "/subjects") == []
@@ -274,12 +273,12 @@ async def test_slow_and_malformed_requests_end_their_connection(rest: Rest, monk
 async def test_an_address_has_no_more_connections_than_it_may() -> None:
     table = {QuotaEntity(ip="127.0.0.1"): {"connections": 1.0}}
     node, (port,) = SchemaNode(), free_ports(1)
-    listener = SchemaListener(node.registrar, Endpoint("127.0.0.1", port), quotas=Quotas(lambda: table))
+    listener = SchemaRegistryListener(node.registrar, Endpoint("127.0.0.1", port), quotas=QuotaManager(lambda: table))
     await listener.start()
     first, second = HttpClient(port), HttpClient(port)
     assert (await first.request("GET", "/subjects")).status == 200
     assert await second.raw(b"GET /subjects HTTP/1.1\r\nHost: x\r\n\r\n") == b""
-    table[QuotaEntity(ip="127.0.0.1")] = {"connections": 2.0}
+    table = {QuotaEntity(ip="127.0.0.1"): {"connections": 2.0}}
     assert (await second.request("GET", "/subjects")).status == 200
     for client in (first, second):
         await client.close()

@@ -13,13 +13,11 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.schemas import registry
-from penstock.node.schemas.checking import Checker
-from penstock.node.schemas.errors import Refusal, SchemaError
+from penstock.node.schemas.checking import SchemaCheckWorker
+from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.registry import version_of
-from penstock.node.schemas.rest.errors import Code, RestError, rest_error
-from penstock.node.schemas.rest.request import Request, path_of
-from penstock.node.schemas.rest.route_rules import RULES
-from penstock.node.schemas.rest.routes import Routes
+from penstock.node.schemas.rest.messages import RegistryRequest, RestError, RestErrorCode, path_of, rest_error
+from penstock.node.schemas.rest.routes import RULES, RegistryRouter
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
 from penstock.protocol.reasons import Reason
@@ -73,26 +71,26 @@ async def filled() -> MetadataImage:
     return node.world.image
 
 
-def requests(method: str, pattern: str) -> Iterator[Request]:
+def requests(method: str, pattern: str) -> Iterator[RegistryRequest]:
     """Requests of all kinds for a route."""
     parts = [NAMES[before] if part == "*" else (part,) for before, part in pairwise(["", *pattern.split("/")])]
     for names, parameters, body in product(product(*parts), PARAMETERS[method], BODIES.get(method, ({},))):
         path, query = path_of("/" + "/".join(names) + "?" + parameters)
-        yield Request(method, path, query, body)
+        yield RegistryRequest(method, path, query, body)
 
 
-def code_of(error: PenstockError) -> Code:
+def code_of(error: PenstockError) -> RestErrorCode:
     """As a connection answers it."""
     return (error if isinstance(error, RestError) else rest_error(error)).code
 
 
-async def refusals(image: MetadataImage, checker: Checker, method: str, pattern: str) -> list[PenstockError]:
+async def refusals(image: MetadataImage, checker: SchemaCheckWorker, method: str, pattern: str) -> list[PenstockError]:
     """What a route refuses. Each request finds the registry as it was."""
     found = []
     for request in requests(method, pattern):
         node = SchemaNode(World(image))
         node.checker = checker
-        served, handler = Routes(node.registrar).find(method, request.path)
+        served, handler = RegistryRouter(node.registrar).find(method, request.path)
         assert served == pattern
         try:
             await handler(request)
@@ -108,7 +106,7 @@ def documented() -> dict[tuple[str, str], set[int]]:
 
 
 async def test_each_route_answers_the_codes_that_are_documented(monkeypatch: pytest.MonkeyPatch) -> None:
-    image, checker = await filled(), Checker()
+    image, checker = await filled(), SchemaCheckWorker()
     found: dict[tuple[str, str], set[int]] = {}
     met = set()
     for is_full in (False, True):
@@ -118,8 +116,8 @@ async def test_each_route_answers_the_codes_that_are_documented(monkeypatch: pyt
         for route in ROUTES:
             for error in await refusals(image, checker, *route):
                 found.setdefault(route, set()).add(code_of(error).code)
-                met |= {error.refusal} if isinstance(error, SchemaError) else set()
-    assert met == set(Refusal)  # a new one needs a request that meets it
+                met |= {error.refusal} if isinstance(error, SchemaRegistryError) else set()
+    assert met == set(RegistryErrorKind)  # a new one needs a request that meets it
     assert found == documented()
 
 

@@ -9,12 +9,11 @@ from google.protobuf.message import Message
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.network.unanswered import Unanswered
-from penstock.node.services.locate import Locator
-from penstock.node.services.produce_wire import read_request
-from penstock.node.services.producer_service import ProduceStream
-from penstock.node.services.status import StatusInterceptor
-from penstock.node.settings.config import Limits
+from penstock.node.network.in_flight_limit import InFlightLimit
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.records.producer_service import ProduceStreamHandler, read_request
+from penstock.node.services.rpc.status import ErrorStatusInterceptor
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
@@ -61,7 +60,7 @@ async def refuse_all(request, context):
 @pytest.mark.parametrize(("kind", "handler"), [("unary_unary", refuse), ("unary_stream", refuse_all)])
 async def test_a_refused_call_leaves_nothing_large(kind, handler, left):
     service = getattr(grpc, f"{kind}_rpc_method_handler")(handler)
-    server = grpc.aio.server(interceptors=(StatusInterceptor(),))
+    server = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),))
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("t.T", {"Call": service}),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -94,9 +93,9 @@ class Stream:
 
 @pytest.mark.parametrize(("serves", "reason"), [(False, Reason.NOT_SERVING), (True, Reason.UNKNOWN_TOPIC)])
 async def test_a_refused_batch_leaves_nothing_large(serves, reason, left):
-    locator = Locator(1, SimpleNamespace(image=MetadataImage()), None, lambda: serves)
-    stream, unanswered = Stream(), Unanswered(LARGE)
-    await ProduceStream(stream, locator, unanswered, Limits(), UNLIMITED.meter("", "")).run()
+    locator = PartitionLocator(1, SimpleNamespace(image=MetadataImage()), None, lambda: serves)
+    stream, unanswered = Stream(), InFlightLimit(LARGE)
+    await ProduceStreamHandler(stream, locator, unanswered, NodeLimits(), UNLIMITED.meter("", "")).run()
     (result,) = stream.results
     assert from_status(result.error).reason is reason
     assert unanswered.used == 0

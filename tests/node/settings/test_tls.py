@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from penstock.node.settings.config import ConfigError, load
-from penstock.node.settings.tls import ClientTls, PeerTls
+from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings
 from tests.node.settings.test_config import GOOD, write
 
 TLS = """
@@ -23,8 +23,8 @@ ca = "nodes.pem"
 
 def test_the_settings(tmp_path: Path) -> None:
     config = load(write(tmp_path, GOOD + TLS + PEER_TLS))
-    assert config.tls == ClientTls(tmp_path / "node.pem", Path("/keys/node.pem"))
-    assert config.peer_tls == PeerTls(tmp_path / "peer.pem", tmp_path / "peer-key.pem", tmp_path / "nodes.pem")
+    assert config.tls == ClientTlsSettings(tmp_path / "node.pem", Path("/keys/node.pem"))
+    assert config.peer_tls == PeerTlsSettings(tmp_path / "peer.pem", tmp_path / "peer-key.pem", tmp_path / "nodes.pem")
     more = 'client_ca = "ca.pem"\nclient_certificates = "none"\nplaintext = true'
     config = load(write(tmp_path, GOOD + TLS + more + PEER_TLS + 'names = ["*.nodes.example"]\nmode = "used"'))
     assert config.tls is not None

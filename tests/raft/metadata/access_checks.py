@@ -1,10 +1,10 @@
 """What holds for users and ACLs in every image."""
 
 from penstock.protocol.limits import MAX_ACLS, MAX_USERS
-from penstock.raft.metadata.access_image import AccessTable
+from penstock.raft.metadata.access import AccessControlImage
 
 
-def check_table(table: AccessTable) -> None:
+def check_table(table: AccessControlImage) -> None:
     """Each token has one user, and the limits hold."""
     assert len(table.users) <= MAX_USERS
     assert len(table.acls) <= MAX_ACLS

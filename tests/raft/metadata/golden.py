@@ -392,6 +392,20 @@ def history_11() -> World:
     return world
 
 
+def history_12() -> World:
+    """A topic that is never cleaned up: too early, and then for good."""
+    world = World.with_nodes(3, level=11)
+    config = config_record(TopicConfig(cleanup_policy=common.CLEANUP_POLICY_NONE, retention_time_ms=1000))
+    created = pb.CreateTopic(topic_id=id16("kept"), name="kept", config=config, partitions=[placement((1, 2, 3))])
+    world.do(create_topic=created)
+    world.supported_level = 12
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=12))
+    world.do(create_topic=created)
+    return world
+
+
 def _make_transactions(world: World) -> None:
     config = TopicConfig(min_insync_replicas=2, cleanup_policy=common.CLEANUP_POLICY_COMPACT)
     created = pb.CreateTopic(
@@ -416,6 +430,7 @@ HISTORIES = {
     9: history_9,
     10: history_10,
     11: history_11,
+    12: history_12,
 }
 
 

@@ -2,10 +2,10 @@
 
 from collections import Counter
 
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 
 
-def check_group(group: GroupInfo) -> None:
+def check_group(group: ConsumerGroupMetadata) -> None:
     """Rule 21, and what else holds of a group."""
     members = group.members
     assert list(members) == sorted(members)
@@ -36,7 +36,7 @@ def check_step(old: MetadataImage, new: MetadataImage) -> None:
         assert not old.groups[group_id].members
 
 
-def check_granted(before: GroupInfo, after: GroupInfo) -> None:
+def check_granted(before: ConsumerGroupMetadata, after: ConsumerGroupMetadata) -> None:
     """Who gets a partition gets it in the present generation and by the target, or of a member that is gone."""
     gone = [member for member_id, member in before.members.items() if member_id not in after.members]
     left = {partition: granted for member in gone for partition, granted in member.owned.items()}
@@ -58,7 +58,7 @@ class Grants:
     def __init__(self) -> None:
         self._granted: dict[tuple[GroupPartition, int], str] = {}
 
-    def look(self, before: GroupInfo | None, after: GroupInfo | None) -> None:
+    def look(self, before: ConsumerGroupMetadata | None, after: ConsumerGroupMetadata | None) -> None:
         """Note what a step granted. A group that is deleted begins anew."""
         if after is None:
             self._granted.clear()

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import choose_leader
-from penstock.raft.metadata.group_records import member_record
-from penstock.raft.metadata.image import OFFSETS_TOPIC, GroupInfo, GroupPartition, MemberInfo
+from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
+from penstock.raft.metadata.records import member_record
 from tests.raft.metadata.metadata_world import World, id16
 
 GROUP = "g"
@@ -27,17 +27,17 @@ def part(index: int, topic: str = "t") -> GroupPartition:
 
 def member(
     member_id: str, owned: Mapping[int, int] | None = None, target: Iterable[int] = (), **fields: object
-) -> MemberInfo:
+) -> GroupMemberInfo:
     """A member with partitions of topic t: `owned` by the generation of their grant."""
     held = {part(index): granted for index, granted in (owned or {}).items()}
     wanted = frozenset(part(index) for index in target)
     values: dict[str, object] = {"session_timeout_ms": 10_000, "topics": ("t",)} | fields
-    return MemberInfo(member_id, owned=held, target=wanted, **values)  # type: ignore[arg-type]
+    return GroupMemberInfo(member_id, owned=held, target=wanted, **values)  # type: ignore[arg-type]
 
 
 def change(
     world: World,
-    put: Iterable[MemberInfo | pb.GroupMemberRecord] = (),
+    put: Iterable[GroupMemberInfo | pb.GroupMemberRecord] = (),
     removed: Iterable[str] = (),
     *,
     group_id: str = GROUP,
@@ -53,7 +53,7 @@ def change(
         "leader_epoch": info.leader_epoch if info is not None else 0,
         "group_epoch": present.group_epoch if present is not None else 0,
         "generation": (present.generation if present is not None else 0) + rebalance,
-        "put": [member_record(who) if isinstance(who, MemberInfo) else who for who in put],
+        "put": [member_record(who) if isinstance(who, GroupMemberInfo) else who for who in put],
         "removed": list(removed),
         "cause": f"cause {world.index}" if rebalance else "",
         "time_ms": 1_000_000 + world.index,
@@ -90,8 +90,8 @@ def elect_coordinator(world: World, leader: int | None = None) -> None:
 Act = Callable[[World, int, list[int]], object]
 
 
-def _group(world: World) -> GroupInfo:
-    return world.image.groups.get(GROUP) or GroupInfo(GROUP, 0)
+def _group(world: World) -> ConsumerGroupMetadata:
+    return world.image.groups.get(GROUP) or ConsumerGroupMetadata(GROUP, 0)
 
 
 def _do(world: World, asked: pb.GroupChange) -> None:
@@ -102,7 +102,7 @@ def _do(world: World, asked: pb.GroupChange) -> None:
     assert refusal == (pb.REFUSAL_UNSPECIFIED if info.leader > 0 else pb.REFUSAL_NOT_COORDINATOR)
 
 
-def _retargeted(members: Iterable[MemberInfo], order: list[int]) -> list[MemberInfo]:
+def _retargeted(members: Iterable[GroupMemberInfo], order: list[int]) -> list[GroupMemberInfo]:
     """New targets for all; who gets what is anybody's choice."""
     all_members = sorted(members, key=lambda info: info.member_id)
     turns = order or [0]

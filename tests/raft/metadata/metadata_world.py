@@ -29,6 +29,9 @@ class World:
         self.index = image.version
         self.journal: list[bytes] = []
         self.supported_level = SUPPORTED_LEVEL
+        self.machines: dict[int, str] = {}
+        """What nodes name when they register."""
+        self.observers: set[int] = set()
         self.commands_a_round_trip = 1
         """After each of so many commands the image is encoded and decoded, which takes longer than all other checks."""
 
@@ -85,6 +88,7 @@ class World:
             client_address=address,
             peer_address=address,
             rack=f"rack-{node_id % 2}",
+            machine=self.machines.get(node_id, ""),
             durability=durability,
             version="1",
             supported_level=self.supported_level,
@@ -93,7 +97,9 @@ class World:
             may_vote=True,
         )
         previous = known.node_epoch if known is not None else 0
-        command = pb.RegisterNode(registration=registration, previous_node_epoch=previous, voter=True)
+        command = pb.RegisterNode(
+            registration=registration, previous_node_epoch=previous, voter=node_id not in self.observers
+        )
         return self.do(register_node=command)
 
     def restart(self, node_id: int, start: str, *, clean: bool = False) -> pb.MetadataResult:

@@ -1,11 +1,11 @@
 """What holds in every schema registry, and between one and the next."""
 
-from penstock.raft.metadata.schema_image import SchemaPlace, SchemaRegistry
+from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectAndVersion
 
 
-def check_registry(registry: SchemaRegistry) -> None:
+def check_registry(registry: SchemaRegistryImage) -> None:
     """Every schema has a version, every version a schema, and what a schema refers to exists."""
-    places: dict[int, list[SchemaPlace]] = {}
+    places: dict[int, list[SubjectAndVersion]] = {}
     for name in sorted(registry.subjects):
         subject = registry.subjects[name]
         numbers = [version.version for version in subject.versions]
@@ -15,7 +15,7 @@ def check_registry(registry: SchemaRegistry) -> None:
         live = [version.schema_id for version in subject.live]
         assert len(set(live)) == len(live), f"{name} has a schema twice"
         for version in subject.versions:
-            places.setdefault(version.schema_id, []).append(SchemaPlace(name, version.version))
+            places.setdefault(version.schema_id, []).append(SubjectAndVersion(name, version.version))
     assert {schema_id: list(schema.places) for schema_id, schema in registry.schemas.items()} == places
     assert {schema.fingerprint: schema_id for schema_id, schema in registry.schemas.items()} == registry.schema_ids
     assert max(registry.schemas, default=0) <= registry.last_schema_id
@@ -28,7 +28,7 @@ def check_registry(registry: SchemaRegistry) -> None:
             assert version.schema_id == ref.schema_id
 
 
-def check_step(old: SchemaRegistry, new: SchemaRegistry) -> None:
+def check_step(old: SchemaRegistryImage, new: SchemaRegistryImage) -> None:
     """An id always means the same schema, and new ones are above all earlier ones or chosen by an import."""
     assert new.last_schema_id >= old.last_schema_id
     for schema_id in old.schemas.keys() & new.schemas.keys():

@@ -8,11 +8,18 @@ from typing import Any
 import pysyncobj.syncobj as library
 import pytest
 
-from penstock.raft.core import COMMAND, Settings
 from penstock.raft.journal import RaftJournal
-from penstock.raft.machine import Connected, Disconnected, RaftMachine, Received, Submission
-from penstock.raft.membership import Membership
-from penstock.raft.outbox import Message, Outbox
+from penstock.raft.machine import (
+    COMMAND,
+    CommandSubmission,
+    PeerConnected,
+    PeerDisconnected,
+    RaftMachine,
+    RaftMachineSettings,
+    ReceivedRaftMessage,
+)
+from penstock.raft.membership import VoterSet
+from penstock.raft.outbox import Message, RaftOutbox
 from tests.simulation.consensus.disk import MemoryDisk
 
 
@@ -50,7 +57,7 @@ class Peer:
         self.answers: list[tuple[Any, int]] = []
         bench.starts += 1
         rng = random.Random(bench.starts)
-        self.machine: Any = machine(bench.settings(node_id), self.journal, Outbox(self), self.recorder, rng)
+        self.machine: Any = machine(bench.settings(node_id), self.journal, RaftOutbox(self), self.recorder, rng)
 
     def post(self, batch: Sequence[tuple[int, Message]]) -> None:
         self.sent.extend(batch)
@@ -65,10 +72,10 @@ class Peer:
         self.machine.round(events)
 
     def receive(self, sender: int, message: Message) -> None:
-        self.round(Received(sender, message))
+        self.round(ReceivedRaftMessage(sender, message))
 
     def submit(self, command: bytes, kind: bytes = COMMAND) -> None:
-        self.round(Submission(kind + command, lambda result, reason: self.answers.append((result, reason))))
+        self.round(CommandSubmission(kind + command, lambda result, reason: self.answers.append((result, reason))))
 
 
 class Bench:
@@ -81,13 +88,15 @@ class Bench:
         self.machine = machine
         self.journal: type[RaftJournal] = RaftJournal
         self.options: dict[str, Any] = {}
-        self.founders = Membership.of({node_id: f"n{node_id}" for node_id in range(1, count + 1)})
+        self.founders = VoterSet.of({node_id: f"n{node_id}" for node_id in range(1, count + 1)})
         self.disks: dict[int, MemoryDisk] = {}
         self.peers: dict[int, Peer] = {}
         self.cut: set[tuple[int, int]] = set()
 
-    def settings(self, node_id: int) -> Settings:
-        return Settings(node_id, self.founders, election_timeout_s=(0.4, 0.8), heartbeat_s=0.1, **self.options)
+    def settings(self, node_id: int) -> RaftMachineSettings:
+        return RaftMachineSettings(
+            node_id, self.founders, election_timeout_s=(0.4, 0.8), heartbeat_s=0.1, **self.options
+        )
 
     def start(self, *node_ids: int, founding: bool = True) -> None:
         """Start (again) these nodes and connect all to all."""
@@ -97,21 +106,21 @@ class Bench:
         for peer in self.peers.values():
             for other in self.peers:
                 if other != peer.id and (other in node_ids or peer.id in node_ids):
-                    peer.round(Connected(other))
+                    peer.round(PeerConnected(other))
 
     def isolate(self, node_id: int) -> None:
         for other in self.peers:
             if other != node_id:
                 self.cut |= {(node_id, other), (other, node_id)}
-                self.peers[other].round(Disconnected(node_id))
-                self.peers[node_id].round(Disconnected(other))
+                self.peers[other].round(PeerDisconnected(node_id))
+                self.peers[node_id].round(PeerDisconnected(other))
 
     def rejoin(self, node_id: int) -> None:
         for other in self.peers:
             if other != node_id:
                 self.cut -= {(node_id, other), (other, node_id)}
-                self.peers[other].round(Connected(node_id))
-                self.peers[node_id].round(Connected(other))
+                self.peers[other].round(PeerConnected(node_id))
+                self.peers[node_id].round(PeerConnected(other))
 
     def deliver(self) -> int:
         """Deliver what was sent until nothing is under way. Returns how many messages."""

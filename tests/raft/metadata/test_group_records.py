@@ -5,24 +5,29 @@ from dataclasses import replace
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata import group_records
-from penstock.raft.metadata.group_records import GroupEncoder
-from penstock.raft.metadata.image import EMPTY_IMAGE, GroupInfo, GroupPartition, MemberInfo, MetadataImage
-from penstock.raft.metadata.records import encode_image
+from penstock.raft.metadata import records
+from penstock.raft.metadata.image import (
+    EMPTY_IMAGE,
+    ConsumerGroupMetadata,
+    GroupMemberInfo,
+    GroupPartition,
+    MetadataImage,
+)
+from penstock.raft.metadata.records import GroupSnapshotEncoder, encode_image
 
 
-def group(name: str, generation: int) -> GroupInfo:
+def group(name: str, generation: int) -> ConsumerGroupMetadata:
     owned = {GroupPartition(b"t" * 16, index): generation for index in range(generation)}
-    member = MemberInfo("m", topics=("t",), owned=owned, target=frozenset(owned))
-    return GroupInfo(name, generation, generation, 1, {"m": member})
+    member = GroupMemberInfo("m", topics=("t",), owned=owned, target=frozenset(owned))
+    return ConsumerGroupMetadata(name, generation, generation, 1, {"m": member})
 
 
-def image(*groups: GroupInfo) -> MetadataImage:
+def image(*groups: ConsumerGroupMetadata) -> MetadataImage:
     return replace(EMPTY_IMAGE, version=7, feature_level=4, groups={one.group_id: one for one in groups})
 
 
 def test_snapshots_one_after_the_other_are_what_protobuf_makes_of_each() -> None:
-    encoder = GroupEncoder()
+    encoder = GroupSnapshotEncoder()
     a, b, c = group("a", 1), group("b", 200), group("c", 3)
     for present in (image(), image(c, a), image(c, a, b), image(c, replace(b, generation=300)), image(c)):
         encoded = encode_image(present, encoder)
@@ -31,16 +36,16 @@ def test_snapshots_one_after_the_other_are_what_protobuf_makes_of_each() -> None
 
 
 def test_only_what_changed_is_encoded_anew(monkeypatch: pytest.MonkeyPatch) -> None:
-    encoder = GroupEncoder()
+    encoder = GroupSnapshotEncoder()
     a, b = group("a", 1), group("b", 2)
     encoder.encode({"a": a, "b": b})
-    made: list[GroupInfo] = []
+    made: list[ConsumerGroupMetadata] = []
 
-    def note(one: GroupInfo) -> pb.GroupRecord:
+    def note(one: ConsumerGroupMetadata) -> pb.GroupRecord:
         made.append(one)
         return pb.GroupRecord()
 
-    monkeypatch.setattr(group_records, "group_record", note)
+    monkeypatch.setattr(records, "group_record", note)
     changed = replace(b, generation=3)
     encoder.encode({"a": a, "b": changed})
     assert made == [changed]

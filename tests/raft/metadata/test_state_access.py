@@ -4,8 +4,7 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata import apply_access
-from penstock.raft.metadata.access_image import NO_ACCESS_TABLE
-from penstock.raft.metadata.access_records import acl_of
+from penstock.raft.metadata.access import NO_ACCESS_TABLE, acl_of
 from tests.raft.metadata.access_world import acl, acls, user, users
 from tests.raft.metadata.metadata_world import World
 

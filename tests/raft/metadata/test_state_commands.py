@@ -14,10 +14,10 @@ from penstock.raft.metadata.command import (
 )
 from penstock.raft.metadata.draft import REMEMBERED_REQUESTS
 from penstock.raft.metadata.image import EMPTY_IMAGE, Address
-from penstock.raft.metadata.machine import MetadataMachine
+from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.raft.metadata.records import SnapshotError, config_of, config_record, decode_image, encode_image
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import CLUSTER, World, id16, placement
 
@@ -275,14 +275,14 @@ def test_a_registration_that_cannot_be_is_refused(
 
 
 def test_the_machine_publishes_every_image_and_comes_back_from_its_snapshot(world: World) -> None:
-    view = View()
-    machine = MetadataMachine(view.publish)
+    view = MetadataCache()
+    machine = MetadataStateMachine(view.publish)
     for index, command in enumerate(world.journal, start=1):
         pb.MetadataResult.FromString(machine.apply(index, command))
         assert view.image is machine.image
     assert machine.image == world.image
-    other = View()
-    restored = MetadataMachine(other.publish)
+    other = MetadataCache()
+    restored = MetadataStateMachine(other.publish)
     restored.restore(world.index + 5, machine.snapshot())
     assert restored.image == other.image == world.image
     assert restored.snapshot() == machine.snapshot()

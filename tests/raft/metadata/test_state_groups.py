@@ -7,11 +7,11 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol import limits
-from penstock.raft.core import MAX_COMMAND_BYTES
-from penstock.raft.metadata import apply_groups, group_rules
+from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata import apply_groups
 from penstock.raft.metadata.command import GROUP_LEVEL
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.image import OFFSETS_TOPIC, GroupInfo, MemberInfo, offsets_index
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, GroupMemberInfo, offsets_index
 from penstock.raft.metadata.records import decode_image, encode_image
 from tests.raft.metadata.group_world import GROUP, alter, change, elect_coordinator, make_offsets, member, part
 from tests.raft.metadata.metadata_world import World
@@ -35,11 +35,11 @@ def settled(world: World) -> World:
     return world
 
 
-def group(world: World, group_id: str = GROUP) -> GroupInfo:
+def group(world: World, group_id: str = GROUP) -> ConsumerGroupMetadata:
     return world.image.groups[group_id]
 
 
-def apply(world: World, asked: pb.GroupChange) -> GroupInfo:
+def apply(world: World, asked: pb.GroupChange) -> ConsumerGroupMetadata:
     result = alter(world, asked)
     assert result.refusal == APPLIED, result.detail
     return group(world, asked.group_id)
@@ -143,11 +143,11 @@ def test_each_change_of_a_command_has_its_own_result(settled: World) -> None:
 def test_the_groups_are_copied_once_a_command_and_others_stay_the_same(settled: World) -> None:
     apply(settled, change(settled, group_id="other"))
     image = settled.image
-    draft = Draft(image)
+    draft = MetadataImageBuilder(image)
     assert draft.groups is image.groups
     draft.put_group(replace(group(settled), cause="x"))
     copied = draft.groups
-    draft.put_group(GroupInfo("new", 9))
+    draft.put_group(ConsumerGroupMetadata("new", 9))
     assert draft.groups is copied
     assert copied["other"] is image.groups["other"]
     assert (image.groups[GROUP].cause, "new" in image.groups) != ("x", True)
@@ -371,8 +371,8 @@ Limited = Callable[[World], pb.GroupChange]
     ("module", "limit", "asked"),
     [
         (apply_groups, "MAX_GROUPS", lambda world: change(world, group_id="second")),
-        (group_rules, "MAX_GROUP_MEMBERS", lambda world: change(world, [member("c")])),
-        (group_rules, "MAX_GROUP_PARTITIONS", lambda world: change(world, [member("c", target=[7])], rebalance=True)),
+        (apply_groups, "MAX_GROUP_MEMBERS", lambda world: change(world, [member("c")])),
+        (apply_groups, "MAX_GROUP_PARTITIONS", lambda world: change(world, [member("c", target=[7])], rebalance=True)),
     ],
     ids=["groups", "members", "partitions"],
 )
@@ -399,7 +399,7 @@ def test_all_partitions_of_a_full_group_move_in_one_command() -> None:
     assert asked.ByteSize() < MAX_COMMAND_BYTES // 2
 
 
-def _having(shares: Iterable[range], granted: int) -> list[MemberInfo]:
+def _having(shares: Iterable[range], granted: int) -> list[GroupMemberInfo]:
     return [member(f"m{place}", dict.fromkeys(share, granted), share) for place, share in enumerate(shares)]
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata import apply_quotas
-from penstock.raft.metadata.quota_image import QuotaEntity
+from penstock.raft.metadata import apply_access
+from penstock.raft.metadata.quotas import QuotaEntity
 from tests.raft.metadata.metadata_world import World
 from tests.raft.metadata.quota_world import quota, quotas
 
@@ -46,6 +46,6 @@ def test_a_command_has_no_effect_if_one_of_its_changes_is_refused(world: World, 
 
 def test_the_number_of_those_who_have_limits_is_limited(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     quotas(world, quota(user="a", a=1), quota(user="b", a=1))
-    monkeypatch.setattr(apply_quotas, "MAX_QUOTAS", 1)
+    monkeypatch.setattr(apply_access, "MAX_QUOTAS", 1)
     assert quotas(world, quota(user="c", a=1)).refusal == pb.REFUSAL_LIMIT
     assert not quotas(world, quota(user="b", a=2)).refusal

@@ -3,7 +3,7 @@
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.image import VoterChange
+from penstock.raft.metadata.image import PendingVoterChange
 from penstock.raft.metadata.records import decode_image, encode_image
 from tests.raft.metadata.metadata_world import World, id16
 
@@ -25,7 +25,7 @@ def change(world: World, node_id: int, *, voter: bool) -> str:
 
 def test_a_change_lasts_until_the_configuration_has_it(world: World) -> None:
     assert change(world, 4, voter=True) == ""
-    assert world.image.voter_change == VoterChange(4, voter=True)
+    assert world.image.voter_change == PendingVoterChange(4, voter=True)
     assert decode_image(encode_image(world.image)) == world.image
     world.do(admit_voter=pb.AdmitVoter(node_id=3, voter=True, journal_id=id16("journal-3")))
     assert world.image.voter_change is not None
@@ -37,7 +37,7 @@ def test_one_node_at_a_time_and_the_opposite_turns_back(world: World) -> None:
     change(world, 4, voter=True)
     assert "still adds voter 4" in change(world, 1, voter=False)
     assert change(world, 4, voter=False) == ""
-    assert world.image.voter_change == VoterChange(4, voter=False)
+    assert world.image.voter_change == PendingVoterChange(4, voter=False)
 
 
 def test_what_is_so_already_changes_nothing(world: World) -> None:

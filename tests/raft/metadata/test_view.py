@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage, TopicConfig, TopicInfo
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 
 
 def image(version: int) -> MetadataImage:
@@ -15,7 +15,7 @@ def image(version: int) -> MetadataImage:
 
 
 async def test_subscribers_on_the_loop_see_what_a_thread_publishes() -> None:
-    view = View()
+    view = MetadataCache()
     seen: list[tuple[int, int, int]] = []
     view.subscribe(lambda old, new: seen.append((old.version, new.version, threading.get_ident())))
 
@@ -33,7 +33,7 @@ async def test_subscribers_on_the_loop_see_what_a_thread_publishes() -> None:
 
 
 async def test_images_that_follow_fast_are_shown_as_one_difference() -> None:
-    view = View()
+    view = MetadataCache()
     seen: list[tuple[int, int]] = []
     view.subscribe(lambda old, new: seen.append((old.version, new.version)))
     for version in (1, 2, 3):
@@ -44,7 +44,7 @@ async def test_images_that_follow_fast_are_shown_as_one_difference() -> None:
 
 
 async def test_each_deleted_topic_is_told_once_also_if_no_image_showed_it() -> None:
-    view, topic = View(), TopicInfo(b"t" * 16, "orders", TopicConfig(), ())
+    view, topic = MetadataCache(), TopicInfo(b"t" * 16, "orders", TopicConfig(), ())
     view.publish(replace(image(1), topics={topic.topic_id: topic}, topic_ids={"orders": topic.topic_id}))
     view.publish(image(2))
     assert view.take_deleted() == {}, "not before the image without it"
@@ -54,7 +54,7 @@ async def test_each_deleted_topic_is_told_once_also_if_no_image_showed_it() -> N
 
 
 async def test_waiting_for_a_version_ends_at_it_or_above() -> None:
-    view = View()
+    view = MetadataCache()
     waits = [asyncio.create_task(view.wait_for(version, 10)) for version in (1, 2, 5)]
     await asyncio.sleep(0)
     view.publish(image(3))
@@ -67,21 +67,21 @@ async def test_waiting_for_a_version_ends_at_it_or_above() -> None:
 
 
 async def test_waiting_has_an_end() -> None:
-    view = View()
+    view = MetadataCache()
     with pytest.raises(TimeoutError):
         await view.wait_for(1, 0.001)
     assert view._waiters == []
 
 
 async def test_a_version_never_goes_back() -> None:
-    view = View()
+    view = MetadataCache()
     view.publish(image(2))
     with pytest.raises(ValueError, match="version 1 was published after 2"):
         view.publish(image(1))
 
 
 async def test_one_subscribers_fault_does_not_blind_the_others(caplog: pytest.LogCaptureFixture) -> None:
-    view = View()
+    view = MetadataCache()
     seen: list[int] = []
 
     def broken(_: MetadataImage, __: MetadataImage) -> None:
@@ -100,13 +100,13 @@ async def test_one_subscribers_fault_does_not_blind_the_others(caplog: pytest.Lo
 
 async def test_publishing_after_the_loop_has_ended_is_harmless() -> None:
     loop = asyncio.new_event_loop()
-    view = View(loop=loop)
+    view = MetadataCache(loop=loop)
     loop.close()
     view.publish(image(1))
 
 
 def test_without_a_loop_images_are_shown_at_once() -> None:
-    view = View()
+    view = MetadataCache()
     seen: list[int] = []
     view.subscribe(lambda _, new: seen.append(new.version))
     view.publish(image(1))

@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from penstock.internal.v1 import raft_pb2
-from penstock.node.services import addressee_check
+from penstock.node.services.rpc import addressee_check
 from penstock.raft import transport
-from penstock.raft.addressee import HEADER, Addressee, Refusal
+from penstock.raft.addressee import HEADER, AddresseeMismatch, NodeAddressee
 from penstock.raft.cluster import RaftNode
-from penstock.raft.transport import PeerTransport
+from penstock.raft.transport import RaftTransport
 from tests.simulation.addresses import run
 from tests.simulation.cluster import strangers
 from tests.simulation.transactions.mutants import Mutant
@@ -20,12 +20,14 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
         return next((seed for seed in seeds if run(seed).failure is not None), None)
 
 
-async def _does_not_answer(self: PeerTransport, peer: int) -> None: ...
+async def _does_not_answer(self: RaftTransport, peer: int) -> None: ...
 
 
-def _by_name_alone(own: Addressee, method: str, metadata: Any) -> Refusal | None:
+def _by_name_alone(own: NodeAddressee, method: str, metadata: Any) -> AddresseeMismatch | None:
     named = raft_pb2.Addressee.FromString(dict(metadata)[HEADER])
-    return None if (named.cluster_id, named.node_id) == (own.cluster_id, own.node_id) else Refusal("a stranger")
+    return (
+        None if (named.cluster_id, named.node_id) == (own.cluster_id, own.node_id) else AddresseeMismatch("a stranger")
+    )
 
 
 MUTANTS = [
@@ -70,7 +72,7 @@ MUTANTS = [
         "not answered over its stream",
         "addresses",
         "a voter whose new address nobody knows hears nothing",
-        ((PeerTransport, "answer", _does_not_answer),),
+        ((RaftTransport, "answer", _does_not_answer),),
         budget=60,
     ),
 ]

@@ -90,7 +90,7 @@ class AdminClient(ClientProcess):
         except PenstockError as error:
             self.tolerate(error, ALLOWED, f"listing the offsets of {name}")
             return
-        session = admin._session
+        session = admin._caller.session
         known = session.metadata.catalog.topics.get(name) if session is not None else None
         if known is not None:
             for end in found:

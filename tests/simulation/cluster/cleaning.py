@@ -7,26 +7,25 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from typing import Any
 from unittest import mock
 
-from penstock.node.partitions.cleanup import cleaner, log_compactor, schedule
-from penstock.node.partitions.cleanup.compaction_process import PlannedWrite
-from penstock.node.partitions.replication import seeding, source
-from penstock.storage import Compact, Log, compaction, compaction_run
-from penstock.storage.compaction import StoredRow
-from penstock.storage.compaction_run import End, Run, Stored, Task
+from penstock.node.partitions.cleanup import cleaner, log_compactor, policy
+from penstock.node.partitions.cleanup.log_compactor import PlannedCompactionWrite
+from penstock.node.partitions.replication import source
+from penstock.storage import Compact, Log, compaction
+from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionSummary, LogChunk, StoredBatchRow
 
 EVERYTHING = 2**62
 SMALL = (
-    (schedule, "PAUSE_MS", 250),
+    (policy, "PAUSE_MS", 250),
     (cleaner, "AT_ONCE", 4),
     (cleaner, "AGAIN_MS", 200),
     (log_compactor, "GROUP_WRITES", 2),
     (compaction, "MERGED_BYTES", 500),
     (compaction, "MERGED_BATCHES", 6),
     (compaction, "SMALL_BYTES", 150),
-    (compaction_run, "READ_BYTES", 400),
+    (compaction, "READ_BYTES", 400),
     (source, "MESSAGE_BYTES", 500),
     (source, "COLD_READ_BYTES", 300),
-    (seeding, "PORTION_PRODUCERS", 1),
+    (source, "PORTION_PRODUCERS", 1),
 )
 """Limits of the product, made for logs of some hundred records."""
 ID = "id"
@@ -87,7 +86,7 @@ def identity(value: bytes | None, headers: Sequence[tuple[str, bytes | None]]) -
 class Readings:
     """A log as it was at several moments; each portion is read at a later one, as beside live traffic."""
 
-    def __init__(self, taken: Sequence[Stored], stable: int) -> None:
+    def __init__(self, taken: Sequence[LogChunk], stable: int) -> None:
         self._taken = list(taken)
         self._stable = stable
 
@@ -95,10 +94,10 @@ class Readings:
         """See compaction_run.Source."""
         return self._stable
 
-    def stored_rows(self, start: int, end: int, max_bytes: int) -> Stored:
+    def stored_rows(self, start: int, end: int, max_bytes: int) -> LogChunk:
         """See compaction_run.Source."""
         reading = self._taken.pop(0) if len(self._taken) > 1 else self._taken[0]
-        found: list[StoredRow] = []
+        found: list[StoredBatchRow] = []
         room = max_bytes
         for row in reading.rows:
             if row.batch.base_offset >= end or (found and room <= 0):
@@ -118,18 +117,18 @@ class Planner:
     async def close(self) -> None:
         pass
 
-    async def plan(self, log: Log, task: Task) -> AsyncGenerator[PlannedWrite, None]:
+    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
         taken, stable = [log.stored_rows(0, EVERYTHING, EVERYTHING)], log.stable_offset()
         for _ in range(self._rng.choice((0, 1, 3))):
             await asyncio.sleep(0.1 * self._rng.random())
             taken.append(log.stored_rows(0, EVERYTHING, EVERYTHING))
-        run = Run(Readings(taken, stable), task)
+        run = CompactionRun(Readings(taken, stable), task)
         pause_s = self._rng.choice((0.002, 0.02, 0.3))
         for item in run.steps():
             await asyncio.sleep(pause_s * self._rng.random())
-            if isinstance(item, End):
+            if isinstance(item, CompactionSummary):
                 at = item.cleaned_offset
                 write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
-                yield PlannedWrite(write, True, item.records, item.keys, item.due_ms, item.is_partial)  # noqa: FBT003
+                yield PlannedCompactionWrite(write, True, item.records, item.keys, item.due_ms, item.is_partial)  # noqa: FBT003
             else:
-                yield PlannedWrite(Compact(log, run.content, *item[:4], item.tombstones_below))
+                yield PlannedCompactionWrite(Compact(log, run.content, *item[:4], item.tombstones_below))

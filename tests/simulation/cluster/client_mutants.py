@@ -10,13 +10,13 @@ from typing import Any
 from unittest import mock
 
 from penstock.client import PenstockError, RequestTimeoutError
-from penstock.client.admin.admin import Admin
-from penstock.client.consumer.cursor import NO_EPOCH, Cursor
+from penstock.client.admin.calls import AdminCaller
+from penstock.client.consumer.cursor import NO_EPOCH, PartitionCursor
 from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.network import retry
 from penstock.client.producer.accumulator import PendingBatch
-from penstock.client.producer.deliveries import Deliveries
-from penstock.client.producer.sequencing import Settled, Window
+from penstock.client.producer.deliveries import DeliveryReporter
+from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWindow
 from penstock.client.records import Delivery
 from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
@@ -57,7 +57,7 @@ def _lost_is_appended(self: Any, error: PenstockError, now_ms: float) -> list[An
     lost = [flight for flight in self.flights if flight.attempt is not None]
     for flight in lost:
         self.flights.remove(flight)
-    return [Settled(flight.batch, None, None) for flight in lost]
+    return [BatchSendResult(flight.batch, None, None) for flight in lost]
 
 
 def _refusals_are_final(self: Any, attempt: int, error: PenstockError, now_ms: float) -> list[Any]:
@@ -65,7 +65,7 @@ def _refusals_are_final(self: Any, attempt: int, error: PenstockError, now_ms: f
     if flight is None:
         return []
     self.flights.remove(flight)
-    return [Settled(flight.batch, None, error)]
+    return [BatchSendResult(flight.batch, None, error)]
 
 
 def _never_given_up(self: Any, now_ms: float) -> list[Any]:
@@ -94,7 +94,7 @@ def _move_keeps_records(self: Any, offset: int) -> list[FetchedBatch]:
     return dropped
 
 
-_rewind = Cursor.rewind
+_rewind = PartitionCursor.rewind
 
 
 def _rewind_loses_records(self: Any) -> list[FetchedBatch]:
@@ -108,8 +108,8 @@ def _rewind_loses_records(self: Any) -> list[FetchedBatch]:
 
 
 async def _version_forgotten(self: Any, rpc: Any, request: Any, returns: Any, *, repeatable: bool) -> Any:
-    policy = retry.CallPolicy(self._timeout_ms, write=True, repeatable=repeatable)
-    return await self._open_session().caller.call(rpc, request, returns, policy)
+    policy = retry.CallRetryPolicy(self.timeout_ms, write=True, repeatable=repeatable)
+    return await self.open_session().caller.call(rpc, request, returns, policy)
 
 
 MUTANTS = (
@@ -117,7 +117,7 @@ MUTANTS = (
         "client: lost is appended",
         "acknowledgement",
         "a broken stream counts as an acknowledgement",
-        Window,
+        InFlightBatchWindow,
         "lost",
         _lost_is_appended,
     ),
@@ -125,7 +125,7 @@ MUTANTS = (
         "client: refusals are final",
         "retries",
         "a retriable refusal reaches the application",
-        Window,
+        InFlightBatchWindow,
         "failed",
         _refusals_are_final,
     ),
@@ -133,7 +133,7 @@ MUTANTS = (
         "client: never given up",
         "delivery timeout",
         "nothing is given up at the delivery timeout",
-        Window,
+        InFlightBatchWindow,
         "expire",
         _never_given_up,
     ),
@@ -141,7 +141,7 @@ MUTANTS = (
         "client: one offset a batch",
         "acknowledgement",
         "every record of a batch is told the first one's offset",
-        Deliveries,
+        DeliveryReporter,
         "_tell_success",
         _one_offset_a_batch,
     ),
@@ -157,7 +157,7 @@ MUTANTS = (
         "client: a seek keeps records",
         "reads",
         "records that were fetched before a seek are given out after it",
-        Cursor,
+        PartitionCursor,
         "move",
         _move_keeps_records,
         first_seed=7,
@@ -166,7 +166,7 @@ MUTANTS = (
         "client: a pause loses records",
         "reads",
         "what was fetched and not given out when a partition paused is never read",
-        Cursor,
+        PartitionCursor,
         "rewind",
         _rewind_loses_records,
         first_seed=120,
@@ -175,8 +175,8 @@ MUTANTS = (
         "client: the version is forgotten",
         "read your writes",
         "a read does not name the metadata version that a change was answered with",
-        Admin,
-        "_change",
+        AdminCaller,
+        "change",
         _version_forgotten,
         first_seed=100,
     ),

@@ -14,12 +14,12 @@ from typing import Any, cast
 
 import grpc
 
-from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
+from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.raft.journal import RaftJournal
-from penstock.raft.journal_records import Identity
-from penstock.raft.machine import Connected, Disconnected, Event, RaftMachine, Received
+from penstock.raft.journal_records import JournalIdentity
+from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, RaftMachine, ReceivedRaftMessage
 from penstock.raft.outbox import Message
-from penstock.raft.transport import Inbox, PeerTransport
+from penstock.raft.transport import RaftInbox, RaftTransport
 from tests.simulation.kernel.network import End, Network
 from tests.simulation.kernel.rpc import SimChannel
 
@@ -31,10 +31,14 @@ DIAL_TIMEOUT_S = 1.0
 
 
 class Streams:
-    """What carries a machine's messages: an Outbox's Wire."""
+    """What carries a machine's messages: a RaftMessageSender."""
 
     def __init__(
-        self, identity: Identity, network: Network, loop: asyncio.AbstractEventLoop, deliver: Callable[[Event], None]
+        self,
+        identity: JournalIdentity,
+        network: Network,
+        loop: asyncio.AbstractEventLoop,
+        deliver: Callable[[Event], None],
     ) -> None:
         self.identity = identity
         self.on_send: Callable[[int, Message], None] = lambda _peer, _message: None
@@ -118,7 +122,7 @@ class Streams:
             return
         self._out[peer] = got
         got.send(self.identity.node_id)
-        self._deliver(Connected(peer))
+        self._deliver(PeerConnected(peer))
 
     def _missed(self, peer: int, attempt: int) -> None:
         if self._dialing.get(peer) == attempt:
@@ -129,7 +133,7 @@ class Streams:
         end.close()
         if self._out.get(peer) is end:
             del self._out[peer]
-            self._deliver(Disconnected(peer))
+            self._deliver(PeerDisconnected(peer))
             self._loop.call_later(REDIAL_S, self._dial, peer)
         self._tell_if_gone(peer)
 
@@ -158,7 +162,7 @@ class Streams:
     def _answer_over(self, peer: int, end: End) -> None:
         if peer not in self._out and peer not in self._voters and self._in.get(peer) is end:
             self._out[peer] = end
-            self._deliver(Connected(peer))
+            self._deliver(PeerConnected(peer))
 
     def _gone(self, peer: int, end: End) -> None:
         end.close()
@@ -170,7 +174,7 @@ class Streams:
 
     def _received(self, peer: int, end: End, message: Message) -> None:
         if self._in.get(peer) is end or self._out.get(peer) is end:
-            self._deliver(Received(peer, message))
+            self._deliver(ReceivedRaftMessage(peer, message))
 
     def _call(self, function: Callable[..., None], *arguments: Any) -> None:
         self._loop.call_soon(function, *arguments)
@@ -180,7 +184,11 @@ class SimRaft(RaftNode):
     """RaftNode whose rounds run on the node's own event loop."""
 
     def __init__(
-        self, config: RaftConfig, machine: StateMachine, network: Network, open_journal: Callable[[], RaftJournal]
+        self,
+        config: RaftConfig,
+        machine: ReplicatedStateMachine,
+        network: Network,
+        open_journal: Callable[[], RaftJournal],
     ) -> None:
         super().__init__(dataclasses.replace(config, heartbeat_s=HEARTBEAT_S), machine)
         self.settings: dict[str, Any] = {}
@@ -200,13 +208,13 @@ class SimRaft(RaftNode):
         self._loop = asyncio.get_running_loop()
         self.journal = self._open_journal()
         self._wake = _Wake(self._due)  # type: ignore[assignment]
-        self._inbox = Inbox(self._deliver)
+        self._inbox = RaftInbox(self._deliver)
         self._transport = self._new_transport()  # type: ignore[assignment]
         self._transport.on_gone = self._tell_gone
         self.config = dataclasses.replace(self.config, **self.settings)
         self.raft = self._build(self.journal)
         self._running = True
-        if isinstance(self._transport, PeerTransport):
+        if isinstance(self._transport, RaftTransport):
             self._servicer.transport = self._transport
         self._publish(self.raft, self.journal)
         self._due()
@@ -225,7 +233,7 @@ class SimRaft(RaftNode):
         self._running = False
         self._servicer.transport = None
         self._abandon_waiting("this node is stopping")
-        if isinstance(self._transport, PeerTransport):
+        if isinstance(self._transport, RaftTransport):
             self._inbox.room.set()
             await self._transport.stop()
         try:
@@ -274,10 +282,12 @@ class SimRaft(RaftNode):
         self._deadline = self._loop.call_later(left + 1e-6 if left > 0 else self.config.tick_s, self._due)
 
 
-class SimTransport(PeerTransport):
+class SimTransport(RaftTransport):
     """The real transport, over simulated gRPC."""
 
-    def __init__(self, raft: SimRaft, identity: Identity, inbox: Inbox, rng: random.Random, network: Network) -> None:
+    def __init__(
+        self, raft: SimRaft, identity: JournalIdentity, inbox: RaftInbox, rng: random.Random, network: Network
+    ) -> None:
         super().__init__(identity, {}, None, inbox, rng)
         self._raft = raft
         self._network = network

@@ -57,7 +57,7 @@ class ConsumingClient(ClientProcess):
 
     def _begin_reading(self, consumer: Consumer, partition: TopicPartition) -> None:
         """From the present position on."""
-        cursor = consumer._reading.fetcher.cursors[partition]
+        cursor = consumer._runtime.fetcher.cursors[partition]
         spot = Spot(cursor.topic_id, partition.partition)
         reading = Reading(self.name, spot, partition.topic, cursor.position)
         self._readings[partition] = reading
@@ -75,7 +75,7 @@ class ConsumingClient(ClientProcess):
             await self._read(consumer, 500)
 
     async def _read(self, consumer: Consumer, count: int) -> None:
-        self.look_after([*consumer._reading.fetcher._tasks, *consumer._reading.session.metadata._tasks])
+        self.look_after([*consumer._runtime.fetcher._tasks, *consumer._runtime.session.metadata._tasks])
         records = await consumer.poll(count, timeout=0.5)
         for record in records:
             row = row_of(record)

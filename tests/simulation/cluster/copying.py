@@ -112,7 +112,7 @@ class CopyingClient(ClientProcess):
 
     async def _has_all(self, consumer: Consumer) -> bool:
         """Whether the group has committed all that is in the source."""
-        count = len((await consumer._reading.session.metadata.newest_topic(SOURCE, 4_000)).partitions)
+        count = len((await consumer._runtime.session.metadata.newest_topic(SOURCE, 4_000)).partitions)
         everything = [TopicPartition(SOURCE, partition) for partition in range(count)]
         ends, committed = await consumer.end_offsets(everything), await consumer.committed(everything)
         return all(end == (found.offset if (found := committed[place]) else 0) for place, end in ends.items())

@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
-from penstock.client.consumer.consume_stream import ConsumeStream
-from penstock.node.partitions.replicas import Replicas
+from penstock.client.consumer.consume_stream import LeaderConsumeStream
+from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication import fetcher, source
-from penstock.node.partitions.replication.fetcher import LeaderLink
+from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.storage import StorageError
 from tests.simulation.cluster.machine import SimPlatform
 
@@ -96,8 +96,8 @@ class _BreakingCall:
 def in_place(world: "World") -> Iterator[None]:
     """While this lasts, the nodes of the world are frail."""
     frailty, facts = Frailty(world), world.checks.facts
-    read, write, refuses = Replicas.read_for_follower, LeaderLink._write, SimPlatform.refuses
-    serve = ConsumeStream._serve
+    read, write, refuses = ReplicaManager.read_for_follower, ReplicaFetcher._write, SimPlatform.refuses
+    serve = LeaderConsumeStream._serve
 
     async def read_or_fail(*arguments: Any) -> Any:
         batches = await read(*arguments)
@@ -106,7 +106,7 @@ def in_place(world: "World") -> Iterator[None]:
             raise StorageError("the read has failed")
         return batches
 
-    async def write_slowly(link: LeaderLink, call: Any) -> None:
+    async def write_slowly(link: ReplicaFetcher, call: Any) -> None:
         await write(link, _SlowCall(call, frailty))
 
     async def refuses_late(*arguments: Any) -> bool:
@@ -114,16 +114,16 @@ def in_place(world: "World") -> Iterator[None]:
         await frailty.linger(frailty.probe_s if refused else 0.0)
         return refused
 
-    async def serve_frailly(stream: ConsumeStream, session: Any) -> Any:
+    async def serve_frailly(stream: LeaderConsumeStream, session: Any) -> Any:
         session.call = _BreakingCall(session.call, frailty)
         return await serve(stream, session)
 
     with (
-        mock.patch.object(ConsumeStream, "_serve", serve_frailly),
+        mock.patch.object(LeaderConsumeStream, "_serve", serve_frailly),
         mock.patch.object(fetcher, "SLOTS_PER_STREAM", frailty.slots),
         mock.patch.object(source, "SLOTS_PER_STREAM", frailty.slots),
-        mock.patch.object(Replicas, "read_for_follower", read_or_fail),
-        mock.patch.object(LeaderLink, "_write", write_slowly),
+        mock.patch.object(ReplicaManager, "read_for_follower", read_or_fail),
+        mock.patch.object(ReplicaFetcher, "_write", write_slowly),
         mock.patch.object(SimPlatform, "refuses", refuses_late),
     ):
         yield

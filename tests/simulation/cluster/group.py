@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from penstock.internal.v1.offsets_pb2 import CommitValue, OffsetsKey
-from penstock.raft.metadata.image import OFFSETS_TOPIC, GroupInfo, GroupPartition, offsets_index
+from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, GroupPartition, offsets_index
 from penstock.storage import PartitionKey
 from tests.simulation.cluster.checks import Checks, Known, Violation, records_of
 from tests.simulation.cluster.history import Content, Spot
@@ -78,7 +78,7 @@ class Group:
     # ---- the cluster's side
 
     @property
-    def info(self) -> GroupInfo | None:
+    def info(self) -> ConsumerGroupMetadata | None:
         """As the newest image has it."""
         return self.world.checks.image.groups.get(GROUP)
 

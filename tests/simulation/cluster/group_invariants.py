@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from penstock.raft.metadata.image import OFFSETS_TOPIC, GroupInfo, MetadataImage
+from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, MetadataImage
 from penstock.storage import LogBatch
 from tests.simulation.cluster.checks import Invariant, Truth, records_of
 from tests.simulation.cluster.group import GROUP, Committed, Group, commits_of, group_of
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster.machine import Machine
 
 
-def owners(info: GroupInfo | None) -> Iterator[tuple[Spot, str, int]]:
+def owners(info: ConsumerGroupMetadata | None) -> Iterator[tuple[Spot, str, int]]:
     """Give partition, member and granted generation of all that is owned."""
     for member in () if info is None else info.members.values():
         for partition, granted in member.owned.items():
@@ -62,7 +62,7 @@ class GrantsAreOnce(Invariant):
             if former.get((spot, member_id)) != granted:
                 self._granted(now, spot, member_id, granted)
 
-    def _granted(self, now: GroupInfo, spot: Spot, member_id: str, granted: int) -> None:
+    def _granted(self, now: ConsumerGroupMetadata, spot: Spot, member_id: str, granted: int) -> None:
         group = group_of(self.checks)
         latest, holder = group.granted.get(spot, (0, ""))
         inherited = granted == latest and holder not in now.members

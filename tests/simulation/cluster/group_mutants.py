@@ -8,17 +8,16 @@ a session that counts from the answer to a heartbeat (21), which that world find
 (tests/client/consumer/group/mutants).
 """
 
-from penstock.client.consumer.group.commits import Commits
-from penstock.client.consumer.group.member import MemberCore
-from penstock.client.consumer.group.positions import Positions
-from penstock.client.consumer.group.starting import Starting
+from penstock.client.consumer.group.commits import OffsetCommitter
+from penstock.client.consumer.group.member import GroupMemberCore
+from penstock.client.consumer.group.positions import ConsumerPositions
+from penstock.client.consumer.group.rebalances import StartPositionResolver
 from penstock.node.coordinators.group import coordinator
 from penstock.node.coordinators.group.membership import core as membership
 from penstock.node.coordinators.group.membership import decision as deciding
-from penstock.node.coordinators.group.membership.core import GroupCore
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
 from penstock.node.coordinators.group.membership.member_session import MemberSession
-from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLog
-from penstock.node.coordinators.internal_log import loading
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
 from penstock.node.coordinators.internal_log import log as internal_log
 from tests.simulation.cluster.broken import groups, members, nodes
 from tests.simulation.cluster.mutants import Mutant, Put, caught
@@ -56,7 +55,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "21",
         "a member is told that it has what it is to have",
         SOME,
-        (GroupCore, "assignment", groups.assign_the_target),
+        (ConsumerGroupCore, "assignment", groups.assign_the_target),
     ),
     _mutant(
         "short sessions", "21", "half of what members were told", MANY, (MemberSession, "end_ms", groups.half_a_session)
@@ -66,14 +65,14 @@ MUTANTS: tuple[Mutant, ...] = (
         "21",
         "who is to be taken out is told that it lives",
         MANY,
-        (GroupCore, "on_heartbeat", groups.hear_the_condemned),
+        (ConsumerGroupCore, "on_heartbeat", groups.hear_the_condemned),
     ),
     _mutant(
         "sessions go on",
         "31",
         "a new coordinator takes members for silent",
         SOME,
-        (GroupCore, "__init__", groups.no_new_sessions),
+        (ConsumerGroupCore, "__init__", groups.no_new_sessions),
     ),
     _mutant(
         "removed at once",
@@ -88,7 +87,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "20",
         "a commit counts, whoever sends it",
         MANY,
-        (GroupCore, "check_commit", groups.every_commit),
+        (ConsumerGroupCore, "check_commit", groups.every_commit),
     ),
     _mutant(
         "committed by the leader",
@@ -109,14 +108,14 @@ MUTANTS: tuple[Mutant, ...] = (
         "17",
         "a commit is shown when it is appended",
         SOME,
-        (OffsetsLog, "_write_next_batch", groups.apply_first),
+        (OffsetsLogWriter, "_write_next_batch", groups.apply_first),
     ),
     _mutant(
         "loads any end",
         "12",
         "a new coordinator does not wait for the end of its log",
         MANY,
-        (loading, "_known_end", groups.any_end),
+        (internal_log, "_known_end", groups.any_end),
     ),
     _mutant(
         "loads nothing",
@@ -131,28 +130,28 @@ MUTANTS: tuple[Mutant, ...] = (
         "21",
         "a member reads on, however long nobody has heard it",
         SOME,
-        (MemberCore, "_check_session", nodes.nothing),
-        (MemberCore, "valid_until_ms", members.always_valid),
+        (GroupMemberCore, "_check_session", nodes.nothing),
+        (GroupMemberCore, "valid_until_ms", members.always_valid),
     ),
     _mutant(
         "member: commits what is in hand",
         "commits",
         "auto-commit does not wait until it is asked past",
         MANY,
-        (Positions, "asked_past", members.all_that_was_given),
+        (ConsumerPositions, "asked_past", members.all_that_was_given),
     ),
     _mutant(
         "member: from the beginning",
         "commits",
         "a member does not begin at what is committed",
         SOME,
-        (Starting, "resolve", members.from_the_beginning),
+        (StartPositionResolver, "resolve", members.from_the_beginning),
     ),
     _mutant(
         "member: unanswered is committed",
         "commits",
         "a commit without an answer is taken for done",
         SOME,
-        (Commits, "_attempt", members.unanswered_is_committed),
+        (OffsetCommitter, "_attempt", members.unanswered_is_committed),
     ),
 )

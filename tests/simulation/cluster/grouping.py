@@ -14,9 +14,9 @@ from penstock.client import (
     TopicPartition,
     UnknownGroupError,
 )
-from penstock.client.consumer.group.member import MemberCore
+from penstock.client.consumer.group.member import GroupMemberCore
 from penstock.client.consumer.options import ConsumerOptions
-from penstock.client.network.retry import CallPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.v1 import group_service_pb2 as pb
 from tests.simulation.cluster.consuming import row_of
 from tests.simulation.cluster.group import GROUP, Group, Tenure
@@ -74,8 +74,8 @@ class MemberClient(ClientProcess):
 
     def _believes(self, consumer: Any, member_id: str, spot: Spot) -> bool:
         """As its core would decide now."""
-        reader = consumer._reading.group
-        core: MemberCore | None = None if reader is None else reader._core
+        reader = consumer._runtime.group
+        core: GroupMemberCore | None = None if reader is None else reader._core
         now_ms = LoopClock(self.loop).monotonic_ms()
         if core is None or core.member_id != member_id or now_ms >= core.valid_until_ms:
             return False
@@ -190,8 +190,11 @@ class MemberClient(ClientProcess):
         """Ask for all that is committed: nothing is shown that a fault may yet take back."""
         request = pb.FetchOffsetsRequest(group_id=GROUP)
         try:
-            answer = await consumer._reading.session.caller.call(
-                lambda connection: connection.groups.FetchOffsets, request, pb.FetchOffsetsResponse, CallPolicy(1_000)
+            answer = await consumer._runtime.session.caller.call(
+                lambda connection: connection.groups.FetchOffsets,
+                request,
+                pb.FetchOffsetsResponse,
+                CallRetryPolicy(1_000),
             )
         except UnknownGroupError:
             return  # not yet
@@ -207,8 +210,11 @@ class MemberClient(ClientProcess):
         request = pb.CommitOffsetsRequest(group_id=GROUP, member_id=tenure.member_id, generation=tenure.generation)
         request.offsets.add(topic_id=tenure.spot.topic_id, partition=tenure.spot.partition, offset=tenure.handed)
         tenure.asked = max(tenure.asked, tenure.handed)
-        answer = await consumer._reading.session.caller.call(
-            lambda connection: connection.groups.CommitOffsets, request, pb.CommitOffsetsResponse, CallPolicy(1_000)
+        answer = await consumer._runtime.session.caller.call(
+            lambda connection: connection.groups.CommitOffsets,
+            request,
+            pb.CommitOffsetsResponse,
+            CallRetryPolicy(1_000),
         )
         self.trace("late", tenure.spot.partition, tenure.handed, bool(answer.results[0].error.code))
 
@@ -216,8 +222,8 @@ class MemberClient(ClientProcess):
 
     def assigned(self, partitions: Iterable[TopicPartition]) -> None:
         assert self._consumer is not None
-        assert self._consumer._reading.group is not None
-        core = self._consumer._reading.group._core
+        assert self._consumer._runtime.group is not None
+        core = self._consumer._runtime.group._core
         for partition in partitions:
             hold = core.holds.find(partition)
             assert hold is not None

@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from penstock.node.partitions.replication.replica import Role
+from penstock.node.partitions.replication.replica import ReplicaRole
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo
 from penstock.raft.metadata.isr import is_full
 from penstock.raft.metadata.records import encode_image
@@ -120,7 +120,7 @@ class OneLeaderAnEpoch(Invariant):
         self._leaders: dict[tuple[PartitionKey, int], tuple[int, int]] = {}
 
     def on_progress(self, machine: "Machine", partition: Any) -> None:
-        if partition.role is not Role.LEADING or machine.process is None:
+        if partition.role is not ReplicaRole.LEADING or machine.process is None:
             return
         me = (machine.node_id, machine.process.generation)
         known = self._leaders.setdefault((partition.key, partition.leader_epoch), me)
@@ -442,7 +442,7 @@ class ActsOnPresentRegistration(Invariant):
 
     def on_progress(self, machine: "Machine", partition: Any) -> None:
         broker = machine.broker
-        if broker is None or partition.role is not Role.LEADING:
+        if broker is None or partition.role is not ReplicaRole.LEADING:
             return
         replicas = broker.replicas
         node = broker.image.nodes.get(machine.node_id)

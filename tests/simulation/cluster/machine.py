@@ -16,22 +16,22 @@ import grpc
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.broker import Broker
 from penstock.node.cluster import peers
-from penstock.node.cluster.controller.shell import Outcome as Decided
+from penstock.node.cluster.controller.shell import AppliedMetadataCommand
 from penstock.node.partitions import AppendRequest, Done, Partition
-from penstock.node.parts.platform import Platform
-from penstock.node.process.clean_stop import CleanMark
-from penstock.node.services import server as servers
-from penstock.node.services.status import StatusInterceptor
-from penstock.node.settings.config import Endpoint, Limits, NodeConfig
+from penstock.node.parts.platform import HostPlatform
+from penstock.node.process.clean_stop import CleanShutdownFile
+from penstock.node.services.rpc import server as servers
+from penstock.node.services.rpc.status import ErrorStatusInterceptor
+from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.protocol.kafka_batch import header_of_kafka, with_append_time
 from penstock.protocol.keepalive import overridden
 from penstock.protocol.payload import to_kafka
-from penstock.raft.cluster import RaftConfig, RaftNode, StateMachine
+from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.command import UUID_LEVEL
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.machine import MetadataMachine
+from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.storage import (
     CommitFailedError,
     Committer,
@@ -42,7 +42,7 @@ from penstock.storage import (
     Store,
     Write,
 )
-from penstock.storage.durations import SlowCommits
+from penstock.storage.durations import SlowCommitStats
 from penstock.storage.types import APPEND_TIME
 from tests.simulation.cluster import cleaning
 from tests.simulation.cluster.consensus import SimRaft, host_of
@@ -93,8 +93,8 @@ class SimWriter:
         self._stopped = False
         self._failed = False
 
-    def slow_commits(self) -> SlowCommits:
-        return SlowCommits()
+    def slow_commits(self) -> SlowCommitStats:
+        return SlowCommitStats()
 
     def start(self) -> None:
         if self._sync_interval_s:
@@ -176,7 +176,7 @@ class SimWriter:
             self._machine.world.scheduler.after(self._sync_interval_s, self._sync)
 
 
-class SimMark(CleanMark):
+class SimMark(CleanShutdownFile):
     """The mark of an orderly stop, on the simulated disk."""
 
     def __init__(self, machine: "Machine", durability: str, start_ids: tuple[bytes, ...]) -> None:
@@ -190,7 +190,7 @@ class SimMark(CleanMark):
             self._machine.clean_mark = start_id
 
 
-class SimPlatform(Platform):
+class SimPlatform(HostPlatform):
     """What the machine gives to the node that runs on it."""
 
     def __init__(self, machine: "Machine") -> None:
@@ -221,7 +221,7 @@ class SimPlatform(Platform):
         store, committer = self._machine.disk.open()
         return store, committer
 
-    def clean_mark(self, config: NodeConfig, durability: str, start_ids: tuple[bytes, ...]) -> CleanMark:
+    def clean_mark(self, config: NodeConfig, durability: str, start_ids: tuple[bytes, ...]) -> CleanShutdownFile:
         return SimMark(self._machine, durability, start_ids)
 
     def writer(
@@ -236,7 +236,7 @@ class SimPlatform(Platform):
     def compaction_planner(self, config: NodeConfig) -> cleaning.Planner:
         return cleaning.Planner(self.rng)
 
-    def consensus(self, config: RaftConfig, machine: StateMachine) -> RaftNode:
+    def consensus(self, config: RaftConfig, machine: ReplicatedStateMachine) -> RaftNode:
         config = dataclasses.replace(config, seed=self.rng.getrandbits(32))
         raft = SimRaft(config, machine, self._machine.world.network, self._machine.open_journal)
         raft.settings |= {"snapshot_entries": self._machine.world.options.snapshot_entries, "snapshot_tail": 5}
@@ -244,7 +244,7 @@ class SimPlatform(Platform):
         return self._machine.watch_raft(raft)
 
     def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
-        guards = (StatusInterceptor(), *interceptors)
+        guards = (ErrorStatusInterceptor(), *interceptors)
         server = SimServer(
             self._machine.world.network, self._machine.host, guards, overridden(servers.SERVER_OPTIONS, overrides)
         )
@@ -297,7 +297,7 @@ def take_from_kafka_too(partition: Partition) -> None:
 class SimBroker(Broker):
     """The real composition; the world watches it."""
 
-    def __init__(self, config: NodeConfig, platform: Platform, machine: "Machine") -> None:
+    def __init__(self, config: NodeConfig, platform: HostPlatform, machine: "Machine") -> None:
         super().__init__(config, platform)
         self._machine = machine
         self.is_composed = False
@@ -327,7 +327,7 @@ class SimBroker(Broker):
     def _watch_controller(self) -> None:
         world, submit = self._machine.world, self._controller.submit
 
-        async def submit_and_tell(command: metadata_pb2.MetadataCommand, timeout_s: float) -> Decided:
+        async def submit_and_tell(command: metadata_pb2.MetadataCommand, timeout_s: float) -> AppliedMetadataCommand:
             if world.options.upgrading and command.HasField("genesis"):
                 command.genesis.feature_level, command.genesis.cluster_uuid = UUID_LEVEL - 1, ""
             world.checks.on_decision(self._machine, command)
@@ -428,7 +428,7 @@ class Held:
 class Machine:
     """A host with its disks. They stay, processes come and go."""
 
-    platform: Callable[["Machine"], Platform] = SimPlatform
+    platform: Callable[["Machine"], HostPlatform] = SimPlatform
 
     def __init__(self, world: "World", node_id: int, *, founding: bool, host: str = "") -> None:
         self.world = world
@@ -560,7 +560,7 @@ class Machine:
     def config(self) -> NodeConfig:
         options, peer = self.world.options, self.peer_address
         client = Endpoint(self.host, OTHER_CLIENT_PORT if self.moves % 2 else CLIENT_PORT)
-        limits = Limits(
+        limits = NodeLimits(
             session_timeout_ms=options.session_timeout_ms,
             replica_lag_max_ms=options.replica_lag_max_ms,
             election_timeout_min_ms=450,
@@ -593,7 +593,7 @@ class Machine:
 
     def watch_raft(self, raft: SimRaft) -> SimRaft:
         world, machine = self.world, raft.machine
-        assert isinstance(machine, MetadataMachine)
+        assert isinstance(machine, MetadataStateMachine)
         apply, restore = machine.apply, machine.restore
 
         def applied(index: int, command: bytes) -> bytes:

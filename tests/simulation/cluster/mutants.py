@@ -24,28 +24,27 @@ from types import FrameType
 from typing import Any
 from unittest import mock
 
-from penstock.client.consumer.fetcher import Fetcher as ClientFetcher
+from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.producer import sequencing
-from penstock.client.producer.sequencing import Window
+from penstock.client.producer.sequencing import InFlightBatchWindow
+from penstock.node.cluster import node_admin
 from penstock.node.cluster.controller import reassignments, registrations
 from penstock.node.cluster.controller.core import ControllerCore
-from penstock.node.cluster.rebalancing import retiring
-from penstock.node.cluster.session.core import SessionCore
+from penstock.node.cluster.session.core import BrokerLifecycleCore
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup import cleaner
-from penstock.node.partitions.producing import Producers
-from penstock.node.partitions.replicas import Replicas
-from penstock.node.partitions.replication import comparison, source
-from penstock.node.partitions.replication.fetcher import Fetcher
+from penstock.node.partitions.producer_state import ProducerStateManager
+from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.partitions.replication import epochs, source
+from penstock.node.partitions.replication.fetcher import ReplicaFetcherManager
 from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.services.locate import Locator
-from penstock.node.services.reader import MetadataReader
-from penstock.raft.metadata import apply_nodes, apply_partitions, apply_reassignments, state
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.raft.metadata import apply_nodes, apply_partitions, state
 from penstock.raft.metadata import isr as members
 from penstock.storage import producers
-from penstock.storage.compaction import Rewriter
-from penstock.storage.compaction_run import Run
+from penstock.storage.compaction import BatchRewriter, CompactionRun
 from tests.node.partitions.replication import broken as cores
 from tests.simulation.cluster.broken import cleanup, clients, metadata, nodes
 from tests.simulation.cluster.late_calls import has_late_calls
@@ -155,11 +154,8 @@ def _replica(kind: type[Any]) -> Put:
 
 SOME = 100
 MANY = 300
-ANY_VIEW: Put = (Replicas, "apply", nodes.apply_any_view)
-ANY_EPOCH: tuple[Put, ...] = (
-    (apply_partitions, "compare_epoch", cores.any_partition_epoch),
-    (apply_reassignments, "compare_epoch", cores.any_partition_epoch),
-)
+ANY_VIEW: Put = (ReplicaManager, "apply", nodes.apply_any_view)
+ANY_EPOCH: tuple[Put, ...] = ((apply_partitions, "compare_epoch", cores.any_partition_epoch),)
 
 MUTANTS: tuple[Mutant, ...] = (
     # --- replication
@@ -190,14 +186,14 @@ MUTANTS: tuple[Mutant, ...] = (
         "7",
         "an addition carries the node_epoch of the view",
         MANY,
-        ((Replicas, "propose", nodes.propose_node_epochs_of_the_view),),
+        ((ReplicaManager, "propose", nodes.propose_node_epochs_of_the_view),),
     ),
     Mutant(
         "streams stay open",
         "7",
         "a new node_epoch goes on in old streams",
         MANY,
-        ((Fetcher, "restart", nodes.nothing),),
+        ((ReplicaFetcherManager, "restart", nodes.nothing),),
     ),
     Mutant("HW not frozen", "8", "HW moves below min_insync_replicas", MANY, (_leader(cores.NotFrozen),)),
     Mutant("pending ISR is enough", "8", "the pending ISR is compared", MANY, (_leader(cores.FrozenByPending),)),
@@ -235,7 +231,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "13",
         "a new role goes on with the old one's producers",
         MANY,
-        ((Producers, "clear", nodes.nothing),),
+        ((ProducerStateManager, "clear", nodes.nothing),),
     ),
     Mutant(
         "duplicate answered early", "14", "a duplicate is answered above HW", MANY, (_leader(cores.AnswerDuplicates),)
@@ -252,35 +248,35 @@ MUTANTS: tuple[Mutant, ...] = (
         "23",
         "above the end is as below the start",
         MANY,
-        ((ClientFetcher, "_above_end", clients.reset_above_end),),
+        ((ConsumerFetcher, "_above_end", clients.reset_above_end),),
     ),
     Mutant(
         "topic by name",
         "24",
         "a topic made again takes its predecessor's requests",
         MANY,
-        ((Locator, "leader_of", nodes.leader_of_the_name),),
+        ((PartitionLocator, "leader_of", nodes.leader_of_the_name),),
     ),
     Mutant(
         "new numbers at a retry",
         "25",
         "what may have been appended goes again with new numbers",
         MANY,
-        ((Window, "_mend", clients.mend_with_new_numbers),),
+        ((InFlightBatchWindow, "_mend", clients.mend_with_new_numbers),),
     ),
     Mutant(
         "lost and renumbered",
         "25",
         "after a broken stream all gets new numbers",
         MANY,
-        ((Window, "lost", clients.lost_and_renumbered),),
+        ((InFlightBatchWindow, "lost", clients.lost_and_renumbered),),
     ),
     Mutant(
         "unanswered is not appended",
         "25",
         "a batch without an answer counts as refused",
         MANY,
-        ((Window, "_unanswered", clients.lost_is_not_sent),),
+        ((InFlightBatchWindow, "_unanswered", clients.lost_is_not_sent),),
     ),
     Mutant(
         "unknown is failed",
@@ -294,14 +290,14 @@ MUTANTS: tuple[Mutant, ...] = (
         "25",
         "a new producer epoch begins with the last batch",
         MANY,
-        ((Window, "adopt", clients.adopt_in_reverse),),
+        ((InFlightBatchWindow, "adopt", clients.adopt_in_reverse),),
     ),
     Mutant(
         "no duplicate check",
         "25",
         "a leader takes every sequence",
         MANY,
-        ((Producers, "check", lambda *_: producers.ACCEPT),),
+        ((ProducerStateManager, "check", lambda *_: producers.ACCEPT),),
     ),
     Mutant(
         "any grant", "26", "leads again in a former registration's epoch", MANY, (_replica(cores.AnyGrant), ANY_VIEW)
@@ -361,14 +357,14 @@ MUTANTS: tuple[Mutant, ...] = (
         "28",
         "logs that the image lacks are dropped",
         MANY,
-        ((Replicas, "apply", nodes.drop_unknown),),
+        ((ReplicaManager, "apply", nodes.drop_unknown),),
     ),
     Mutant(
         "removed replica is deleted",
         "28",
         "a reassignment drops the log",
         MANY,
-        ((Replicas, "_release", nodes.release_and_drop),),
+        ((ReplicaManager, "_release", nodes.release_and_drop),),
     ),
     Mutant("no shrink", "29", "nobody leaves the ISR for lag", MANY, (_leader(cores.NoShrink),)),
     # --- acknowledgements, controller, sessions, consensus
@@ -423,14 +419,18 @@ MUTANTS: tuple[Mutant, ...] = (
         ((apply_partitions, "_check_member", metadata.full_members_join),),
     ),
     Mutant(
-        "serves without a session", "session", "a session never ends", MANY, ((SessionCore, "_is_heard", nodes.always),)
+        "serves without a session",
+        "session",
+        "a session never ends",
+        MANY,
+        ((BrokerLifecycleCore, "_is_heard", nodes.always),),
     ),
     Mutant(
         "session spins",
         "session",
         "a session that is over is waited for",
         MANY,
-        ((SessionCore, "next_wake_ms", nodes.wake_at_the_end_of_the_session),),
+        ((BrokerLifecycleCore, "next_wake_ms", nodes.wake_at_the_end_of_the_session),),
     ),
     Mutant(
         "made but refused",
@@ -452,7 +452,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "reassignment",
         "the ISR keeps who leaves",
         MANY,
-        ((apply_reassignments, "_complete", metadata.complete_with_all),),
+        ((apply_partitions, "_complete", metadata.complete_with_all),),
     ),
     Mutant(
         "completed at once",
@@ -461,7 +461,7 @@ MUTANTS: tuple[Mutant, ...] = (
         MANY,
         (
             (reassignments, "is_complete", lambda _, info: bool(info.target)),
-            (apply_reassignments, "_complete", metadata.complete_with_the_target),
+            (apply_partitions, "_complete", metadata.complete_with_the_target),
         ),
     ),
     Mutant(
@@ -477,7 +477,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "19",
         "what is committed counts as what every replica has",
         MANY,
-        (_leader(cleanup.PassedByHighWatermark), (comparison, "_lacks_tombstones", nodes.nothing)),
+        (_leader(cleanup.PassedByHighWatermark), (epochs, "_lacks_tombstones", nodes.nothing)),
         cleanup=True,
     ),
     Mutant(
@@ -493,7 +493,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "19",
         "delete_retention_time is not waited for",
         MANY,
-        ((Rewriter, "take", cleanup.take_as_aged),),
+        ((BatchRewriter, "take", cleanup.take_as_aged),),
         cleanup=True,
     ),
     Mutant(
@@ -525,7 +525,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "retention",
         "less than retention_bytes is left",
         MANY,
-        ((cleaner, "choose", cleanup.keep_half),),
+        ((cleaner, "choose_log_start", cleanup.keep_half),),
         cleanup=True,
     ),
     Mutant(
@@ -541,7 +541,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "compaction",
         "what is not committed is compacted",
         MANY,
-        ((Run, "_survey", cleanup.survey_all), (group, "check_content", nodes.nothing)),
+        ((CompactionRun, "_fill_key_map", cleanup.survey_all), (group, "check_content", nodes.nothing)),
         cleanup=True,
     ),
     Mutant(
@@ -549,7 +549,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "compaction",
         "batches of several leader epochs are made into one",
         MANY,
-        ((Rewriter, "_fits", cleanup.fits_any_epoch), (group, "check_tiling", nodes.nothing)),
+        ((BatchRewriter, "_fits", cleanup.fits_any_epoch), (group, "check_tiling", nodes.nothing)),
         cleanup=True,
     ),
     Mutant(
@@ -558,7 +558,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a compaction is written whatever became of the log that was read",
         2 * MANY,
         (
-            (Run, "_rows", cleanup.rows_as_they_come),
+            (CompactionRun, "_rows", cleanup.rows_as_they_come),
             (group, "check_content", nodes.nothing),
             (group, "check_tiling", nodes.nothing),
             (group, "check_replaced", nodes.nothing),
@@ -594,6 +594,6 @@ MUTANTS: tuple[Mutant, ...] = (
         "restart-check",
         "an operator is told that a node may go offline without which a partition takes no writes",
         MANY,
-        ((retiring, "objections", lambda image, node_id: []),),
+        ((node_admin, "objections", lambda image, node_id: []),),
     ),
 )

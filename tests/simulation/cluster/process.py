@@ -151,6 +151,7 @@ class ClientProcess:
             unique=self._unique,
             uses_tls=_uses_tls,
             watchdog=None,
+            watches_exit=False,
         )
 
     async def pause(self, mean_s: float) -> bool:

@@ -9,8 +9,8 @@ from typing import Any
 from unittest import mock
 
 from penstock.internal.v1.forward_pb2_grpc import ForwardServiceStub
-from penstock.node.services import publish
-from penstock.node.services.publish import Publisher
+from penstock.node.services.records import publish
+from penstock.node.services.records.publish import PublishHandler
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome as Effect
@@ -160,7 +160,7 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         return str(getattr(asyncio.get_running_loop(), "name", ""))
 
     def handled(handle: Any) -> Any:
-        async def call(publisher: Publisher, request: pb.PublishRequest, *more: Any) -> Any:
+        async def call(publisher: PublishHandler, request: pb.PublishRequest, *more: Any) -> Any:
             publisher.limit_s = min(publisher.limit_s, limit_s)
             history.handled.append(noted := Handled(host(), _values(request.records), scheduler.now))
             try:
@@ -182,8 +182,8 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         return SimpleNamespace(ForwardPublish=forward)
 
     with (
-        mock.patch.object(Publisher, "publish", handled(Publisher.publish)),
-        mock.patch.object(Publisher, "append_here", handled(Publisher.append_here)),
+        mock.patch.object(PublishHandler, "publish", handled(PublishHandler.publish)),
+        mock.patch.object(PublishHandler, "append_here", handled(PublishHandler.append_here)),
         mock.patch.object(publish, "build", note_and_build),
         mock.patch.object(publish, "forward_pb2_grpc", SimpleNamespace(ForwardServiceStub=stub)),
     ):

@@ -1,7 +1,8 @@
 """Deliberate bugs in Publish, by which one caller or partition decides for others. Whole-system worlds find each."""
 
-from penstock.node.services import admission, publish, publish_messages, shared_batches
-from penstock.node.services.shared_batches import _SharedBatch
+from penstock.node.requests import validation
+from penstock.node.services.records import publish, shared_batches
+from penstock.node.services.records.shared_batches import _SharedPublishBatch
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
@@ -10,7 +11,7 @@ from tests.simulation.cluster.mutants import Mutant
 from tests.simulation.cluster.plan import options_of
 
 WORLDS = "cluster"
-_error_of_call = publish_messages._error_of_call
+_error_of_call = publish._error_of_call
 
 
 def caught(mutant, seeds):
@@ -28,8 +29,8 @@ def _takes_all(self):
     return pb.PublishRequest(topic=self.request.topic, partition=self.request.partition, records=records)
 
 
-def _leaves_only_a_lane(lane, call):
-    lane.waiting.pop(call, None)
+def _leaves_only_a_queue(queue, call):
+    queue.waiting.pop(call, None)
 
 
 def _any_timestamp_shares(request, size):
@@ -38,7 +39,7 @@ def _any_timestamp_shares(request, size):
 
 def _any_distance(*arguments):
     try:
-        admission.check_records(*arguments)
+        validation.check_records(*arguments)
     except PenstockError as error:
         if error.reason is not Reason.INVALID_TIMESTAMP or error.metadata:  # the topic's limits name themselves
             raise
@@ -50,14 +51,14 @@ MUTANTS = (
         "Publish",
         "if all partitions of a call fail, it has the error of the first, though another one may have appended",
         300,
-        ((publish_messages, "_error_of_call", _first_error),),
+        ((publish, "_error_of_call", _first_error),),
     ),
     Mutant(
         "callers stay in their batch",
         "Publish",
         "a batch that waits for its leader is sent with the records of callers who have left",
         100,
-        ((_SharedBatch, "take", _takes_all), (shared_batches, "_leave", _leaves_only_a_lane)),
+        ((_SharedPublishBatch, "take", _takes_all), (shared_batches, "_leave", _leaves_only_a_queue)),
     ),
     Mutant(
         "any timestamp shares",

@@ -12,7 +12,7 @@ from unittest import mock
 from penstock.client.consumer import fetched
 from penstock.client.producer import accumulator, collected, producer
 from penstock.protocol import batch, compiled, kafka_batch, messages, payload, record_set
-from penstock.storage import usual_appends
+from penstock.storage import changes
 
 WORLDS = 0.2
 """Share of the worlds."""
@@ -24,7 +24,7 @@ DECLINING = (
     (messages, "write_tuple", compiled.decline_message),
     (record_set, "write_records", compiled.decline_to_write),
     (fetched, "read_records", compiled.decline),
-    (usual_appends, "prepare_append", usual_appends.decline),
+    (changes, "prepare_append", changes.decline),
 )
 
 
@@ -45,8 +45,8 @@ def in_place(seed: int) -> Iterator[None]:
 def _classes():
     """The producer's classes whose bases are compiled, made anew on those of Python."""
     for module, kind, base in (
-        (accumulator, accumulator.PendingBatch, collected.Collected),
-        (producer, accumulator.Accumulator, collected.Memory),
+        (accumulator, accumulator.PendingBatch, collected.BatchColumns),
+        (producer, accumulator.RecordAccumulator, collected.BufferMemory),
     ):
         own = {name: value for name, value in vars(kind).items() if not isinstance(value, MemberDescriptorType)}
         own = {name: value for name, value in own.items() if name not in ("__dict__", "__weakref__")}

@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, Any
 
-from penstock.raft.core import MEMBERSHIP
-from penstock.raft.membership import Change, Membership
+from penstock.raft.machine import MEMBERSHIP
+from penstock.raft.membership import VoterSet, VoterSetChange
 from tests.simulation.cluster.checks import Invariant
 
 if TYPE_CHECKING:
@@ -142,13 +142,13 @@ class OnlyAdmittedVote(Invariant):
     def __init__(self, checks: Any) -> None:
         super().__init__(checks)
         self._named: set[bytes] = set()
-        self._seen: dict[int, tuple[int, Membership]] = {}  # node -> its log's last change
-        self._newest: tuple[int, Membership | None] = (0, None)
+        self._seen: dict[int, tuple[int, VoterSet]] = {}  # node -> its log's last change
+        self._newest: tuple[int, VoterSet | None] = (0, None)
         """The last committed change, and who votes since."""
 
     def on_round(self, machine: "Machine", raft: "SimRaft") -> None:
         core: Any = raft.raft
-        stack: list[tuple[int, Membership]] = core._configurations
+        stack: list[tuple[int, VoterSet]] = core._configurations
         if self._seen.get(machine.node_id) is not stack[-1]:
             self._seen[machine.node_id] = stack[-1]
             for _, membership in stack:
@@ -161,7 +161,7 @@ class OnlyAdmittedVote(Invariant):
         if message["type"] == "append_entries":
             for entry in message["entries"]:
                 if entry.command[:1] == MEMBERSHIP:
-                    self._named.add(Change.decode(entry.command[1:]).voter.journal_id)
+                    self._named.add(VoterSetChange.decode(entry.command[1:]).voter.journal_id)
         elif message["type"] in {"request_vote", "response_vote", "pre_vote_answer"} and message.get("granted", True):
             self._check(machine)
 

@@ -32,7 +32,7 @@ def _unrest_of(checks: Checks, key: PartitionKey) -> str | None:
         if partition.is_waiting:
             return f"partition {key}: somebody waits for node {node_id}"
         leader = None if partition.shell.core is None else partition.shell.core.leader
-        if leader is not None and not leader.is_calm:  # that a high watermark is to be noted on disk is no matter
+        if leader is not None and not leader.is_quiescent:  # that a high watermark is to be noted on disk is no matter
             return f"partition {key}: node {node_id} has work left: {info}"
         contents.append((held.log_start_offset, held.log_end_offset, _latest(held)))
     if any(content != contents[0] for content in contents):

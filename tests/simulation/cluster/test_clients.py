@@ -13,7 +13,7 @@ import pytest
 
 from penstock.client import Delivery, PenstockError, Producer
 from penstock.client.producer.options import ProducerOptions
-from penstock.node.services.server import SERVER_OPTIONS
+from penstock.node.services.rpc.server import SERVER_OPTIONS
 from penstock.protocol.reasons import Reason
 from penstock.v1 import (
     cluster_service_pb2,
@@ -256,7 +256,7 @@ def producing(small: Small) -> ProducingClient:
 
 
 def test_a_record_that_is_never_settled_fails_the_run(small: Small, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.producer.dispatcher.Dispatcher._expire", lambda *_: None)
+    monkeypatch.setattr("penstock.client.producer.dispatcher.BatchDispatcher._expire", lambda *_: None)
     producing(small)
     small.run(1)
     small.network.lose_host("n1", silently=True)
@@ -270,7 +270,7 @@ def test_a_task_that_dies_fails_the_run(small: Small, monkeypatch: pytest.Monkey
     async def dies(*_: object) -> None:
         raise RuntimeError("broken")
 
-    monkeypatch.setattr("penstock.client.network.metadata.Metadata._refresh_when_stale", dies)
+    monkeypatch.setattr("penstock.client.network.metadata.MetadataUpdater._refresh_when_stale", dies)
     producing(small)
     with pytest.raises(ClientFault, match="a task of the client ended") as caught:
         small.run(5)

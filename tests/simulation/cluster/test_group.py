@@ -10,9 +10,9 @@ from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.image import (
     EMPTY_IMAGE,
     OFFSETS_TOPIC,
-    GroupInfo,
+    ConsumerGroupMetadata,
+    GroupMemberInfo,
     GroupPartition,
-    MemberInfo,
     PartitionInfo,
     TopicConfig,
     TopicInfo,
@@ -56,11 +56,11 @@ class Shown:
     def owned(self, generation: int, members: Mapping[str, int | None]) -> None:
         """An image in which members own SPOT since a generation, or do not."""
         infos = {
-            member_id: MemberInfo(member_id, owned={} if granted is None else {GroupPartition(*SPOT): granted})
+            member_id: GroupMemberInfo(member_id, owned={} if granted is None else {GroupPartition(*SPOT): granted})
             for member_id, granted in members.items()
         }
         version = self._image.version + 1
-        info = GroupInfo(GROUP, version, generation, members=infos)
+        info = ConsumerGroupMetadata(GROUP, version, generation, members=infos)
         self._image = replace(self._image, version=version, groups={GROUP: info})
         former, self.world.checks.image = self.world.checks.image, self._image
         for invariant in self._invariants:

@@ -7,10 +7,9 @@ import dataclasses
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from penstock.node.cluster.controller.voter_admission import RecordVoter, RemoveVoter, next_step
-from penstock.raft.core import COMMAND, MEMBERSHIP
-from penstock.raft.machine import DEFINITE, Submission, Transfer
-from penstock.raft.membership import Change, Voter
+from penstock.node.cluster.controller.voter_changes import RecordVoterAdded, RemoveVoter, next_admission_step
+from penstock.raft.machine import COMMAND, DEFINITE, MEMBERSHIP, CommandSubmission, LeadershipTransfer
+from penstock.raft.membership import Voter, VoterSetChange
 from penstock.raft.metadata.image import EMPTY_IMAGE, Address, NodeInfo
 from tests.simulation.consensus.node import Node
 
@@ -38,7 +37,7 @@ class Request:
         self.command = b"%s%d.%d" % (b"r" if again else b"", number, attempt)
         self.answers = 0
         self.index: int | None = None  # once acknowledged
-        self.submission: Submission
+        self.submission: CommandSubmission
 
 
 class Clients:
@@ -68,7 +67,7 @@ class Clients:
     def _attempt(self, node: Node, number: int, attempt: int, *, again: bool) -> Request:
         world = self._world
         request = Request(node, number, attempt, again=again, at=world.now)
-        request.submission = Submission(COMMAND + request.command, self._hears(request))
+        request.submission = CommandSubmission(COMMAND + request.command, self._hears(request))
         self.requests.append(request)
         node.take(request.submission)
         world.at(world.now + TIMEOUT_S, self._time_out, request)
@@ -125,7 +124,7 @@ class Operator:
         if present and len(leader.membership.voters) <= 2:
             return
         journal_id = b"" if present else node.disk.identity.journal_id
-        self._submit(leader, Change(not present, Voter(node.id, f"n{node.id}", journal_id)))
+        self._submit(leader, VoterSetChange(not present, Voter(node.id, f"n{node.id}", journal_id)))
 
     def admit(self) -> None:
         """Take the next step of admission; come again until it is done."""
@@ -141,25 +140,27 @@ class Operator:
             return
         nodes = {node.id: self._info(node, may_vote=node is not outstanding) for node in world.nodes.values()}
         voters = {voter.node_id: voter.journal_id for voter in leader.membership.voters}
-        step = next_step(dataclasses.replace(EMPTY_IMAGE, nodes=nodes), voters)
+        step = next_admission_step(dataclasses.replace(EMPTY_IMAGE, nodes=nodes), voters)
         if step is None:
             return
-        if isinstance(step, RecordVoter):  # the answer to the addition was lost; the note commits it, if it is not yet
+        if isinstance(
+            step, RecordVoterAdded
+        ):  # the answer to the addition was lost; the note commits it, if it is not yet
             if leader.machine.raftCommitIndex >= leader.machine._configurations[-1][0]:
                 world.trace("admitted", outstanding.id)
                 world.outstanding = None
             return
         if step == RemoveVoter(leader.id):  # which it refuses
-            leader.take(Transfer(None, lambda *_: None))
+            leader.take(LeadershipTransfer(None, lambda *_: None))
             return
         self._waits_until = world.now + TIMEOUT_S
         if isinstance(step, RemoveVoter):
-            self._submit(leader, Change(adding=False, voter=Voter(step.node_id, "")), self._on_step)
+            self._submit(leader, VoterSetChange(adding=False, voter=Voter(step.node_id, "")), self._on_step)
         else:
             voter = Voter(step.node_id, f"n{step.node_id}", step.journal_id)
-            self._submit(leader, Change(adding=True, voter=voter), self._on_step)
+            self._submit(leader, VoterSetChange(adding=True, voter=voter), self._on_step)
 
-    def _on_step(self, change: Change, result: tuple[int, bytes] | None) -> None:
+    def _on_step(self, change: VoterSetChange, result: tuple[int, bytes] | None) -> None:
         """The step was taken, or not; once the addition is committed the admission is noted, and over."""
         world = self._world
         self._waits_until = 0.0
@@ -190,7 +191,7 @@ class Operator:
             may_vote=may_vote,
         )
 
-    def _submit(self, leader: Node, change: Change, then: Callable[..., None] | None = None) -> None:
+    def _submit(self, leader: Node, change: VoterSetChange, then: Callable[..., None] | None = None) -> None:
         world = self._world
         world.trace("change", leader.id, change.adding, change.voter.node_id)
         if change.adding:
@@ -200,4 +201,4 @@ class Operator:
             if then is not None:
                 then(change, result)
 
-        leader.take(Submission(MEMBERSHIP + change.encode(), answer))
+        leader.take(CommandSubmission(MEMBERSHIP + change.encode(), answer))

@@ -7,8 +7,15 @@ import dataclasses
 from pathlib import Path
 
 from penstock.raft.errors import JournalWriteError
-from penstock.raft.journal_disk import LmdbDisk
-from penstock.raft.journal_records import Entry, Identity, JournalBatch, JournalImage, JournalState, StoredSnapshot
+from penstock.raft.journal_disk import LmdbJournalDisk
+from penstock.raft.journal_records import (
+    JournalContents,
+    JournalIdentity,
+    JournalWriteBatch,
+    RaftHardState,
+    RaftLogEntry,
+    StoredSnapshot,
+)
 
 
 class PowerLoss(Exception):  # noqa: N818  an event
@@ -22,20 +29,20 @@ class MemoryDisk:
     """
 
     def __init__(self, node_id: int, journal_id: bytes, *, founding: bool) -> None:
-        self.identity = Identity("simulated", node_id, journal_id)
+        self.identity = JournalIdentity("simulated", node_id, journal_id)
         self.founding = founding
-        self.state = JournalState(may_vote=founding)
+        self.state = RaftHardState(may_vote=founding)
         self.membership: bytes | None = None
         self.snapshot: StoredSnapshot | None = None
-        self.entries: list[Entry] = []
+        self.entries: list[RaftLogEntry] = []
         self.cluster_uuid: str | None = None
         self.armed: tuple[int, bool] | None = None
         self.failing: int | None = None
         self.commits = 0
 
-    def load(self) -> JournalImage:
+    def load(self) -> JournalContents:
         entries = list(self.entries)
-        return JournalImage(self.identity, self.state, self.membership, self.snapshot, entries, self.cluster_uuid)
+        return JournalContents(self.identity, self.state, self.membership, self.snapshot, entries, self.cluster_uuid)
 
     @property
     def last_index(self) -> int:
@@ -45,14 +52,14 @@ class MemoryDisk:
         """From now on nothing goes wrong."""
         self.armed = self.failing = None
 
-    def commit(self, batch: JournalBatch) -> None:
+    def commit(self, batch: JournalWriteBatch) -> None:
         self.commits += 1
         if self.armed is None and self.failing is None:
             self._apply(batch)
         else:
             self._commit_or_not(batch)
 
-    def _commit_or_not(self, batch: JournalBatch) -> None:
+    def _commit_or_not(self, batch: JournalWriteBatch) -> None:
         if self.failing is not None:
             self.failing -= 1
             if self.failing < 0:
@@ -68,7 +75,7 @@ class MemoryDisk:
         if fires:
             raise PowerLoss
 
-    def _apply(self, batch: JournalBatch) -> None:
+    def _apply(self, batch: JournalWriteBatch) -> None:
         entries = self.entries
         first = entries[0].index if entries else 0
         if batch.delete_from - first < len(entries):
@@ -92,18 +99,18 @@ class MirroredDisk(MemoryDisk):
     def __init__(self, node_id: int, journal_id: bytes, *, founding: bool, path: Path) -> None:
         super().__init__(node_id, journal_id, founding=founding)
         self._path = path / f"{node_id}-{journal_id.hex()}"
-        LmdbDisk.format(self._path, "simulated", node_id, founding=founding, reserve=0)
-        self._real: LmdbDisk | None = None
+        LmdbJournalDisk.format(self._path, "simulated", node_id, founding=founding, reserve=0)
+        self._real: LmdbJournalDisk | None = None
 
-    def load(self) -> JournalImage:
+    def load(self) -> JournalContents:
         self.release()
-        self._real = LmdbDisk.open(self._path, self.identity.node_id, "simulated", reserve=0)
+        self._real = LmdbJournalDisk.open(self._path, self.identity.node_id, "simulated", reserve=0)
         image = super().load()
         real = self._real.load()
         assert real._replace(identity=image.identity) == image
         return image
 
-    def _apply(self, batch: JournalBatch) -> None:
+    def _apply(self, batch: JournalWriteBatch) -> None:
         super()._apply(batch)
         assert self._real is not None
         self._real.commit(batch)

@@ -6,8 +6,7 @@ nothing.
 
 from typing import TYPE_CHECKING, Any
 
-from penstock.raft.machine import Transfer
-from penstock.raft.voting import NEVER
+from penstock.raft.machine import NEVER, LeadershipTransfer
 from tests.simulation.consensus.node import Node
 
 if TYPE_CHECKING:
@@ -173,7 +172,7 @@ class Faults:
         """The leader hands over, to whom it likes best (0) or to a certain voter."""
         leader = self._world.leader()
         if leader is not None:
-            leader.take(Transfer(to or None, _ignore))
+            leader.take(LeadershipTransfer(to or None, _ignore))
 
     def submit(self, node: Node, count: int, again: bool) -> None:
         """A client's commands; again: tried until they are acknowledged, and to be applied once."""

@@ -12,10 +12,9 @@ from heapq import heappush
 from typing import TYPE_CHECKING, Any
 
 from penstock.raft import messages
-from penstock.raft.core import LEADER
 from penstock.raft.errors import JournalWriteError
-from penstock.raft.machine import Connected, Disconnected, Event
-from penstock.raft.membership import Membership
+from penstock.raft.machine import LEADER, Event, PeerConnected, PeerDisconnected
+from penstock.raft.membership import VoterSet
 from penstock.raft.outbox import Message
 from tests.simulation.consensus.disk import MemoryDisk, MirroredDisk, PowerLoss
 
@@ -65,7 +64,7 @@ class Ledger:
 
 
 class Node:
-    """One node, up or down. A Wire for its own machine."""
+    """One node, up or down. A RaftMessageSender for its own machine."""
 
     journal: Any
     machine: Any
@@ -223,9 +222,9 @@ class Node:
             self._prompt(self.world.now + 0.0001)
 
     @property
-    def membership(self) -> Membership:
+    def membership(self) -> VoterSet:
         """The configuration in force."""
-        membership: Membership = self.machine.membership
+        membership: VoterSet = self.machine.membership
         return membership
 
     # --- the machine's wire ------------------------------------------------------------------------------------------
@@ -258,7 +257,7 @@ class Node:
     def notify(self, peer: int, *, up: bool) -> None:
         """Tell the machine about its own stream to a peer."""
         if self.up:
-            self.take(Connected(peer) if up else Disconnected(peer))
+            self.take(PeerConnected(peer) if up else PeerDisconnected(peer))
             if not up:
                 if peer == self.heard_from:
                     self.heard_at = -NEVER

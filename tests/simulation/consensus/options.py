@@ -14,7 +14,7 @@ from penstock.node.cluster.controller.voter_changes import ChangeStep, next_chan
 from penstock.raft.journal import RaftJournal
 from penstock.raft.machine import RaftMachine
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.outbox import Outbox
+from penstock.raft.outbox import RaftOutbox
 
 Weights = Mapping[str, int]
 
@@ -118,7 +118,7 @@ class Options:
     codec: bool = False
     machine: type[RaftMachine] = RaftMachine  # mutants put others in place
     journal: type[RaftJournal] = RaftJournal
-    outbox: type[Outbox] = Outbox
+    outbox: type[RaftOutbox] = RaftOutbox
     lmdb: Path | None = None  # also keep each journal in LMDB, below this folder
 
     @classmethod

@@ -13,9 +13,8 @@ from typing import Any
 import pysyncobj.syncobj as library
 
 from penstock.raft import messages
-from penstock.raft.core import LEADER, Settings
-from penstock.raft.machine import Received
-from penstock.raft.membership import Membership
+from penstock.raft.machine import LEADER, RaftMachineSettings, ReceivedRaftMessage
+from penstock.raft.membership import VoterSet
 from tests.simulation.consensus.clients import Clients, Operator, Request
 from tests.simulation.consensus.disk import MirroredDisk
 from tests.simulation.consensus.faults import Faults
@@ -49,7 +48,7 @@ class World:
         self.lines: list[str] | None = [] if record else None
         self.events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self.sequence = 0
-        self.founders = Membership.of({node_id: f"n{node_id}" for node_id in range(1, self.options.voters + 1)})
+        self.founders = VoterSet.of({node_id: f"n{node_id}" for node_id in range(1, self.options.voters + 1)})
         self._settings = {node_id: self._settings_of(node_id) for node_id in range(1, self.options.nodes + 1)}
         self.outstanding: Node | None = None  # whose new journal is not admitted yet
         self.history = History(self.founders)
@@ -64,9 +63,9 @@ class World:
 
     # --- what all parts use ------------------------------------------------------------------------------------------
 
-    def _settings_of(self, node_id: int) -> Settings:
+    def _settings_of(self, node_id: int) -> RaftMachineSettings:
         options = self.options
-        return Settings(
+        return RaftMachineSettings(
             node_id,
             self.founders,
             election_timeout_s=(0.65, 1.3),
@@ -77,7 +76,7 @@ class World:
             chunk_bytes=options.chunk_bytes,
         )
 
-    def settings(self, node_id: int) -> Settings:
+    def settings(self, node_id: int) -> RaftMachineSettings:
         """How the node's machine runs."""
         return self._settings[node_id]
 
@@ -114,7 +113,7 @@ class World:
                 message = messages.decode(message)
             for check in self.checks.received[message["type"]]:
                 check(node, sender, message)
-            node.take(Received(sender, message))
+            node.take(ReceivedRaftMessage(sender, message))
 
     def leader(self) -> Node | None:
         """Who leads in the highest term."""

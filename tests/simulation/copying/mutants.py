@@ -3,14 +3,14 @@
 from collections.abc import Iterable
 from typing import Any
 
-from penstock.client.consumer.group.commits import Commits
-from penstock.client.consumer.group.staged import GroupStagedOffsets
-from penstock.client.consumer.group.starting import Starting
-from penstock.client.producer.transaction_scope import TransactionScope
+from penstock.client.consumer.group.commits import OffsetCommitter
+from penstock.client.consumer.group.rebalances import StartPositionResolver
+from penstock.client.consumer.group.transaction_offsets import GroupTransactionOffsets
+from penstock.client.producer.transaction_manager import OngoingTransaction
 from tests.simulation.copying import run
 from tests.simulation.transactions.mutants import Mutant
 
-_add_commit = Commits.add_commit
+_add_commit = OffsetCommitter.add_commit
 
 
 def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
@@ -19,11 +19,11 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
         return next((seed for seed in seeds if run(seed).failure is not None), None)
 
 
-def _commits_at_once(self: Commits, offsets: Any, on_settled: Any, transaction: object = None) -> None:
+def _commits_at_once(self: OffsetCommitter, offsets: Any, on_settled: Any, transaction: object = None) -> None:
     _add_commit(self, offsets, on_settled)
 
 
-async def _does_not_wait(self: Starting, holds: object) -> None: ...
+async def _does_not_wait(self: StartPositionResolver, holds: object) -> None: ...
 
 
 MUTANTS = [
@@ -31,14 +31,14 @@ MUTANTS = [
         "reads on after an abort",
         "31",
         "after an abort the consumer goes on behind the records of the transaction",
-        ((GroupStagedOffsets, "go_back", lambda self: None),),
+        ((GroupTransactionOffsets, "go_back", lambda self: None),),
         budget=40,
     ),
     Mutant(
         "begins before its own transaction",
         "31",
         "who gets partitions again begins at their offsets from before a commit that is in flight",
-        ((Starting, "_settle", _does_not_wait),),
+        ((StartPositionResolver, "_settle", _does_not_wait),),
         budget=200,
         first_seed=70,
     ),
@@ -46,7 +46,7 @@ MUTANTS = [
         "commits what has failed",
         "33",
         "a transaction is committed although a part of it was not written",
-        ((TransactionScope, "failure", None),),
+        ((OngoingTransaction, "failure", None),),
         budget=120,
         first_seed=42,
     ),
@@ -54,7 +54,7 @@ MUTANTS = [
         "offsets are committed at once",
         "39",
         "offsets do not wait for the end of their transaction",
-        ((Commits, "add_commit", _commits_at_once),),
+        ((OffsetCommitter, "add_commit", _commits_at_once),),
         budget=40,
     ),
 ]

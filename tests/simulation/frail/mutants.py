@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.partitions.replication import source
-from penstock.node.partitions.replication.events import SessionKey
-from penstock.node.partitions.replication.fetcher import LeaderLink
+from penstock.node.partitions.replication.events import ReplicaSessionKey
+from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.partitions.replication.source import FollowerStream, Slot
+from penstock.node.partitions.replication.source import FollowerSession, FollowerStream
 from penstock.storage import StorageError
 from tests.simulation.frail import run
 from tests.simulation.transactions.mutants import Mutant
@@ -22,9 +22,9 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
         return next((seed for seed in seeds if run(seed).failure is not None), None)
 
 
-def _takes_any_slot(self: LeaderLink, replica: ReplicaShell) -> None:
+def _takes_any_slot(self: ReplicaFetcher, replica: ReplicaShell) -> None:
     self._last_slot += 1
-    session = SessionKey(self._node_epoch, self._stream_number, self._last_slot)
+    session = ReplicaSessionKey(self._node_epoch, self._stream_number, self._last_slot)
     self._slots[self._last_slot] = (replica, session)
     replica.connect(self, session)
 
@@ -34,7 +34,7 @@ def _ignores_high_slots(self: FollowerStream, message: pb.OpenPartition) -> None
         _open(self, message)
 
 
-async def _reads_once(self: FollowerStream, slot: Slot, start: int) -> None:
+async def _reads_once(self: FollowerStream, slot: FollowerSession, start: int) -> None:
     """A read that has failed is repeated only when something else wakes the slot."""
     try:
         if slot.replica.log is not None:
@@ -59,7 +59,7 @@ MUTANTS = [
         "slots run out",
         "11",
         "a stream goes on after its last slot, and the leader ignores what is opened in it",
-        ((LeaderLink, "_connect", _takes_any_slot), (FollowerStream, "_open", _ignores_high_slots)),
+        ((ReplicaFetcher, "_connect", _takes_any_slot), (FollowerStream, "_open", _ignores_high_slots)),
         budget=300,
     ),
     Mutant(

@@ -10,8 +10,8 @@ from typing import Any
 import grpc
 
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
-from penstock.node.services.server import SERVER_OPTIONS
-from penstock.node.services.status import StatusInterceptor
+from penstock.node.services.rpc.server import SERVER_OPTIONS
+from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.network import Network
 from tests.simulation.kernel.rpc import SimChannel, SimServer
@@ -47,7 +47,7 @@ class RealWorld:
         asyncio.run(whole())
 
     async def start(self, *handlers: Any, with_status: bool = False) -> None:
-        interceptors = (StatusInterceptor(),) if with_status else ()
+        interceptors = (ErrorStatusInterceptor(),) if with_status else ()
         self._server = grpc.aio.server(interceptors=interceptors, options=SERVER_OPTIONS)
         self._server.add_generic_rpc_handlers(handlers)
         self._port = self._server.add_insecure_port(f"127.0.0.1:{self._port}")
@@ -99,7 +99,7 @@ class SimWorld:
         task.result()
 
     async def start(self, *handlers: Any, with_status: bool = False) -> None:
-        interceptors = (StatusInterceptor(),) if with_status else ()
+        interceptors = (ErrorStatusInterceptor(),) if with_status else ()
         self.server = server = SimServer(self.network, "s", interceptors, SERVER_OPTIONS)
         server.add_generic_rpc_handlers(handlers)
         server.add_insecure_port("0.0.0.0:7000")

@@ -8,9 +8,9 @@ import grpc
 import pytest
 
 from penstock.internal.v1 import controller_pb2, controller_pb2_grpc
-from penstock.node.cluster.controller.service import ControllerCalls, ControllerService
+from penstock.node.cluster.controller import Controller, controller_service
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
-from penstock.node.services.status import StatusInterceptor
+from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -327,8 +327,8 @@ def test_the_projects_stubs_and_services_run_on_it() -> None:
             return controller_pb2.HeartbeatResponse()
 
     async def scenario(world: SimWorld) -> None:
-        server = SimServer(world.network, "s", (StatusInterceptor(),))
-        service = ControllerService(cast("ControllerCalls", Calls()))
+        server = SimServer(world.network, "s", (ErrorStatusInterceptor(),))
+        service = controller_service(cast("Controller", Calls()))
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(service, cast("grpc.aio.Server", server))
         server.add_insecure_port("n1:7000")
         await world.on_server(server.start())

@@ -7,7 +7,7 @@ which ends before the next one begins.
 
 import asyncio
 
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.errors import ErrorCode
 from tests.simulation.members.nodes import DisconnectedError
 from tests.simulation.members.process import BACKOFF_S, HEARTBEAT_S, MAX_POLL_S, NOTHING, RETRIABLE, Process, synced
 
@@ -105,7 +105,7 @@ class FranzGoConsumer(FranzGo):
             if self._epoch > 0:
                 self.note_removal(code)
                 await self._lose_all()
-                if code == Code.UNKNOWN_MEMBER_ID:
+                if code == ErrorCode.UNKNOWN_MEMBER_ID:
                     self.member_id = self.new_member_id()
             await asyncio.sleep(2.5 * BACKOFF_S)
 
@@ -125,7 +125,7 @@ class FranzGoConsumer(FranzGo):
             self._due = self.now + interval_s
         await self._finish_callbacks()
         await self.program.revoke(NOTHING)
-        return Code.NONE
+        return ErrorCode.NONE
 
     async def _call_back(self, assigned):
         if lost := self.program.reads - assigned:
@@ -151,7 +151,7 @@ class FranzGoConsumer(FranzGo):
             response = None
         if response is None or response.error_code:
             self._named = None
-            return Code.COORDINATOR_NOT_AVAILABLE if response is None else response.error_code, 2.5 * BACKOFF_S
+            return ErrorCode.COORDINATOR_NOT_AVAILABLE if response is None else response.error_code, 2.5 * BACKOFF_S
         if request.topic_partitions is not None:
             self._named = said
         self._epoch = response.member_epoch
@@ -159,7 +159,7 @@ class FranzGoConsumer(FranzGo):
             self._told = told
         if (resolved := self.resolved(self._told)) or not self._told:
             self._assigned = resolved
-        return Code.NONE, response.heartbeat_interval_ms / 1000
+        return ErrorCode.NONE, response.heartbeat_interval_ms / 1000
 
     def _is_in_other_order(self):
         """It compares lists of topics that come from a map, so with several it sometimes finds a difference."""
@@ -191,7 +191,7 @@ class FranzGoClassic(FranzGo):
             code, told = await asyncio.shield(self._joining)
             if not code:
                 code = await self._session(told, topics)
-            if code != Code.REBALANCE_IN_PROGRESS:
+            if code != ErrorCode.REBALANCE_IN_PROGRESS:
                 self._on_error(code)
                 await self._lose_all()
                 await asyncio.sleep(2.5 * BACKOFF_S)
@@ -204,20 +204,20 @@ class FranzGoClassic(FranzGo):
     async def _join_and_sync(self):
         request = self.join_group(self.program.reads, self._generation)
         response = await self._insist(request, MAX_POLL_S + REQUEST_TIMEOUT_S, "group")
-        if response is not None and response.error_code in {Code.MEMBER_ID_REQUIRED, Code.UNKNOWN_MEMBER_ID}:
-            is_unknown = response.error_code == Code.UNKNOWN_MEMBER_ID
+        if response is not None and response.error_code in {ErrorCode.MEMBER_ID_REQUIRED, ErrorCode.UNKNOWN_MEMBER_ID}:
+            is_unknown = response.error_code == ErrorCode.UNKNOWN_MEMBER_ID
             if is_unknown:
                 self._on_error(response.error_code)
                 await asyncio.sleep(BACKOFF_S)  # the library does not wait, which would only cost time here
             self.member_id = "" if is_unknown else response.member_id
-            return Code.REBALANCE_IN_PROGRESS, None
+            return ErrorCode.REBALANCE_IN_PROGRESS, None
         if response is not None and not response.error_code:
             self.member_id, self._generation = response.member_id, response.generation_id
             response = await self._insist(self.sync_group(self._generation), MAX_POLL_S + REQUEST_TIMEOUT_S, "group")
         if response is None or response.error_code:
-            return Code.COORDINATOR_NOT_AVAILABLE if response is None else response.error_code, None
+            return ErrorCode.COORDINATOR_NOT_AVAILABLE if response is None else response.error_code, None
         self._has_synced = True
-        return Code.NONE, synced(response)
+        return ErrorCode.NONE, synced(response)
 
     async def _session(self, told, topics):
         """Return the code with which the session ends."""
@@ -234,14 +234,14 @@ class FranzGoClassic(FranzGo):
                 continue
             response = await self._insist(self.heartbeat(self._generation))
             code, due = (
-                Code.COORDINATOR_NOT_AVAILABLE if response is None else response.error_code,
+                ErrorCode.COORDINATOR_NOT_AVAILABLE if response is None else response.error_code,
                 self.now + HEARTBEAT_S,
             )
-            if code == Code.REBALANCE_IN_PROGRESS:
+            if code == ErrorCode.REBALANCE_IN_PROGRESS:
                 self._must_join = True
             elif code:
                 return code
-        return Code.REBALANCE_IN_PROGRESS
+        return ErrorCode.REBALANCE_IN_PROGRESS
 
     async def _call_back(self, told):
         if lost := self.program.reads - told:

@@ -8,7 +8,7 @@ import asyncio
 from enum import Enum, auto
 from typing import NamedTuple
 
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.errors import ErrorCode
 from tests.simulation.members.nodes import DisconnectedError
 from tests.simulation.members.process import BACKOFF_S, HEARTBEAT_S, MAX_POLL_S, NOTHING, RETRIABLE, Process, synced
 
@@ -98,7 +98,7 @@ class JavaConsumer(Process):
             self._take(response)
             return
         self._sent, self._due = {}, self.now
-        if response is not None and response.error_code in {Code.UNKNOWN_MEMBER_ID, Code.FENCED_MEMBER_EPOCH}:
+        if response is not None and response.error_code in {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH}:
             self._on_fenced(response.error_code)
         elif response is not None and response.error_code not in RETRIABLE:
             self.fail(response.error_code)
@@ -252,9 +252,9 @@ class JavaClassic(Process):
         await self.program.poll()
         if self._state != "joining":
             return
-        if joined.error_code == Code.MEMBER_ID_REQUIRED:
+        if joined.error_code == ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id, self._generation = joined.member_id, -1
-        elif joined.error_code == Code.ILLEGAL_GENERATION:
+        elif joined.error_code == ErrorCode.ILLEGAL_GENERATION:
             self.fail(joined.error_code)
         elif joined.error_code:
             await self._on_error(joined.error_code)
@@ -289,13 +289,13 @@ class JavaClassic(Process):
         await self.program.assign(told)
 
     async def _on_error(self, code):
-        if code in {Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION}:
+        if code in {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION}:
             if self._has_synced:
                 self.note_removal(code)
-            self._reset(keeps_id=code == Code.ILLEGAL_GENERATION)
+            self._reset(keeps_id=code == ErrorCode.ILLEGAL_GENERATION)
         elif code in RETRIABLE:
             await asyncio.sleep(BACKOFF_S)
-        elif code != Code.REBALANCE_IN_PROGRESS:
+        elif code != ErrorCode.REBALANCE_IN_PROGRESS:
             self.fail(code)
 
     def _reset(self, *, keeps_id=False):
@@ -320,10 +320,10 @@ class JavaClassic(Process):
         try:
             code = (await self.ask(request, REQUEST_TIMEOUT_S)).error_code
         except DisconnectedError:
-            code = Code.COORDINATOR_NOT_AVAILABLE
+            code = ErrorCode.COORDINATOR_NOT_AVAILABLE
         if code in RETRIABLE:
             self._due = self.now + BACKOFF_S
-        elif code == Code.REBALANCE_IN_PROGRESS:
+        elif code == ErrorCode.REBALANCE_IN_PROGRESS:
             self._must_join = self._must_join or self._state == "stable"
             self.wake()
         elif code and request == self.heartbeat(self._generation):
@@ -362,7 +362,7 @@ class StreamsMember(Process):
     async def run(self):
         await self.find_coordinator()
         response = await self._join()
-        if response.error_code == Code.MEMBER_ID_REQUIRED:
+        if response.error_code == ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id = response.member_id
             response = await self._join()
         if not response.error_code:

@@ -1,6 +1,6 @@
 """librdkafka's consumer, and so confluent-kafka's, by the rules of rdkafka_cgrp.c in version 2.15."""
 
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.errors import ErrorCode
 from tests.simulation.members.nodes import DisconnectedError
 from tests.simulation.members.process import (
     BACKOFF_S,
@@ -112,9 +112,9 @@ class LibrdkafkaConsumer(Process):
     def _on_error(self, code):
         if code in MOVED:
             self._must_say_all = True
-        elif code == Code.COORDINATOR_LOAD_IN_PROGRESS:
+        elif code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
             self._due = min(self._due, self.now + BACKOFF_S)
-        elif code in {Code.UNKNOWN_MEMBER_ID, Code.FENCED_MEMBER_EPOCH}:
+        elif code in {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH}:
             if self._epoch > 0 and not self._quitting:
                 self.note_removal(code)
             self._quit()
@@ -204,7 +204,7 @@ class LibrdkafkaClassic(Process):
         try:
             response = await self.ask(self.join_group(self.program.reads, generation), MAX_POLL_S + 3)
             if response.error_code:
-                await self._on_refused(response, loses={Code.MEMBER_ID_REQUIRED, Code.ILLEGAL_GENERATION})
+                await self._on_refused(response, loses={ErrorCode.MEMBER_ID_REQUIRED, ErrorCode.ILLEGAL_GENERATION})
                 return None
             self.member_id, self._generation = response.member_id, response.generation_id
             await self.find_coordinator()
@@ -212,14 +212,14 @@ class LibrdkafkaClassic(Process):
         except DisconnectedError:
             return None
         if response.error_code:
-            await self._on_refused(response, loses={Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION})
+            await self._on_refused(response, loses={ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
             return None
         self._assigned_in, self._answered_at, self._has_synced = self._generation, self.now, True
         return synced(response)
 
     async def _on_refused(self, response, loses):
         code = response.error_code
-        if code == Code.MEMBER_ID_REQUIRED:
+        if code == ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id, self._joined_at = response.member_id, 0.0
         else:
             self._on_error(code)
@@ -227,12 +227,12 @@ class LibrdkafkaClassic(Process):
             await self._revoke(None)
 
     def _on_error(self, code):
-        if code in {Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION}:
+        if code in {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION}:
             if self._has_synced:
                 self.note_removal(code)
-            if code == Code.UNKNOWN_MEMBER_ID:
+            if code == ErrorCode.UNKNOWN_MEMBER_ID:
                 self._forget_id()
-        elif code not in RETRIABLE and code != Code.REBALANCE_IN_PROGRESS:
+        elif code not in RETRIABLE and code != ErrorCode.REBALANCE_IN_PROGRESS:
             self.fail(code)
 
     def _forget_id(self):
@@ -290,12 +290,12 @@ class LibrdkafkaClassic(Process):
             code = (await self.ask(self.heartbeat(self._generation), SESSION_S)).error_code
         except DisconnectedError:
             return
-        if code in {Code.NONE, Code.REBALANCE_IN_PROGRESS}:
+        if code in {ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS}:
             self._answered_at = self.now
         if code and self._state != "joining":
             self._on_error(code)
             if self._state == "steady" and code not in RETRIABLE:
-                self._next = self._next or ("rejoin" if code == Code.REBALANCE_IN_PROGRESS else "lose")
+                self._next = self._next or ("rejoin" if code == ErrorCode.REBALANCE_IN_PROGRESS else "lose")
                 self.wake()
 
     def on_poll_expired(self):

@@ -3,10 +3,10 @@
 import inspect
 import textwrap
 
-from penstock.node.coordinators.group.membership.core import GroupCore
-from penstock.node.listeners.kafka import classic_apis, members
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
-from penstock.node.listeners.kafka.members import KafkaMembers
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.listeners.kafka.groups import classic_apis, members
+from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
+from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
 from tests.simulation.members import run
 from tests.simulation.transactions.mutants import Mutant
 
@@ -90,14 +90,14 @@ MUTANTS = [
         "who has left is awaited",
         "members",
         "a static member's successor waits although the first word of its predecessor here was its leave",
-        (GroupCore, "on_leave", "True, False", "True, session.is_awaited"),
+        (ConsumerGroupCore, "on_leave", "True, False", "True, session.is_awaited"),
         first_seed=596,
     ),
     _mutant(
         "a late leave counts",
         "46",
         "a stuck leave removes a member that has joined again by another connection",
-        (KafkaMembers, "check_present", "not member.order.admits(connection.id)", "False"),
+        (KafkaGroupMembers, "check_present", "not member.order.admits(connection.id)", "False"),
         first_seed=406,
     ),
     _mutant(
@@ -118,7 +118,12 @@ MUTANTS = [
         "both kinds",
         "members",
         "a member that assigns the work itself joins while the change that adds a consumer is on its way",
-        (GroupCore, "on_opaque_join", "not self._opaque_members()", "self.group.members or self._joins"),
+        (
+            ConsumerGroupCore,
+            "on_client_assigned_join",
+            "not self._client_assigned_members()",
+            "self.group.members or self._joins",
+        ),
         first_seed=162,
     ),
 ]

@@ -11,16 +11,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
+from penstock.node.coordinators.group.client_assigned.shell import ClientAssignedGroupManager
 from penstock.node.coordinators.group.membership.dependencies import MembershipDependencies
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
-from penstock.node.coordinators.group.membership.shell import MembershipShell
-from penstock.node.coordinators.group.opaque.shell import OpaqueGroups
-from penstock.node.listeners.kafka import classic_apis, consumer_apis
-from penstock.node.listeners.kafka.api import Connection, Context, DisconnectError
-from penstock.node.listeners.kafka.consumer_protocol import read_assignment, read_subscription
-from penstock.node.listeners.kafka.rights import open_rights
+from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
+from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
+from penstock.node.listeners.kafka.authorization import open_permissions
+from penstock.node.listeners.kafka.groups import classic_apis, consumer_apis
+from penstock.node.listeners.kafka.groups.consumer_protocol import read_assignment, read_subscription
 from penstock.node.process.clock import monotonic_ms
-from penstock.node.settings.config import Limits
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.metadata import alter, group_of, leadership, metadata, move_leadership
@@ -28,7 +28,7 @@ from tests.node.coordinators.group.membership.stand import Offsets
 from tests.simulation.kernel.loop import SimLoop
 
 APIS = {f"{api.name}Request": api for api in (*classic_apis.APIS, *consumer_apis.APIS)}
-RIGHTS = {api.name: open_rights(api.name) for api in APIS.values()}
+RIGHTS = {api.name: open_permissions(api.name) for api in APIS.values()}
 LATENCY_S = 0.002
 """Of a message, one way."""
 
@@ -57,8 +57,8 @@ def spawn(scheduler, loop, work):
 class Term:
     """A coordinator in one leader epoch, and what the world has seen it hear."""
 
-    membership: MembershipShell
-    opaque: OpaqueGroups
+    membership: GroupMembershipManager
+    client_assigned: ClientAssignedGroupManager
     leader_epoch: int
     began_ms: int = field(default_factory=monotonic_ms)
     heard: dict[str, "Socket"] = field(default_factory=dict)
@@ -68,16 +68,16 @@ class Term:
 
 
 class Node:
-    """A node as the handlers see it: it stands for its `Services`, and for its `LocalCoordinators`."""
+    """A node as the handlers see it: it stands for its `HandlerDependencies`, and for its `LocalCoordinators`."""
 
     def __init__(self, cluster, node_id):
         self.node_id = node_id
         self.term = None
         self.sockets = []
         self.connections = 0
-        self.config = SimpleNamespace(limits=Limits())
+        self.config = SimpleNamespace(limits=NodeLimits())
         self.groups = SimpleNamespace(coordinators=self)
-        self.state = {}
+        self.state = HandlerState()
         self._cluster = cluster
 
     @property
@@ -116,14 +116,14 @@ class Cluster:
         former, self.leader = self.leader, self.nodes[3 - self.leader.node_id]
         place = move_leadership(self.metadata, self.leader.node_id)
         if crash:
-            former.state.clear()
+            former.state = HandlerState()
             for socket in list(former.sockets):
                 socket.end()
         term, former.term = former.term, None
         if term is not None:
             error = PenstockError(Reason.NOT_COORDINATOR, "another node coordinates the group")
             self.loop.run(term.membership.close, error)
-            self.loop.run(term.opaque.close, error)
+            self.loop.run(term.client_assigned.close, error)
         self.scheduler.after(load_s, self._load, place)
 
     def _load(self, place):
@@ -133,11 +133,15 @@ class Cluster:
 
     def _new_term(self, node_id, leader_epoch):
         dependencies = MembershipDependencies(node_id, 0, leader_epoch, lambda: self.metadata.image, self._propose)
-        membership = MembershipShell(dependencies, Offsets(), GroupLimits())
+        membership = GroupMembershipManager(dependencies, Offsets(), GroupLimits())
         membership.on_fault = self.scheduler.fail
-        opaque = OpaqueGroups({}, lambda _, __, done: self.loop.call_soon(done, True), monotonic_ms)  # noqa: FBT003  saved
-        membership.opaque_members = opaque.count
-        return Term(membership, opaque, leader_epoch)
+        client_assigned = ClientAssignedGroupManager(
+            {},
+            lambda _, __, done: self.loop.call_soon(done, True),  # noqa: FBT003  saved
+            monotonic_ms,
+        )
+        membership.client_assigned_members = client_assigned.count
+        return Term(membership, client_assigned, leader_epoch)
 
     def _propose(self, changes):
         answer = self.loop.create_future()
@@ -178,7 +182,7 @@ class Socket:
         self._cluster = cluster
         self._scheduler = cluster.scheduler
         self._name = name
-        self._connection = Connection(node.connections, "127.0.0.1")
+        self._connection = ConnectionState(node.connections, "127.0.0.1")
         self._asked = deque()
         self._waiting = deque()
         self._task = None
@@ -263,7 +267,7 @@ class Socket:
             self._scheduler.trace(where, api.name, *said(request))
         if term is not None:
             term.left.discard(request.member_id)
-        context = Context(api.last, self._name, self._connection, self.node, RIGHTS[api.name])
+        context = RequestContext(api.last, self._name, self._connection, self.node, RIGHTS[api.name])
         response = await api.handle(request, context)
         if not is_repeated or response != self._response:
             self._scheduler.trace(where, "gets", *said(response))

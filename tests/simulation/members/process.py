@@ -8,8 +8,8 @@ import asyncio
 import uuid
 from dataclasses import dataclass
 
-from penstock.node.listeners.kafka.consumer_protocol import read_assignment
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.groups.consumer_protocol import read_assignment
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
@@ -23,8 +23,8 @@ from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
 from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from penstock.node.listeners.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
 from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
-from penstock.node.listeners.kafka.wire import Out
-from penstock.node.process.clock import occasion
+from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.process.clock import wait_with_timeout
 from tests.node.coordinators.group.membership.metadata import GROUP
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.members.nodes import DisconnectedError, Socket, Violation, spawn
@@ -38,8 +38,8 @@ BACKOFF_S = 0.1
 METADATA_S = 1.0
 """The longest time until a client knows a topic of which it is told."""
 NOTHING = frozenset()
-MOVED = frozenset({Code.NOT_COORDINATOR, Code.COORDINATOR_NOT_AVAILABLE})
-RETRIABLE = MOVED | {Code.COORDINATOR_LOAD_IN_PROGRESS}
+MOVED = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
+RETRIABLE = MOVED | {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 
 
 class TimedOutError(DisconnectedError):
@@ -213,7 +213,7 @@ class Process:
         event = asyncio.Event()
         self._waiting.append(event)
         try:
-            await occasion(event, None if until is None else max(1e-6, until - self.now))
+            await wait_with_timeout(event, None if until is None else max(1e-6, until - self.now))
         finally:
             self._waiting.remove(event)
 
@@ -221,12 +221,12 @@ class Process:
         """The coordinator no longer has this member, which has not left."""
         self.world.facts["removals"] += 1
         if not self.is_excused:
-            raise Violation(f"healthy member removed: {self.name} ({self.member_id}) gets {Code(code).name}")
+            raise Violation(f"healthy member removed: {self.name} ({self.member_id}) gets {ErrorCode(code).name}")
 
     def fail(self, code):
         """The library ends with a fatal error."""
-        if not self.is_excused or code != Code.FENCED_INSTANCE_ID:
-            raise Violation(f"fatal error: {self.name} ({self.member_id}) gets {Code(code).name}")
+        if not self.is_excused or code != ErrorCode.FENCED_INSTANCE_ID:
+            raise Violation(f"fatal error: {self.name} ({self.member_id}) gets {ErrorCode(code).name}")
         self.world.scheduler.after(0.0, self.world.end, self)
 
     # ---- connections
@@ -355,7 +355,7 @@ class Process:
 
     def join_group(self, owned, generation):
         partitions = [TopicPartition(*one) for one in _by_topic(owned)]
-        metadata = Out()
+        metadata = WriteBuffer()
         metadata += b"\0\2"
         subscription = ConsumerProtocolSubscription(list(self.topics), None, partitions, generation)
         CONSUMER_PROTOCOL_SUBSCRIPTION.writers[2](metadata, subscription)

@@ -249,11 +249,11 @@ class World:
         self.end(self.processes[0])
         self._pass(4 * LATENCY_S)
         rival = StreamsMember(self, "streams", Settings(None, True, 0.0, 0.0), ())  # noqa: FBT003  it has no callbacks
-        visit, opaque = rival.spawn(rival.run()), self.cluster.leader.term.opaque
+        visit, client_assigned = rival.spawn(rival.run()), self.cluster.leader.term.client_assigned
         while not visit.done():
             self._pass(BACKOFF_S)
-            self.cluster.loop.run(opaque.tick, int(self.scheduler.now * 1000))
-            if self.cluster.group.members and opaque.count(GROUP):
+            self.cluster.loop.run(client_assigned.tick, int(self.scheduler.now * 1000))
+            if self.cluster.group.members and client_assigned.count(GROUP):
                 raise Violation(f"both kinds: {sorted(self.cluster.group.members)} and {rival.member_id} are members")
         rival.end()
 

@@ -1,4 +1,4 @@
-"""`make fresh`: for so many minutes, worlds that nobody has run before. It tells what fails; that fails nothing else.
+"""`make fresh`: for so many minutes, worlds that nobody has run before. It tells what fails, and ends with 0.
 
 The seeds are a commit's own: each new commit is tested with others, and the same one with the same. It ends on time,
 whatever a world does: what is not at its end by then does not count.
@@ -139,7 +139,7 @@ class Fresh:
         yield "Of the simulated worlds that nobody had run before, some failed:"
         for finding in self._findings.values():
             yield from finding.lines()
-        yield "They do not fail the run. To keep a plan as a test, once the fault is understood:"
+        yield "They fail only the nightly run. To keep a plan as a test, once the fault is understood:"
         yield "  make keep PLAN=file NAME=what-it-is SHOWS='what was wrong'"
 
 

@@ -5,7 +5,7 @@ from types import ModuleType
 
 from penstock.client.network import connection
 from penstock.node.cluster import peers
-from penstock.node.services import server
+from penstock.node.services.rpc import server
 from tests.simulation.silence import run
 from tests.simulation.transactions.mutants import Mutant, Patch
 

@@ -9,10 +9,10 @@ from typing import NamedTuple
 import lmdb
 
 from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, LOCK_FILE
-from penstock.storage.journal import SALT_BYTES, Cursor, Journal
-from penstock.storage.journal_file import JournalFile
-from penstock.storage.journal_records import ACT_IN, RECORD
+from penstock.storage.journal import SALT_BYTES, JournalCursor, WriteAheadJournal
+from penstock.storage.journal_file import StoreJournalFile
 from penstock.storage.layout import DATABASES
+from penstock.storage.writes import ACT_IN, RECORD
 
 
 class Site(NamedTuple):
@@ -21,7 +21,7 @@ class Site(NamedTuple):
     path: Path
     rng: random.Random
     segments: list[Path]  # those that the state store names
-    end: Cursor  # of the journal
+    end: JournalCursor  # of the journal
     local: int  # of a log
 
 
@@ -49,8 +49,8 @@ def remove_journal(site: Site) -> None:
 
 def foreign_group(site: Site) -> None:
     """Another store's group lies where the next one belongs, with the numbers that this one would have."""
-    file = JournalFile(site.path / JOURNAL_FILE, direct=False)
-    journal, record = Journal(file, b"?" * SALT_BYTES, 1 << 20), RECORD.pack(ACT_IN, site.local, 9_999, 0)
+    file = StoreJournalFile(site.path / JOURNAL_FILE, direct=False)
+    journal, record = WriteAheadJournal(file, b"?" * SALT_BYTES, 1 << 20), RECORD.pack(ACT_IN, site.local, 9_999, 0)
     journal.recover(site.end._replace(synced=0), 0)
     journal.append([record], len(record))
     file.close()

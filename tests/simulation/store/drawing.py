@@ -29,8 +29,7 @@ from penstock.storage import (
     Truncate,
     Write,
 )
-from penstock.storage.compaction import Step
-from penstock.storage.compaction_run import End, Task
+from penstock.storage.compaction import CompactionParameters, CompactionStep, CompactionSummary
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.v1 import common_pb2
 from tests.simulation.store.observing import PRODUCERS, answer, described, plan
@@ -220,7 +219,9 @@ class Drawing:
         if not self.plans or rng.random() < 0.3:
             handles, draft = self.pick()
             passed, lag = rng.choice((0, draft.end, rng.randint(0, draft.end + 1))), rng.choice((0, 0, 30))
-            task = Task(self.clock, rng.choice((0, 5, 1_000)), lag, passed, rng.choice((1, 400, 1 << 20)))
+            task = CompactionParameters(
+                self.clock, rng.choice((0, 5, 1_000)), lag, passed, rng.choice((1, 400, 1 << 20))
+            )
             planned = [answer(lambda log=log: plan(log, task)) for log in handles]  # type: ignore[misc]
             assert described(planned[0]) == described(planned[1])
             self.plans.append((handles, planned))
@@ -238,8 +239,8 @@ class Drawing:
             del steps[:count]
         return lambda side: writes[side]
 
-    def step(self, log: Log, content: tuple[int, int], step: Step | End) -> Compact:
-        if isinstance(step, End):
+    def step(self, log: Log, content: tuple[int, int], step: CompactionStep | CompactionSummary) -> Compact:
+        if isinstance(step, CompactionSummary):
             at = step.cleaned_offset
             return Compact(log, content, at, at, (), (), cleaned_offset=at)
         return Compact(log, content, step.start, step.end, step.replaced, step.rows, step.tombstones_below)

@@ -44,8 +44,15 @@ from penstock.storage import (
     layout,
 )
 from penstock.storage import write_group as real
-from penstock.storage.apply_compaction import check_content, check_order, check_replaced, check_tiling
-from penstock.storage.changes import check_append, check_seed
+from penstock.storage.changes import (
+    check_append,
+    check_content,
+    check_order,
+    check_replaced,
+    check_seed,
+    check_staged,
+    check_tiling,
+)
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, LogRow
 from penstock.storage.producers import ProducerState, advance
 from penstock.storage.refusals import (
@@ -56,9 +63,8 @@ from penstock.storage.refusals import (
     check_start_id,
     dropped,
 )
-from penstock.storage.staged_seeds import check_staged
 from penstock.storage.transactions import is_of_transaction
-from penstock.storage.types import NO_EPOCH, Staged
+from penstock.storage.types import NO_EPOCH, StagedReplicaSeed
 from tests.simulation.store.memory import Image, MemoryLog, MemoryStore, Row
 
 Open = Mapping[int, OpenTransaction]
@@ -280,7 +286,7 @@ class MemoryGroup:
 
     def _staged_before(self, write: StageSeed | ResetLog) -> tuple[StageSeed, ...]:
         found = self._portions.get(write.log.local, ())
-        check_staged(Staged(found[0].seed_id, len(found), 0) if found else None, write)
+        check_staged(StagedReplicaSeed(found[0].seed_id, len(found), 0) if found else None, write)
         return found if write.portions else ()
 
     def _stage_seed(self, write: StageSeed) -> Log:

@@ -13,10 +13,10 @@ from typing import Any
 from unittest import mock
 
 from penstock.storage import Committer, Log, PartitionKey, Store, StoreFullError, StoreIdentity, StoreOptions, directory
-from penstock.storage.ballast import AHEAD_BYTES
 from penstock.storage.directory import DATA_FILE, READERS_FILE, SEGMENTS
+from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState
+from penstock.storage.env import AHEAD_BYTES
 from penstock.storage.producer_rows import scan_producers
-from penstock.storage.room import Room, RoomState
 from tests.simulation.store.disk import Disk, FaultyCommitter, check_format, check_open
 from tests.simulation.store.memory import Row, Undo
 from tests.simulation.store.volume import Volume, content_of
@@ -69,7 +69,7 @@ def put_back(path: Path, copy: LmdbCopy | None) -> None:
         os.truncate(path / DATA_FILE, len(copy[Path(DATA_FILE)]) + AHEAD_BYTES)
 
 
-class _Room(Room):
+class _Room(DiskSpaceGuard):
     """Full when the disk says so."""
 
     def __init__(self, store: Store, is_full: Callable[[], bool]) -> None:
@@ -77,11 +77,11 @@ class _Room(Room):
         super().__init__(store.environment, store.usage)
 
     @property
-    def state(self) -> RoomState:
-        return RoomState.FULL if self._is_full() else self._state
+    def state(self) -> DiskSpaceState:
+        return DiskSpaceState.FULL if self._is_full() else self._state
 
     @state.setter
-    def state(self, state: RoomState) -> None:
+    def state(self, state: DiskSpaceState) -> None:
         self._state = state
 
     def check(self, appended: int) -> None:

@@ -31,13 +31,12 @@ from penstock.storage import (
     StoreIdentity,
     TransactionEnd,
 )
-from penstock.storage.compaction import StoredRow
-from penstock.storage.compaction_run import Stored
+from penstock.storage.compaction import LogChunk, StoredBatchRow
+from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState, DiskSpaceStats
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, pack_marker_undo
+from penstock.storage.log import record_at_or_after, records_of
 from penstock.storage.producers import ProducerState
-from penstock.storage.record_search import record_at_or_after, records_of
 from penstock.storage.refusals import check_read, dropped
-from penstock.storage.room import Room, RoomFigures, RoomState
 from penstock.storage.transactions import ended_by, is_last_marker
 
 T = TypeVar("T")
@@ -241,10 +240,10 @@ class MemoryLog(Log):
         ]
         return min((since_ms for since_ms in marks if since_ms != NO_TIME), default=None)
 
-    def stored_rows(self, start: int, end: int, max_bytes: int) -> Stored:
+    def stored_rows(self, start: int, end: int, max_bytes: int) -> LogChunk:
         """See Log."""
         row = self._present()
-        found: list[StoredRow] = []
+        found: list[StoredBatchRow] = []
         start, end = max(start, row.state.first_offset), min(end, row.state.log_end_offset)
         places = range(row.place(start + 1) - 1, row.stop) if start < end else ()
         producers = row.undone(row.producers, row.place(row.state.high_watermark))
@@ -259,9 +258,9 @@ class MemoryLog(Log):
             aborted = aborted and row.is_aborted(header.producer_id, batch.base_offset)
             undone = row.undo[place]
             undo = pack_marker_undo(*undone[1:]) if header.control and undone is not None else b""
-            found.append(StoredRow(batch, 0, row.marks.get(batch.base_offset, NO_TIME), pinned, aborted, undo))
+            found.append(StoredBatchRow(batch, 0, row.marks.get(batch.base_offset, NO_TIME), pinned, aborted, undo))
             max_bytes -= len(batch.payload)
-        return Stored((row.data, row.cuts), row.state, found)
+        return LogChunk((row.data, row.cuts), row.state, found)
 
     def stable_offset(self) -> int:
         """See Log."""
@@ -306,21 +305,21 @@ def _summaries(row: Row, start: int, end: int) -> Iterator[BatchSummary]:
         yield BatchSummary(batch.base_offset, batch.last_offset, size, batch.header.record_count, batch.max_time_ms)
 
 
-class MemoryRoom(Room):
+class MemoryRoom(DiskSpaceGuard):
     """Full when a world says so, never nearly."""
 
     def __init__(self, is_full: Callable[[], bool]) -> None:
         self._is_full = is_full
 
     @property
-    def state(self) -> RoomState:  # type: ignore[override]
-        """See Room."""
-        return RoomState.FULL if self._is_full() else RoomState.OK
+    def state(self) -> DiskSpaceState:  # type: ignore[override]
+        """See DiskSpaceGuard."""
+        return DiskSpaceState.FULL if self._is_full() else DiskSpaceState.OK
 
     @property
-    def figures(self) -> RoomFigures:
+    def figures(self) -> DiskSpaceStats:
         """Nothing here takes room."""
-        return RoomFigures(0, 0, 0, 0)
+        return DiskSpaceStats(0, 0, 0, 0)
 
 
 class MemoryStore(Store):

@@ -8,16 +8,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from penstock.storage import copying, directory, env, store
-from penstock.storage.block_rows import BlockRows
-from penstock.storage.checkpoints import Checkpoints
+from penstock.storage.block_index import BlockIndexWriter
+from penstock.storage.checkpoints import Checkpointer, LegacyMigrationScheduler
 from penstock.storage.commit import Committer
-from penstock.storage.env import Environment
-from penstock.storage.journal import Journal
-from penstock.storage.journal_file import JournalFile
-from penstock.storage.legacy_moves import LegacyMoves
+from penstock.storage.env import StoreEnvironment
+from penstock.storage.journal import WriteAheadJournal
+from penstock.storage.journal_file import StoreJournalFile
 from penstock.storage.segment_files import SegmentFiles
-from penstock.storage.snapshots import LiveSnapshots
-from penstock.storage.state_transaction import StateTransaction
+from penstock.storage.snapshots import LiveLogSnapshotSource
+from penstock.storage.state_transaction import StateStoreTransaction
 from penstock.storage.store import Store
 from penstock.storage.write_group import WriteGroup
 from tests.simulation.store.plan import theme_of
@@ -84,7 +83,7 @@ MUTANTS = [
         1,
         "recovered unsynced",
         "a start serves groups that the last process did not sync",
-        (Journal, "recover", "self.sync()", "self.synced = self._previous"),
+        (WriteAheadJournal, "recover", "self.sync()", "self.synced = self._previous"),
         "faults",
     ),
     Mutant(
@@ -97,7 +96,7 @@ MUTANTS = [
         2,
         "length unsynced",
         "the state store names a length of a segment, with last pages that LMDB did not write, that is not synced",
-        (SegmentFiles, "_append", "os.fdatasync(descriptor)", "pass"),
+        (SegmentFiles, "_append", "_system.sync_data(descriptor)", "pass"),
     ),
     Mutant(
         2,
@@ -116,7 +115,7 @@ MUTANTS = [
         "freed before the commit",
         "groups are freed before the commit that makes them needless, which may fail",
         (
-            StateTransaction,
+            StateStoreTransaction,
             "commit",
             "with store.snapshots.pub",
             "store.journal.release(cursor)\n    with store.snapshots.pub",
@@ -127,13 +126,13 @@ MUTANTS = [
         2,
         "journal freed early",
         "a commit frees groups that another log's memtable needs",
-        (StateTransaction, "commit", "journal.cursor(needed)", "journal.cursor(needed + 1)"),
+        (StateStoreTransaction, "commit", "journal.cursor(needed)", "journal.cursor(needed + 1)"),
     ),
     Mutant(
         2,
         "checkpoint includes too much",
         "a checkpoint says that it has the groups that were written while it ran",
-        (Checkpoints, "_apply", "move.memtable.stored, running.group)", "move.memtable.stored, running.group + 1)"),
+        (Checkpointer, "_apply", "move.memtable.stored, running.group)", "move.memtable.stored, running.group + 1)"),
     ),
     Mutant(
         3,
@@ -145,7 +144,7 @@ MUTANTS = [
         3,
         "numbers given twice",
         "after a recovery, groups get numbers that rows of logs name already",
-        (Journal, "recover", "max(self._previous, cursor.last)", "self._previous"),
+        (WriteAheadJournal, "recover", "max(self._previous, cursor.last)", "self._previous"),
         "faults",
     ),
     Mutant(
@@ -158,14 +157,14 @@ MUTANTS = [
         4,
         "late checkpoint counts",
         "a checkpoint is committed although its log was written to the state store meanwhile",
-        (Checkpoints, "_is_valid", "store.memtables.get(data) is not running.memtable", "False"),
+        (Checkpointer, "_is_valid", "store.memtables.get(data) is not running.memtable", "False"),
         "races",
     ),
     Mutant(
         4,
         "late move counts",
         "blocks are moved although they were cut, trimmed or compacted meanwhile",
-        (Checkpoints, "_is_valid", "body == pack_block(block)", "True"),
+        (Checkpointer, "_is_valid", "body == pack_block(block)", "True"),
         "outrun",
     ),
     Mutant(
@@ -179,35 +178,40 @@ MUTANTS = [
         5,
         "torn group replayed",
         "the CRC of a group is not checked",
-        (Journal, "_read", "content, position + SALT_BYTES)[0] !=", "content, position + SALT_BYTES)[0] == -1 -"),
+        (
+            WriteAheadJournal,
+            "_read",
+            "content, position + SALT_BYTES)[0] !=",
+            "content, position + SALT_BYTES)[0] == -1 -",
+        ),
         "faults",
     ),
     Mutant(
         5,
         "foreign group replayed",
         "the salt of a group is not checked",
-        (Journal, "_read", "not content.startswith(self._salt, position)", "False"),
+        (WriteAheadJournal, "_read", "not content.startswith(self._salt, position)", "False"),
         "offline",
     ),
     Mutant(
         5,
         "strays stay",
         "a group behind a torn one is left, and later passes for a successor",
-        (Journal, "recover", "self._file.write(position, bytes(ALIGN))", "pass"),
+        (WriteAheadJournal, "recover", "self._file.write(position, bytes(ALIGN))", "pass"),
         "torn",
     ),
     Mutant(
         5,
         "damage taken for the end",
         "later groups do not show that a missing one was synced",
-        (Journal, "recover", ", *witnesses)", ")"),
+        (WriteAheadJournal, "recover", ", *witnesses)", ")"),
         "offline",
     ),
     Mutant(
         5,
         "note ignored",
         "a damaged last group is cut although the lock file says that it was synced",
-        (Journal, "recover", "max(noted, ", "max(0, "),
+        (WriteAheadJournal, "recover", "max(noted, ", "max(0, "),
         "offline",
     ),
     Mutant(
@@ -221,14 +225,14 @@ MUTANTS = [
         5,
         "commit noted too soon",
         "the lock file names a commit of the state store that is yet to come",
-        (Environment, "after_commit", "self.commit_number()", "self.commit_number() + 1"),
+        (StoreEnvironment, "after_commit", "self.commit_number()", "self.commit_number() + 1"),
     ),
     Mutant(
         6,
         "unlinked while named",
         "a file is removed before the commit that stops naming it",
         (
-            StateTransaction,
+            StateStoreTransaction,
             "commit",
             "self.blocks.flush()",
             (
@@ -256,55 +260,55 @@ MUTANTS = [
         6,
         "removed file is damage",
         "a reader whose segment was removed meanwhile does not begin again",
-        (LiveSnapshots, "check_gone", "is not None", "is None"),
+        (LiveLogSnapshotSource, "check_gone", "is not None", "is None"),
         "races",
     ),
     Mutant(
         6,
         "holes in named batches",
         "the legacy file loses batches that the state store still names",
-        (LegacyMoves, "_step", "blocks_in(rows, data, LEGACY)", "list(blocks_in(rows, data, LEGACY))[1:]"),
+        (LegacyMigrationScheduler, "_step", "blocks_in(rows, data, LEGACY)", "list(blocks_in(rows, data, LEGACY))[1:]"),
         "migration",
     ),
     Mutant(
         6,
         "legacy file unlinked while named",
         "the legacy file is removed while one log has batches in it",
-        (Checkpoints, "remove_files", "not table.legacy", "len(table.legacy) < 2"),
+        (Checkpointer, "remove_files", "not table.legacy", "len(table.legacy) < 2"),
         "migration",
     ),
     Mutant(
         6,
         "hole is damage",
         "a reader whose batch became a hole meanwhile does not begin again",
-        (LiveSnapshots, "check_gone", "isinstance(error, UnreadableBatchError)", "False"),
+        (LiveLogSnapshotSource, "check_gone", "isinstance(error, UnreadableBatchError)", "False"),
         "migration",
     ),
     Mutant(
         7,
         "appended to after a dropped move",
         "a segment is used again that has rows beyond its noted end",
-        (Checkpoints, "_target", "self._targets.pop(", "self._targets.get("),
+        (Checkpointer, "_target", "self._targets.pop(", "self._targets.get("),
         "outrun",
     ),
     Mutant(
         7,
         "deleted records stay",
         "a segment with deleted records is never rewritten",
-        (BlockRows, "note_deleted", "due_ms < found.due_ms", "False"),
+        (BlockIndexWriter, "note_deleted", "due_ms < found.due_ms", "False"),
     ),
     Mutant(
         8,
         "unwritten cache replayed",
         "after a failed sync, a start builds on groups that only the cache has",
-        (JournalFile, "read", "os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)", "pass"),
+        (StoreJournalFile, "read", "_system.drop_cached(file.fileno())", "pass"),
         "failed sync",
     ),
     Mutant(
         8,
         "failed sync ignored",
         "the process goes on after a failed sync of the journal",
-        (JournalFile, "sync", "raise CommitFailedError(", "return  # "),
+        (StoreJournalFile, "sync", "raise CommitFailedError(", "return  # "),
         "failed sync",
     ),
     Mutant(
@@ -323,13 +327,13 @@ MUTANTS = [
         9,
         "journal without limit",
         "the journal grows instead of letting appends wait",
-        (Journal, "_reaches", "self.capacity", "(1 << 30)"),
+        (WriteAheadJournal, "_reaches", "self.capacity", "(1 << 30)"),
     ),
     Mutant(
         9,
         "readers wait for commits",
         "a reader waits while the state store is synced",
-        (LiveSnapshots, "_begin", "(not unpublished or txn.id() < unpublished)", "not unpublished"),
+        (LiveLogSnapshotSource, "_begin", "(not unpublished or txn.id() < unpublished)", "not unpublished"),
     ),
     Mutant(
         "format",
@@ -380,7 +384,7 @@ MUTANTS = [
         "migration",
         "new numbers unsynced",
         "the new state store gets its name before its renumbered meta pages are synced",
-        (env, "migrate", "os.fsync(file.fileno())", "pass"),
+        (env, "migrate", "_system.sync_file(file.fileno())", "pass"),
         "migration",
     ),
     Mutant(
@@ -415,14 +419,14 @@ MUTANTS = [
         "copy",
         "copy unsynced",
         "`compact-store` puts a copy in the state store's place before it is synced",
-        (copying, "_copy", "os.fsync(descriptor)", "pass"),
+        (copying, "_copy", "_system.sync_file(descriptor)", "pass"),
         "offline",
     ),
     Mutant(
         "copy",
         "copy noted too soon",
         "the lock file names the copy's commit before the copy's name is synced",
-        (Environment, "replace_data_file", "sync_directory(self.path)", "pass"),
+        (StoreEnvironment, "replace_data_file", "sync_directory(self.path)", "pass"),
         "renames",
     ),
 ]

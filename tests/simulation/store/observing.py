@@ -8,12 +8,11 @@ from penstock.storage import (
     StorageError,
     Store,
 )
-from penstock.storage.compaction import Step
-from penstock.storage.compaction_run import End, Run, Task
+from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionStep, CompactionSummary
 from penstock.storage.layout import offset_key, unpack_whole
 
 PRODUCERS = [0, 1, 2**62, -2, -(2**63)]
-Planned = list[Step | End]
+Planned = list[CompactionStep | CompactionSummary]
 
 
 def answer(ask: Callable[[], object]) -> object:
@@ -64,9 +63,9 @@ def stored_rows(log: Log, start: int, end: int, max_bytes: int) -> list[object]:
     return [stored.content[1], stored.state, *((row.batch, *row[2:]) for row in stored.rows)]
 
 
-def plan(log: Log, task: Task) -> tuple[tuple[int, int], Planned]:
+def plan(log: Log, task: CompactionParameters) -> tuple[tuple[int, int], Planned]:
     """All of a compaction, and the content that it is for."""
-    run = Run(log, task)
+    run = CompactionRun(log, task)
     return run.content, list(run.steps())
 
 
@@ -75,10 +74,10 @@ def described(planned: object) -> object:
     if not isinstance(planned, tuple):
         return planned
     (data, cuts), steps = planned
-    return [cuts, *(step if isinstance(step, End) else _described(data, step) for step in steps)]
+    return [cuts, *(step if isinstance(step, CompactionSummary) else _described(data, step) for step in steps)]
 
 
-def _described(data: int, step: Step) -> object:
+def _described(data: int, step: CompactionStep) -> object:
     rows = [unpack_whole(offset_key(data, base), memoryview(row)) for base, row in step.rows]
     batches = [(batch, head.tombstones_since_ms) for batch, head in rows]
     return step.start, step.end, step.replaced, batches, step.tombstones_below

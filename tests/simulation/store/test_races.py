@@ -9,7 +9,7 @@ import pytest
 from penstock.protocol.batch import ProducerStamp, header_of
 from penstock.protocol.markers import marker
 from penstock.storage import Append, CommitFailedError, Committer, DropLog, Flush, LogBatch, MoveStart, Store
-from penstock.storage.block_rows import AT_LATEST_MS
+from penstock.storage.block_index import AT_LATEST_MS
 from tests.simulation.store.jobs import Jobs
 from tests.simulation.store.volume import Ended, Volume
 from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits

@@ -2,6 +2,7 @@
 
 The files are real, in tmpfs, and stand for the operating system's cache. While a volume is mounted, the calls of `os`
 and `lmdb` that change its files go through it. So all of the store's code runs, down to its order of system calls.
+The simulated system is Linux, whichever runs it.
 
     what                   is durable                  until then, a power loss leaves
     a written sector       after its file's sync       any content that it has had since, whatever the others have
@@ -20,6 +21,7 @@ nothing. Each of these calls is a step, before or after which something can happ
 
 import contextlib
 import errno
+import fcntl
 import os
 import random
 import shutil
@@ -32,7 +34,8 @@ from unittest import mock
 
 import lmdb
 
-from penstock.storage import directory, holes, meta_pages
+from penstock import _system
+from penstock.storage import directory, legacy, meta_pages
 from penstock.storage.directory import DATA_FILE, SEGMENTS, UNFINISHED
 from penstock.storage.meta_pages import read_meta_page, renumber
 from tests.simulation.store.names import Names
@@ -50,8 +53,15 @@ _HOOKED = (
     *("open", "pwrite", "fsync", "fdatasync", "posix_fallocate", "posix_fadvise", "truncate", "ftruncate"),
     *("mkdir", "rename", "replace", "unlink", "rmdir", "statvfs"),
 )
-_os = {name: getattr(os, name) for name in _HOOKED}
-_open_lmdb, _punch = lmdb.open, holes.punch
+_LINUX = {
+    "fdatasync": os.fsync,
+    "posix_fallocate": lambda file, at, size: _os["ftruncate"](file, max(os.fstat(file).st_size, at + size)),
+    "posix_fadvise": lambda *_: None,
+    "POSIX_FADV_DONTNEED": 4,
+}
+"""What `os` gets on other systems while a volume is mounted."""
+_os = {name: getattr(os, name, _LINUX.get(name)) for name in _HOOKED}
+_open_lmdb, _punch = lmdb.open, legacy.punch
 
 
 class Ended(BaseException):
@@ -105,8 +115,11 @@ class Volume:
         """A process begins."""
         self.ended = self.failed = None
         if not Volume.mounted:
+            for name in _LINUX.keys() - vars(os).keys():
+                Volume._hooks.enter_context(mock.patch.object(os, name, _LINUX[name], create=True))
+            Volume._hooks.enter_context(mock.patch.object(_system, "flush_drive", _no_flush))
             hooked = [(os, name, f"_{name}") for name in _HOOKED]
-            hooked += [(lmdb, "open", "_open_lmdb"), (holes, "punch", "_punch"), (directory, "renumber", "_renumber")]
+            hooked += [(lmdb, "open", "_open_lmdb"), (legacy, "punch", "_punch"), (directory, "renumber", "_renumber")]
             for module, name, method in hooked:
                 Volume._hooks.enter_context(mock.patch.object(module, name, _hook(getattr(module, name), method)))
         Volume.mounted.append(self)
@@ -225,7 +238,7 @@ class Volume:
         if flags & os.O_CREAT and not os.path.exists(path):
             self.step("create", create, fails=_io_error)
             flags &= ~os.O_EXCL
-        return _os["open"](path, flags & ~os.O_DIRECT, *arguments, **options)
+        return _os["open"](path, flags & ~_system.direct_flag(), *arguments, **options)
 
     def _mkdir(self, name: str, path: Any, *arguments: Any, **options: Any) -> None:
         def create() -> None:
@@ -374,7 +387,7 @@ class Volume:
 
     def copy(self, environment: Any, descriptor: int, **options: Any) -> None:
         """Let LMDB write a copy. It does not sync it."""
-        name = os.readlink(f"/proc/self/fd/{descriptor}").removeprefix(self._prefix)
+        name = _path_of(descriptor).removeprefix(self._prefix)
         environment.copyfd(descriptor, **options)
         content = content_of(self.path / name)
         self._uncommitted[name] = [content[: self.rng.randrange(0, len(content), BLOCK)]]
@@ -468,7 +481,7 @@ def _hook(real: Callable[..., Any], method: str) -> Callable[..., Any]:
     """Return a function that gives calls for files of a mounted volume to its method, and all others to `real`."""
 
     def hooked(file: Any, *arguments: Any, **options: Any) -> Any:
-        path = os.readlink(f"/proc/self/fd/{file}") if isinstance(file, int) else os.fsdecode(file)
+        path = _path_of(file) if isinstance(file, int) else os.fsdecode(file)
         for volume in Volume.mounted:
             volume.is_named |= method == "_fsync" and path == str(volume.path.parent)
             if f"{path}/".startswith(volume._prefix):
@@ -476,6 +489,16 @@ def _hook(real: Callable[..., Any], method: str) -> Callable[..., Any]:
         return real(file, *arguments, **options)
 
     return hooked
+
+
+def _no_flush(_: int) -> bool:
+    return False
+
+
+def _path_of(descriptor: int) -> str:
+    if hasattr(fcntl, "F_GETPATH"):  # macOS
+        return os.fsdecode(fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(1024)).partition(b"\0")[0])
+    return os.readlink(f"/proc/self/fd/{descriptor}")
 
 
 def _add_unwritten_page(file: Path) -> None:

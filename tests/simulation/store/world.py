@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest import mock
 
-from penstock.node.partitions.cleanup.retention import Retention, choose
+from penstock.node.partitions.cleanup.policy import RetentionPolicy, choose_log_start
 from penstock.storage import (
     ActIn,
     Append,
@@ -41,14 +41,14 @@ from penstock.storage import (
     directory,
     write_group,
 )
-from penstock.storage.block_rows import AT_LATEST_MS, SOON_MS
+from penstock.storage.block_index import AT_LATEST_MS, SOON_MS
 from penstock.storage.directory import DATA_FILE, SEGMENTS
-from penstock.storage.env import DURABILITIES, Environment
+from penstock.storage.disk_space import DiskSpaceState
+from penstock.storage.env import DURABILITIES, StoreEnvironment
 from penstock.storage.integrity import check_integrity, row_counts
 from penstock.storage.journal import ALIGN
 from penstock.storage.legacy import LEGACY_FILE
-from penstock.storage.lmdb_pages import Pages
-from penstock.storage.room import RoomState
+from penstock.storage.lmdb_pages import LmdbPageReader
 from tests.simulation.store import damage
 from tests.simulation.store.damage import Damage
 from tests.simulation.store.drawing import KEYS, Built, Drawing
@@ -325,13 +325,16 @@ class World:
         start = self.rng.choice((log.state.first_offset, self.rng.randint(0, log.state.log_end_offset)))
         time_ms, expected = self.rng.randint(300, 410), self._expected.store.log(log.key)
         assert expected is not None
-        end, kept = log.state.high_watermark, Retention(self.rng.choice((None, 0)), self.rng.choice((0, 500, 5_000)))
+        end, kept = (
+            log.state.high_watermark,
+            RetentionPolicy(self.rng.choice((None, 0)), self.rng.choice((0, 500, 5_000))),
+        )
         asks: list[Callable[[Log], object]] = [
             lambda log: log.read_decided(start, EVERYTHING, EVERYTHING),
             lambda log: log.find_timestamp(time_ms, EVERYTHING, committed=True),
             lambda log: log.summaries(start, EVERYTHING, 1_000),
             lambda log: log.look_at_oldest(
-                end, lambda size, found: choose(found, size, end, kept, time_ms), merged=True
+                end, lambda size, found: choose_log_start(found, size, end, kept, time_ms), merged=True
             ),
         ]
         ask = self.rng.choice(asks)
@@ -488,7 +491,7 @@ class World:
         modelled, writes = ([build(side) for build in built] for side in range(2))
         store, volume, expected = self.store, self.volume, self._expected
         self._trace("   ", *map(_described, writes))
-        was_full = store.room.state is RoomState.FULL
+        was_full = store.room.state is DiskSpaceState.FULL
         must_refuse = was_full and volume.is_full and not store.environment.legacy_spare_bytes  # that is room
         try:
             outcomes = self._committer.commit(writes)
@@ -615,8 +618,8 @@ def _surroundings(seed: int) -> Iterator[World]:
         world = World(seed, Path(folder) / "store")
         with (
             patch(checkpoints, "wait", world.jobs.wait),
-            patch(Pages, "value", world.jobs.pausing(Pages.value)),
-            patch(Environment, "now_ms", world.now_ms),
+            patch(LmdbPageReader, "value", world.jobs.pausing(LmdbPageReader.value)),
+            patch(StoreEnvironment, "now_ms", world.now_ms),
         ):
             yield world
 

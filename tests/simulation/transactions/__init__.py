@@ -17,6 +17,7 @@ __all__ = ["Result", "from_json", "new_world", "plan_of", "run", "to_json"]
 
 KAFKA_EVERY = 4
 """One of so many worlds has a producer of Kafka's."""
+Kinds = tuple[type[World], type[KafkaWorld]]
 
 
 @dataclass(frozen=True)
@@ -32,11 +33,11 @@ class Result:
 
 
 @contextmanager
-def new_world(seed: int, *, record: bool = False) -> Iterator[World]:
+def new_world(seed: int, *, record: bool = False, kinds: Kinds = (World, KafkaWorld)) -> Iterator[World]:
     """Make a world. While this lasts the product reads its clock."""
     clock: Any = penstock.node.process.clock
     former, clock.time = clock.time, ProcessTime()
-    world = (KafkaWorld if seed % KAFKA_EVERY == KAFKA_EVERY - 1 else World)(seed, record=record)
+    world = kinds[seed % KAFKA_EVERY == KAFKA_EVERY - 1](seed, record=record)
     try:
         yield world
     finally:
@@ -44,10 +45,10 @@ def new_world(seed: int, *, record: bool = False) -> Iterator[World]:
         clock.time = former
 
 
-def run(seed: int, plan: Plan | None = None, *, record: bool = False) -> Result:
+def run(seed: int, plan: Plan | None = None, *, record: bool = False, kinds: Kinds = (World, KafkaWorld)) -> Result:
     """Run the world of a seed."""
     failure = None
-    with new_world(seed, record=record) as world:
+    with new_world(seed, record=record, kinds=kinds) as world:
         try:
             world.play(plan_of(seed) if plan is None else plan)
         except Violation as violation:

@@ -7,11 +7,11 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Any
 
-from penstock.node.coordinators.group.membership.commits_in_flight import CommitsInFlight
-from penstock.node.coordinators.group.offsets.commit_fencing import refusal_of_member, refusal_without_member
+from penstock.node.coordinators.group.membership.core import InFlightOffsetCommits
+from penstock.node.coordinators.group.offsets.commit_validation import refusal_of_member, refusal_without_member
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo, MetadataImage
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition, MetadataImage
 
 GROUP = "g"
 LOOK_S = 0.05
@@ -22,13 +22,13 @@ class Membership:
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
-        self.in_flight = CommitsInFlight()
+        self.in_flight = InFlightOffsetCommits()
         self.removed: dict[str, str] = {}
 
     def check_commit(
         self, group_id: str, member_id: str, generation: int, partitions: Sequence[GroupPartition]
     ) -> list[PenstockError | None]:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         group = self._image().groups[group_id]
         if not member_id:
             return [refusal_without_member(group, is_joining=False, is_deleting=False)] * len(partitions)
@@ -37,41 +37,41 @@ class Membership:
         return [refusal_of_member(group, member_id, generation, one, ()) for one in partitions]
 
     def commit_began(self, group_id: str, partitions: Sequence[GroupPartition]) -> None:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         self.in_flight.began(partitions)
 
     def commit_ended(self, group_id: str, partitions: Sequence[GroupPartition]) -> None:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         self.in_flight.ended(partitions)
 
     def is_serving(self) -> bool:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         return True
 
     def removals(self, group_id: str) -> Mapping[str, str]:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         return self.removed
 
     def serving_core(self, group_id: str) -> "Membership":
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         return self
 
     def is_in_flight(self, partitions: Set[GroupPartition] | None) -> bool:
-        """See GroupCore."""
+        """See ConsumerGroupCore."""
         return bool(self.in_flight)
 
     async def wait_for_change(self, timeout_s: float) -> None:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
         await asyncio.sleep(min(timeout_s, LOOK_S))
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
 
     def close(self, error: PenstockError) -> None:
-        """See MembershipShell."""
+        """See GroupMembershipManager."""
 
 
 def owned_by(member_id: str, generation: int, partition: GroupPartition) -> Mapping[str, Any]:
     """Return the groups of the metadata: the one group, with this owner of the input. "": it has no members."""
-    members = {member_id: MemberInfo(member_id, owned={partition: generation})} if member_id else {}
-    return {GROUP: GroupInfo(GROUP, generation + 1, generation, members=members)}
+    members = {member_id: GroupMemberInfo(member_id, owned={partition: generation})} if member_id else {}
+    return {GROUP: ConsumerGroupMetadata(GROUP, generation + 1, generation, members=members)}

@@ -20,8 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from penstock.node.listeners.kafka.answers import ANSWERS
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.errors import EXPECTED_CODES, ErrorCode
 from penstock.node.listeners.kafka.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
@@ -34,7 +33,7 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.payload import to_kafka
@@ -49,14 +48,14 @@ RECORDS = 3
 TIMEOUT_MS = 20_000
 MEMBER, GENERATION = "m0.1", 3
 """Who has the input in these worlds, as Kafka's clients name it."""
-DELIVERED = frozenset({Code.NONE, Code.DUPLICATE_SEQUENCE_NUMBER})
-ENDED = frozenset({Code.INVALID_PRODUCER_EPOCH, Code.PRODUCER_FENCED, Code.INVALID_TXN_STATE})
+DELIVERED = frozenset({ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER})
+ENDED = frozenset({ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_TXN_STATE})
 """After these, the program must end."""
 ABORTED = {
-    "Produce": Code.INVALID_TXN_STATE,
-    "AddPartitionsToTxn": Code.UNKNOWN_PRODUCER_ID,
-    "TxnOffsetCommit": Code.ILLEGAL_GENERATION,
-    "EndTxn": Code.UNKNOWN_PRODUCER_ID,
+    "Produce": ErrorCode.INVALID_TXN_STATE,
+    "AddPartitionsToTxn": ErrorCode.UNKNOWN_PRODUCER_ID,
+    "TxnOffsetCommit": ErrorCode.ILLEGAL_GENERATION,
+    "EndTxn": ErrorCode.UNKNOWN_PRODUCER_ID,
 }
 """After these, it aborts and goes on."""
 Send = Callable[[str, int, Any, Callable[[Any], None]], None]
@@ -98,7 +97,7 @@ class KafkaProducer:
     """One process. `may_abort` tells whether others may have aborted its transaction."""
 
     def __init__(self, name: str, partitions: int, send: Send, may_abort: Callable[[], bool]) -> None:
-        self.kept: Transaction | None = None
+        self.kept: TransactionKey | None = None
         self.attempt: Attempt | None = None
         self.is_replaced = False
         """Another process has started with its name. So it may be told anything."""
@@ -118,7 +117,7 @@ class KafkaProducer:
             return
         gives_up, self._may_give_up = dice.one_in(2 if self._may_give_up else 25), False
         if self.kept is None or self._renews:
-            present = self.kept or Transaction(-1, -1)
+            present = self.kept or TransactionKey(-1, -1)
             self._ask("InitProducerId", InitProducerIdRequest(self._name, TIMEOUT_MS, *present), self._initialized)
         elif self.attempt is None:
             self._begin(begin())
@@ -160,14 +159,14 @@ class KafkaProducer:
             self.has_ended = api != "Produce"
             return False
         if code in ENDED:
-            raise Violation(f"ended: a healthy producer is told {Code(code).name} by {api}")
-        if code not in {Code.NONE, *ANSWERS[api].goes_on}:
-            raise Violation(f"failed: a healthy producer is told {Code(code).name} by {api}")
-        return code == Code.NONE
+            raise Violation(f"ended: a healthy producer is told {ErrorCode(code).name} by {api}")
+        if code not in {ErrorCode.NONE, *EXPECTED_CODES[api].goes_on}:
+            raise Violation(f"failed: a healthy producer is told {ErrorCode(code).name} by {api}")
+        return code == ErrorCode.NONE
 
     def _initialized(self, answer: Any) -> None:
         if self._check("InitProducerId", answer.error_code):
-            self.kept = Transaction(answer.producer_id, answer.producer_epoch)
+            self.kept = TransactionKey(answer.producer_id, answer.producer_epoch)
             self._queues = [Queue() for _ in self._queues]
             self._renews = False
 
@@ -266,12 +265,12 @@ class KafkaProducer:
             return
         queue.in_flight.remove(batch)
         self._may_give_up |= answer is LOST
-        code = Code.REQUEST_TIMED_OUT if answer is LOST else answer.responses[0].partition_responses[0].error_code
+        code = ErrorCode.REQUEST_TIMED_OUT if answer is LOST else answer.responses[0].partition_responses[0].error_code
         if code in DELIVERED:
             while queue.unsent and queue.unsent[0][0] < batch[0]:
                 queue.unsent.popleft()
             return
-        if code == Code.OUT_OF_ORDER_SEQUENCE_NUMBER:
+        if code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
             raise Violation(f"failed: a healthy producer is told that sequence {batch[0]} is out of order")
         self._check("Produce", code)
         if code in ENDED and self.attempt is not None:

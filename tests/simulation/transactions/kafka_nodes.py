@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 from penstock.node.coordinators.transaction.owners import NO_OWNERS
 from penstock.node.listeners.kafka import api as kafka_api
-from penstock.node.listeners.kafka.api import Api, Context
-from penstock.node.listeners.kafka.rights import open_rights
-from penstock.node.listeners.kafka.versions import APIS
-from penstock.node.partitions.transaction_ports import Present, Transaction
-from penstock.node.services.admission import no_schemas
-from penstock.node.settings.config import Limits
+from penstock.node.listeners.kafka.api import HandlerState, KafkaApi, RequestContext
+from penstock.node.listeners.kafka.authorization import open_permissions
+from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey
+from penstock.node.requests.validation import no_schemas
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
@@ -33,7 +33,7 @@ Answered = Callable[[Any], None]
 class Request(NamedTuple):
     """What a client has sent, and what it does with the answer."""
 
-    api: Api
+    api: KafkaApi
     message: Any
     answered: Answered
 
@@ -43,7 +43,7 @@ class Connection:
 
     def __init__(self, node: "KafkaNode", number: int) -> None:
         self.node = node
-        self.info = kafka_api.Connection(number, "127.0.0.1")
+        self.info = kafka_api.ConnectionState(number, "127.0.0.1")
         self.is_open = True
         """The client has not given it up."""
         self.sent: deque[Request] = deque()
@@ -68,7 +68,7 @@ class Connection:
         if self._running and not (api.side_by_side and self._running[-1][0].api.side_by_side):
             return False
         request = self.sent.popleft()
-        context = Context(VERSIONS[api.name], "app", self.info, self.node.services, open_rights(api.name))
+        context = RequestContext(VERSIONS[api.name], "app", self.info, self.node.services, open_permissions(api.name))
         work = asyncio.ensure_future(api.handle(request.message, context))
         self._running.append((request, work))
         work.add_done_callback(lambda _: self._answer())
@@ -85,7 +85,7 @@ class _Services(SimpleNamespace):
     """See node.kafka.api."""
 
     def __init__(self, image: Callable[[], MetadataImage], **parts: Any) -> None:
-        super().__init__(state={}, config=SimpleNamespace(limits=Limits()), **parts)
+        super().__init__(state=HandlerState(), config=SimpleNamespace(limits=NodeLimits()), **parts)
         self._image = image
 
     @property
@@ -160,14 +160,14 @@ class KafkaNode:
         except PenstockError as error:
             raise PenstockError(Reason.NOT_COORDINATOR, error.message) from error
 
-    async def _find_present(self, transactional_id: str, kept: Transaction) -> Present:
+    async def _find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
         """The coordinator is asked, or one that does not know that it was replaced."""
         if self._happens(0.1):
             raise PenstockError(Reason.COORDINATOR_LOADING, "the coordinator is still loading; try again")
         former = self._transactions.former
         asked = former[0] if former and self._happens(0.1) else self._transactions.leader
         await asyncio.sleep(0.002 if self._happens(0.3) else 0.0)
-        found: Present = await asked.service.find_present(transactional_id, kept)
+        found: CurrentTransaction = await asked.service.find_present(transactional_id, kept)
         return found
 
     async def _ensure_topic(self, *_: object) -> None:

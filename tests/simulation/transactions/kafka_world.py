@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from penstock.node.partitions.kafka_level import KAFKA_LEVEL
+from penstock.node.partitions.batch_formats import KAFKA_LEVEL
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.batch import read as read_records
 from penstock.protocol.payload import record_batch_of
@@ -52,6 +52,8 @@ class Route(NamedTuple):
 class KafkaWorld(World):
     """See the module. The coordinators, partitions and messages between them are those of the other worlds."""
 
+    client = KafkaProducer
+
     def __init__(self, seed: int, *, record: bool = False) -> None:
         super().__init__(seed, record=record)
         self.image = replace(self.image, feature_level=KAFKA_LEVEL)
@@ -77,7 +79,7 @@ class KafkaWorld(World):
     def _new_producer(self) -> KafkaProducer:
         self._is_excused, self._first = False, len(self.attempts)
         self._processes += 1
-        return KafkaProducer(ID, len(self.outputs), partial(self._send, self._processes), self._may_abort)
+        return self.client(ID, len(self.outputs), partial(self._send, self._processes), self._may_abort)
 
     def _may_abort(self) -> bool:
         """Whether the producer may be told that its transaction was aborted."""

@@ -3,14 +3,14 @@
 from collections.abc import Callable
 from typing import Any
 
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.process.clock import monotonic_ms
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import LogBatch, PartitionKey
 from tests.node.partitions.replica import Replica
 from tests.simulation.transactions.plan import Dice
 
-Ask = Callable[[Transaction, Any, Callable[[Standing], None]], None]
+Ask = Callable[[TransactionKey, Any, Callable[[TransactionRegistrationStatus], None]], None]
 FORMER = 2
 """So many replaced leaders do not know it yet."""
 
@@ -30,8 +30,10 @@ class Leader(Replica):
         """See Replica."""
         return monotonic_ms()
 
-    def ask(self, transaction: Transaction, participant: Any, answered: Callable[[Standing], None]) -> None:
-        """See Registrar."""
+    def ask(
+        self, transaction: TransactionKey, participant: Any, answered: Callable[[TransactionRegistrationStatus], None]
+    ) -> None:
+        """See TransactionRegistrar."""
         self._asks(transaction, participant, answered)
 
 

@@ -10,30 +10,45 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.node.coordinators.group.coordinator import Coordinator
-from penstock.node.coordinators.group.membership.commits_in_flight import CommitsInFlight
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.group.membership.core import InFlightOffsetCommits
 from penstock.node.coordinators.group.offsets import staging_rules
-from penstock.node.coordinators.group.offsets.committer import Committer
-from penstock.node.coordinators.group.offsets.open_transactions import OpenTransactions
-from penstock.node.coordinators.group.offsets.records import OffsetsRecord, StagedRecord
-from penstock.node.coordinators.group.offsets.staged_table import OpenTransaction
-from penstock.node.coordinators.group.offsets.staging import Staging
-from penstock.node.coordinators.group.offsets.staging_writes import EndWrite
-from penstock.node.coordinators.transaction.answers import Ended, fenced
+from penstock.node.coordinators.group.offsets.committer import OffsetCommitHandler
+from penstock.node.coordinators.group.offsets.records import OffsetsRecord, StagedOffsetsRecord
+from penstock.node.coordinators.group.offsets.staging import TransactionalOffsetManager, TransactionEndWrite
+from penstock.node.coordinators.group.offsets.staging_rules import GroupTransactionTracker
+from penstock.node.coordinators.group.offsets.table import OpenGroupTransaction
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
-from penstock.node.coordinators.transaction.core import Action, Reply, TransactionCore
+from penstock.node.coordinators.transaction.core import (
+    Action,
+    SendTransactionMarker,
+    SendTransactionReply,
+    TransactionCoordinatorCore,
+)
 from penstock.node.coordinators.transaction.records import in_order
-from penstock.node.coordinators.transaction.states import Ask, Finish, Init, State, TransactionState
-from penstock.node.coordinators.transaction.telling import Tell
-from penstock.node.coordinators.transaction.transitions import Change, Step, Transitions, Unsure, Wait
-from penstock.node.listeners.kafka import staged_commits
-from penstock.node.listeners.kafka.arrivals import Arrival, Arrivals
-from penstock.node.listeners.kafka.callers import Callers
-from penstock.node.listeners.kafka.kept_epochs import KeptEpochs
-from penstock.node.partitions import producing
-from penstock.node.partitions.participant import Participant
-from penstock.node.partitions.transaction_ports import Present, Standing, Transaction
-from penstock.node.partitions.transactions import Transactions
+from penstock.node.coordinators.transaction.states import (
+    AddParticipantEvent,
+    EndTransactionEvent,
+    InitProducerEvent,
+    TransactionMetadata,
+    TransactionPhase,
+)
+from penstock.node.coordinators.transaction.transitions import (
+    AnswerNeedingLeadershipProof,
+    EndTransactionResult,
+    Step,
+    TransactionStateChange,
+    TransactionStateTransitions,
+    TransactionWaitReason,
+    fenced,
+)
+from penstock.node.listeners.kafka import transactions
+from penstock.node.listeners.kafka.late_requests import LateRequestFence
+from penstock.node.listeners.kafka.records.sequences import BatchArrival, RefusedBatchTracker, TransactionEpochStamper
+from penstock.node.partitions import producer_state
+from penstock.node.partitions.participant import PartitionTransactionManager
+from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey, TransactionRegistrationStatus
+from penstock.node.partitions.transactions import PartitionTransactionTracker
 from tests.node.partitions import mutants as of_partition
 from tests.simulation.transactions import run
 from tests.simulation.transactions.world import World
@@ -73,80 +88,104 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
 
 # ---- coordinators of transactions
 
-_is_of_present_instance, _check_offsets = Transitions.is_of_present_instance, staged_commits._check_in_turn
-_advance, _init, _ask, _finish = TransactionCore._advance, Transitions._init, Transitions._ask, Transitions._finish
-_finished, _decided = Transitions._finished, Transitions._decided
+_is_of_present_instance, _check_offsets = (
+    TransactionStateTransitions.is_of_present_instance,
+    transactions._check_in_turn,
+)
+_advance, _init, _ask, _finish = (
+    TransactionCoordinatorCore._advance,
+    TransactionStateTransitions._init,
+    TransactionStateTransitions._ask,
+    TransactionStateTransitions._finish,
+)
+_finished, _decided = TransactionStateTransitions._finished, TransactionStateTransitions._decided
 
 
-def _same_epoch(state: TransactionState) -> Transaction:
+def _same_epoch(state: TransactionMetadata) -> TransactionKey:
     return state.transaction
 
 
-def _empty_end_is_nothing(self: Transitions, state: TransactionState, request: Finish, new_id: int | None) -> Step:
-    if request.transaction == state.transaction and state.state is State.EMPTY:
-        return Ended(state.transaction, visible=True)
+def _empty_end_is_nothing(
+    self: TransactionStateTransitions, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
+) -> Step:
+    if request.transaction == state.transaction and state.state is TransactionPhase.EMPTY:
+        return EndTransactionResult(state.transaction, visible=True)
     return _finish(self, state, request, new_id)
 
 
-def _forgets_the_named(self: Transitions, state: TransactionState, request: Finish, new_id: int | None) -> Step:
+def _forgets_the_named(
+    self: TransactionStateTransitions, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
+) -> Step:
     return _finished(self, state, request._replace(participants=frozenset()), new_id)
 
 
-def _early(tell: Callable[[Any, TransactionState], Sequence[Action]]) -> Callable[..., list[Action]]:
+def _early(tell: Callable[[Any, TransactionMetadata], Sequence[Action]]) -> Callable[..., list[Action]]:
     """Return an `_advance` that tells something about each change when it is written, not when it is committed."""
 
-    def advance(self: TransactionCore, transactional_id: str, activity: Any) -> list[Action]:
+    def advance(self: TransactionCoordinatorCore, transactional_id: str, activity: Any) -> list[Action]:
         early: list[Action] = []
         for one in [] if activity.is_writing else activity.waiting:
             step = self._decide(self._table.get(transactional_id), one, activity)
-            if isinstance(step, Change) and step.state is not None:
+            if isinstance(step, TransactionStateChange) and step.state is not None:
                 early += tell(one, step.state)
         return early + _advance(self, transactional_id, activity)
 
     return advance
 
 
-def _identity(one: Any, state: TransactionState) -> Sequence[Action]:
-    is_known = isinstance(one.request, Init) and state.state is State.EMPTY
-    return [Reply(one.ticket, state.transaction)] if is_known else []
+def _identity(one: Any, state: TransactionMetadata) -> Sequence[Action]:
+    is_known = isinstance(one.request, InitProducerEvent) and state.state is TransactionPhase.EMPTY
+    return [SendTransactionReply(one.ticket, state.transaction)] if is_known else []
 
 
-def _registration(one: Any, state: TransactionState) -> Sequence[Action]:
-    is_known = isinstance(one.request, Ask) and state.state is State.OPEN
-    return [Reply(one.ticket, Standing.REGISTERED)] if is_known else []
+def _registration(one: Any, state: TransactionMetadata) -> Sequence[Action]:
+    is_known = isinstance(one.request, AddParticipantEvent) and state.state is TransactionPhase.OPEN
+    return [SendTransactionReply(one.ticket, TransactionRegistrationStatus.REGISTERED)] if is_known else []
 
 
-def _decision(one: Any, state: TransactionState) -> Sequence[Action]:
-    committed = state.state is State.COMMITTING
-    return [Tell(state.transaction, to, committed) for to in in_order(state.participants) if state.is_decided]
+def _decision(one: Any, state: TransactionMetadata) -> Sequence[Action]:
+    committed = state.state is TransactionPhase.COMMITTING
+    return [
+        SendTransactionMarker(state.transaction, to, committed)
+        for to in in_order(state.participants)
+        if state.is_decided
+    ]
 
 
-def _last_decision_stands(self: Transitions, state: TransactionState, request: Finish, new_id: int | None) -> Step:
-    wanted = State.COMMITTING if request.committed else State.ABORTING
+def _last_decision_stands(
+    self: TransactionStateTransitions, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
+) -> Step:
+    wanted = TransactionPhase.COMMITTING if request.committed else TransactionPhase.ABORTING
     if request.transaction == state.transaction and state.is_decided and state.state is not wanted:
-        return Change(state._replace(state=wanted))
+        return TransactionStateChange(state._replace(state=wanted))
     return _finish(self, state, request, new_id)
 
 
-def _takes_over_at_once(self: Transitions, state: TransactionState | None, request: Init, new_id: int | None) -> Step:
+def _takes_over_at_once(
+    self: TransactionStateTransitions, state: TransactionMetadata | None, request: InitProducerEvent, new_id: int | None
+) -> Step:
     step = _init(self, state, request, new_id)
-    return state.following if step is Wait.END and state is not None else step
+    return state.following if step is TransactionWaitReason.END and state is not None else step
 
 
-def _any_takes_over(self: Transitions, state: TransactionState | None, request: Init, new_id: int | None) -> Step:
+def _any_takes_over(
+    self: TransactionStateTransitions, state: TransactionMetadata | None, request: InitProducerEvent, new_id: int | None
+) -> Step:
     return _init(self, state, request if state is None else request._replace(takeover=state.takeovers), new_id)
 
 
-def _aborted_where_not_registered(self: Transitions, state: TransactionState, request: Ask, new_id: int | None) -> Step:
-    is_open = state.state is State.OPEN and request.transaction == state.transaction
+def _aborted_where_not_registered(
+    self: TransactionStateTransitions, state: TransactionMetadata, request: AddParticipantEvent, new_id: int | None
+) -> Step:
+    is_open = state.state is TransactionPhase.OPEN and request.transaction == state.transaction
     if is_open and request.participant not in state.participants:
-        return Standing.ABORTED
+        return TransactionRegistrationStatus.ABORTED
     return _ask(self, state, request, new_id)
 
 
-def _always_sure(self: TransactionCore, state: TransactionState | None, one: Any, activity: Any) -> Step:
+def _always_sure(self: TransactionCoordinatorCore, state: TransactionMetadata | None, one: Any, activity: Any) -> Step:
     step = self._transitions.decide(state, one.request, activity.new_producer_id)
-    return step.answer if isinstance(step, Unsure) else step
+    return step.answer if isinstance(step, AnswerNeedingLeadershipProof) else step
 
 
 def _nothing_is_deleted(self: TransactionCoordinator, participant: Any) -> bool:
@@ -155,23 +194,23 @@ def _nothing_is_deleted(self: TransactionCoordinator, participant: Any) -> bool:
 
 # ---- groups
 
-_build = EndWrite.build
+_build = TransactionEndWrite.build
 
 
-def _takes_nothing_over(self: Staging) -> None:
+def _takes_nothing_over(self: TransactionalOffsetManager) -> None:
     for place, staged in self._table.open_transactions():
         self._membership.commit_began(place.group_id, sorted(staged.partitions))
 
 
-def _admits_all(self: Committer, call: Any, request: Any) -> None:
+def _admits_all(self: OffsetCommitHandler, call: Any, request: Any) -> None:
     self.membership.commit_began(call.group_id, call.partitions)
 
 
-def _leaves_no_fence(place: OpenTransaction, now_ms: int) -> StagedRecord:
-    return StagedRecord(place.group_id, place.transaction.producer_id, None)
+def _leaves_no_fence(place: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
+    return StagedOffsetsRecord(place.group_id, place.transaction.producer_id, None)
 
 
-def _settles_at_once(self: EndWrite, offsets: Any) -> Sequence[OffsetsRecord]:
+def _settles_at_once(self: TransactionEndWrite, offsets: Any) -> Sequence[OffsetsRecord]:
     records = _build(self, offsets)
     if records:
         done, self._done = self._done, lambda freed, error: None
@@ -179,53 +218,59 @@ def _settles_at_once(self: EndWrite, offsets: Any) -> Sequence[OffsetsRecord]:
     return records
 
 
-async def _reads_at_once(self: Coordinator, *arguments: Any) -> None:
+async def _reads_at_once(self: GroupCoordinator, *arguments: Any) -> None:
     return None
 
 
 # ---- producers of Kafka's
 
 
-def _takes_any_first(self: KeptEpochs, *arguments: Any) -> None:
+def _takes_any_first(self: TransactionEpochStamper, *arguments: Any) -> None:
     """Take the first batch that comes."""
 
 
-def _trusts_connections(self: KeptEpochs, *arguments: Any) -> None:
+def _trusts_connections(self: TransactionEpochStamper, *arguments: Any) -> None:
     """Nothing is late."""
 
 
-def _came_before(self: Arrivals, arrival: Arrival) -> bool:
+def _came_before(self: RefusedBatchTracker, arrival: BatchArrival) -> bool:
     return arrival.base_sequence in self._refused.get(arrival.place, {})
 
 
-def _hears_all(self: Callers, *arguments: Any, **options: Any) -> None:
+def _hears_all(self: LateRequestFence, *arguments: Any, **options: Any) -> None:
     """Nothing is late."""
 
 
-def _is_another(self: TransactionCoordinator, transactional_id: str, named: Transaction, request: Init) -> None:
+def _is_another(
+    self: TransactionCoordinator, transactional_id: str, named: TransactionKey, request: InitProducerEvent
+) -> None:
     state = self._table.get(transactional_id)
     if state is None or not self._transitions.is_of_present_instance(state, named):
         raise fenced()
 
 
-def _knows_no_aborts(self: Transitions, state: TransactionState, named: Transaction) -> bool:
+def _knows_no_aborts(self: TransactionStateTransitions, state: TransactionMetadata, named: TransactionKey) -> bool:
     return named in {state.kept, state.transaction, state.following}
 
 
-def _knows_no_takeover(self: Transitions, state: TransactionState, named: Transaction) -> bool:
+def _knows_no_takeover(self: TransactionStateTransitions, state: TransactionMetadata, named: TransactionKey) -> bool:
     return _is_of_present_instance(self, state._replace(taken=False), named)
 
 
-def _hears_of_no_abort(request: Any, present: Present, *arguments: Any) -> None:
-    _check_offsets(request, Present(Transaction(request.producer_id, request.producer_epoch)), *arguments)
+def _hears_of_no_abort(request: Any, present: CurrentTransaction, *arguments: Any) -> None:
+    _check_offsets(request, CurrentTransaction(TransactionKey(request.producer_id, request.producer_epoch)), *arguments)
 
 
 def _goes_unnoticed(
-    self: Transitions, state: TransactionState, decision: State, cause: str, new_id: int | None
-) -> Change | Wait:
+    self: TransactionStateTransitions,
+    state: TransactionMetadata,
+    decision: TransactionPhase,
+    cause: str,
+    new_id: int | None,
+) -> TransactionStateChange | TransactionWaitReason:
     step = _decided(self, state, decision, cause, new_id)
-    if isinstance(step, Change) and step.state is not None and step.state.unnoticed is not None:
-        return Change(step.state._replace(kept=step.state.unnoticed, unnoticed=None))
+    if isinstance(step, TransactionStateChange) and step.state is not None and step.state.unnoticed is not None:
+        return TransactionStateChange(step.state._replace(kept=step.state.unnoticed, unnoticed=None))
     return step
 
 
@@ -249,103 +294,103 @@ MUTANTS = [
         "32 the epoch stays",
         "32",
         "the next transaction has the epoch of the former one",
-        ((TransactionState, "following", property(_same_epoch)),),
+        ((TransactionMetadata, "following", property(_same_epoch)),),
     ),
     Mutant(
         "32 an empty end is nothing",
         "32",
         "the end of a transaction in which nothing is registered does not raise the epoch",
-        ((Transitions, "_finish", _empty_end_is_nothing),),
+        ((TransactionStateTransitions, "_finish", _empty_end_is_nothing),),
     ),
     Mutant(
         "32 an epoch is told early",
         "32",
         "a program is told its epoch before it is committed",
-        ((TransactionCore, "_advance", _early(_identity)),),
+        ((TransactionCoordinatorCore, "_advance", _early(_identity)),),
     ),
     Mutant(
         "33 results before the registration",
         "33",
         "parts of a transaction are acknowledged before they are registered",
         (
-            (Participant, "lets_pass", of_partition.lets_all_pass),
-            (OpenTransactions, "may_answer", lambda self, place: True),
+            (PartitionTransactionManager, "lets_pass", of_partition.lets_all_pass),
+            (GroupTransactionTracker, "may_answer", lambda self, place: True),
         ),
     ),
     Mutant(
         "33 nobody hears of what is named",
         "33",
         "the partitions and groups that a program names at the end are not told the outcome",
-        ((Transitions, "_finished", _forgets_the_named),),
+        ((TransactionStateTransitions, "_finished", _forgets_the_named),),
     ),
     Mutant(
         "33 a registration is answered early",
         "33",
         "a participant is told that it is registered before that is committed",
-        ((TransactionCore, "_advance", _early(_registration)),),
+        ((TransactionCoordinatorCore, "_advance", _early(_registration)),),
     ),
     Mutant(
         "34 nobody asks",
         "34",
         "new leaders do not ask about the transactions that they find",
         (
-            (Transactions, "__init__", of_partition.asks_only_for_its_own),
-            (Staging, "_take_over", _takes_nothing_over),
+            (PartitionTransactionTracker, "__init__", of_partition.asks_only_for_its_own),
+            (TransactionalOffsetManager, "_take_over", _takes_nothing_over),
         ),
     ),
     Mutant(
         "34 aborted where it is not registered",
         "34",
         "a coordinator says that an open transaction was aborted, because the participant is not registered",
-        ((Transitions, "_ask", _aborted_where_not_registered),),
+        ((TransactionStateTransitions, "_ask", _aborted_where_not_registered),),
     ),
     Mutant(
         "34 always sure",
         "34",
         "a coordinator that was replaced answers what its successor knows better",
-        ((TransactionCore, "_decide", _always_sure),),
+        ((TransactionCoordinatorCore, "_decide", _always_sure),),
     ),
     Mutant(
         "35 markers before the decision",
         "35",
         "participants are told of a decision before it is committed",
-        ((TransactionCore, "_advance", _early(_decision)),),
+        ((TransactionCoordinatorCore, "_advance", _early(_decision)),),
     ),
     Mutant(
         "35 the last decision stands",
         "35",
         "a later end replaces the decision",
-        ((Transitions, "_finish", _last_decision_stands),),
+        ((TransactionStateTransitions, "_finish", _last_decision_stands),),
     ),
     Mutant(
         "36 markers end any transaction",
         "36",
         "a marker ends whatever transaction of the producer is open",
-        ((Transactions, "on_end", of_partition.ends_any),),
+        ((PartitionTransactionTracker, "on_end", of_partition.ends_any),),
     ),
     Mutant(
         "36 markers leave no fence",
         "36",
         "batches of a transaction are appended after its marker",
-        ((producing, "check", of_partition.fences_nothing),),
+        ((producer_state, "check", of_partition.fences_nothing),),
     ),
     Mutant(
         "36 markers are shown early",
         "36",
         "the end is acknowledged before the marker is committed",
-        ((Participant, "_answer_when_committed", of_partition.answers_at_once),),
+        ((PartitionTransactionManager, "_answer_when_committed", of_partition.answers_at_once),),
     ),
     Mutant(
         "37 the next one joins",
         "37",
         "a batch of the next transaction is appended while the former one is open",
-        ((Transactions, "refusal", of_partition.lets_the_next_join),),
+        ((PartitionTransactionTracker, "refusal", of_partition.lets_the_next_join),),
     ),
     Mutant(
         "38 markers count early",
         "38",
         "a marker above the high watermark moves the last stable offset",
-        ((Transactions, "last_stable_offset", of_partition.counts_open_ones),),
+        ((PartitionTransactionTracker, "last_stable_offset", of_partition.counts_open_ones),),
     ),
     Mutant(
         "39 offsets leave no fence",
@@ -357,37 +402,37 @@ MUTANTS = [
         "20 offsets of anybody",
         "20",
         "offsets are staged for members that do not own the partition",
-        ((Committer, "_admit", _admits_all),),
+        ((OffsetCommitHandler, "_admit", _admits_all),),
     ),
     Mutant(
         "31 moves with staged offsets",
         "31",
         "a partition changes its owner while offsets are staged for it",
-        ((CommitsInFlight, "__contains__", lambda self, partition: False),),
+        ((InFlightOffsetCommits, "__contains__", lambda self, partition: False),),
     ),
     Mutant(
         "31 positions before the end",
         "31",
         "a program reads its position while offsets are staged",
-        ((Coordinator, "settled", _reads_at_once),),
+        ((GroupCoordinator, "settled", _reads_at_once),),
     ),
     Mutant(
         "31 settled before it is committed",
         "31",
         "staged offsets count as settled when their end is appended",
-        ((EndWrite, "build", _settles_at_once),),
+        ((TransactionEndWrite, "build", _settles_at_once),),
     ),
     Mutant(
         "40 takes over at once",
         "40",
         "a takeover is answered before the former transaction has ended",
-        ((Transitions, "_init", _takes_over_at_once),),
+        ((TransactionStateTransitions, "_init", _takes_over_at_once),),
     ),
     Mutant(
         "40 any takeover counts",
         "40",
         "a late message of a former process takes the id from its successor",
-        ((Transitions, "_init", _any_takes_over),),
+        ((TransactionStateTransitions, "_init", _any_takes_over),),
     ),
     Mutant(
         "34 refuses for good without a write",
@@ -406,52 +451,52 @@ MUTANTS = [
         "40 an abort counts as a takeover",
         "40",
         "a producer of Kafka's cannot renew its epoch when others have aborted its transaction",
-        ((Transitions, "is_of_present_instance", _knows_no_aborts),),
+        ((TransactionStateTransitions, "is_of_present_instance", _knows_no_aborts),),
     ),
     Mutant(
         "40 an abort goes unnoticed",
         "40",
         "when others have aborted a transaction of a producer that keeps its epoch, its rest gets into the next one",
-        ((Transitions, "_decided", _goes_unnoticed),),
+        ((TransactionStateTransitions, "_decided", _goes_unnoticed),),
     ),
     Mutant(
         "40 the replaced renew their epoch",
         "40",
         "a producer that renews its epoch while its successor's takeover aborts its transaction fences that successor",
-        ((Transitions, "is_of_present_instance", _knows_no_takeover),),
+        ((TransactionStateTransitions, "is_of_present_instance", _knows_no_takeover),),
         first_seed=151,
     ),
     Mutant(
         "45 late offsets of aborted transactions",
         "45",
         "offsets that were stuck since before an abort are committed with the next transaction",
-        ((staged_commits, "_check_in_turn", _hears_of_no_abort),),
+        ((transactions, "_check_in_turn", _hears_of_no_abort),),
         first_seed=407,
     ),
     Mutant(
         "45 any batch is the first",
         "45",
         "a producer's second batch is taken in the place of the first",
-        ((KeptEpochs, "_check_first", _takes_any_first),),
+        ((TransactionEpochStamper, "_check_first", _takes_any_first),),
     ),
     Mutant(
         "45 any order counts as coming again",
         "45",
         "a batch that comes again is taken before the one that it follows",
-        ((Arrivals, "is_next", _came_before),),
+        ((RefusedBatchTracker, "is_next", _came_before),),
     ),
     Mutant(
         "45 late batches of aborted transactions",
         "45",
         "a batch that was stuck since before an abort gets into the next transaction",
-        ((KeptEpochs, "_check_line", _trusts_connections),),
+        ((TransactionEpochStamper, "_check_connection", _trusts_connections),),
         first_seed=327,
     ),
     Mutant(
         "45 late ends count",
         "45",
         "a late request ends the next transaction, or takes over from its successor",
-        ((Callers, "check", _hears_all),),
+        ((LateRequestFence, "check", _hears_all),),
     ),
     Mutant(
         "41 waits for deleted topics",

@@ -6,12 +6,12 @@ It knows each decision from the log of the coordinators, and compares with that 
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from penstock.node.coordinators.group.offsets.loading import records_of
-from penstock.node.coordinators.group.offsets.records import CommitRecord
+from penstock.node.coordinators.group.offsets.offsets_log import records_of
+from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord
 from penstock.node.coordinators.transaction.records import decode
-from penstock.node.coordinators.transaction.states import State, TransactionState
-from penstock.node.partitions import ReadRequest
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.coordinators.transaction.states import TransactionMetadata, TransactionPhase
+from penstock.node.partitions import PartitionReadRequest
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.protocol.batch import parse
 from penstock.protocol.batch import read as read_records
 from penstock.protocol.errors import PenstockError
@@ -67,7 +67,7 @@ class Output:
             self._leader, self._at = leader, 0
         before = len(self.works)
         while self._at < stable:
-            for batch in finish(leader.partition.read(ReadRequest(self._at, 1 << 20, COMMITTED))):
+            for batch in finish(leader.partition.read(PartitionReadRequest(self._at, 1 << 20, COMMITTED))):
                 self._take(batch, works)
                 self._at = batch.last_offset + 1
         return self.works[before:]
@@ -90,11 +90,15 @@ class Observer:
         self, transactions: ReplicatedLog, offsets: ReplicatedLog, outputs: list[ReplicatedLog], works: list[Work]
     ) -> None:
         self.outputs = [Output(log) for log in outputs]
-        self.decisions: dict[Transaction, bool] = {}
+        self.decisions: dict[TransactionKey, bool] = {}
         """Whether it was committed."""
         self.offset = 0
         """What the group has committed."""
-        self.states: dict[str, TransactionState] = {}
+        self.states: dict[str, TransactionMetadata] = {}
+        self.forgotten: list[str] = []
+        """Ids, each as often as it was."""
+        self._replaced: set[str] = set()
+        """Instances whose id another one has taken."""
         self._works = works
         self._transactions = transactions
         self._offsets = offsets
@@ -118,25 +122,40 @@ class Observer:
     def _decide(self, batch: LogBatch) -> None:
         for stored in read_records(parse(batch.payload)[1]):
             record = decode(stored.key, stored.value if stored.HasField("value") else None)
-            if record is None or record.state is None:
+            if record is None:
                 continue
             name, state = record
+            if state is None:
+                self._forget(name)
+                continue
             former = self.states.get(name)
             self.states[name] = state
+            if former is None and state.instance_id in self._replaced:
+                raise Violation(f"zombie: instance {state.instance_id} was replaced, and has begun anew")
+            if former is not None and former.instance_id != state.instance_id:
+                self._replaced.add(former.instance_id)
             if former is not None:
-                _check_instances(former, state)
+                if name not in self.forgotten:  # a forgotten id counts its takeovers anew
+                    _check_instances(former, state)
                 if former.transaction != state.transaction:
                     self.decisions.setdefault(former.transaction, False)
             if state.is_decided:
-                committed = state.state is State.COMMITTING
+                committed = state.state is TransactionPhase.COMMITTING
                 if self.decisions.setdefault(state.transaction, committed) != committed:
                     raise Violation(f"decision: that about {state.transaction} has changed")
+
+    def _forget(self, name: str) -> None:
+        former = self.states.pop(name, None)
+        if former is not None and former.state is not TransactionPhase.EMPTY:
+            raise Violation(f"forgotten: an id whose transaction is {former.state.value}")
+        if former is not None:
+            self.forgotten.append(name)
 
     # ---- the group's log
 
     def _commit(self, batch: LogBatch) -> None:
         for _, record in records_of(batch):
-            if isinstance(record, CommitRecord) and record.commit is not None:
+            if isinstance(record, OffsetCommitRecord) and record.commit is not None:
                 if record.commit.offset < self.offset:
                     raise Violation(f"committed offset: it goes back from {self.offset} to {record.commit.offset}")
                 self.offset = record.commit.offset
@@ -167,7 +186,7 @@ class Observer:
                     raise Violation(f"missing: {why}, but an output does not show transactions {numbers}")
 
 
-def _check_instances(former: TransactionState, state: TransactionState) -> None:
+def _check_instances(former: TransactionMetadata, state: TransactionMetadata) -> None:
     """Rule 40: no late message of a process takes the id from its successor."""
     (place, number), (next_place, next_number) = (one.instance_id.split(".") for one in (former, state))
     if place == next_place and int(next_number) < int(number):

@@ -5,7 +5,7 @@ Each transaction reads one record of the input, writes one to each output, and c
 
 from dataclasses import dataclass, field
 
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey
 
 
 class Violation(Exception):  # noqa: N818  what a world shows
@@ -18,7 +18,7 @@ class Work:
 
     number: int
     program: "Program"
-    identity: Transaction
+    identity: TransactionKey
     position: int
     """Of the record that it reads."""
     generation: int
@@ -41,7 +41,7 @@ class Program:
     transactional_id: str
     member_id: str = ""
     takeover: int | None = None
-    identity: Transaction | None = None
+    identity: TransactionKey | None = None
     """None: it has not begun, or it was fenced."""
     is_fenced: bool = False
     work: Work | None = None

@@ -8,11 +8,18 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from penstock.node.coordinators.group.coordinator import Coordinator, CoordinatorDependencies
-from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
-from penstock.node.coordinators.transaction.dependencies import TransactionDependencies
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Standing, Transaction
+from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
+from penstock.node.coordinators.transaction.coordinator import (
+    TransactionCoordinator,
+    TransactionCoordinatorDependencies,
+)
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrationStatus,
+)
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -52,16 +59,16 @@ Ended = Callable[[PenstockError | None], None]
 class Question(NamedTuple):
     """What a participant asks a coordinator."""
 
-    transaction: Transaction
+    transaction: TransactionKey
     participant: Participant
-    answered: Callable[[Standing], None]
+    answered: Callable[[TransactionRegistrationStatus], None]
     abort_cause: str = ""
 
 
 class Told(NamedTuple):
     """What a coordinator tells a participant."""
 
-    transaction: Transaction
+    transaction: TransactionKey
     participant: Participant
     committed: bool
     done: Ended
@@ -119,47 +126,51 @@ class Servers:
         return self.image if leader.image is None else leader.image
 
     def _new_coordinator(self, leader: Leader) -> TransactionCoordinator:
-        dependencies = TransactionDependencies(
+        return TransactionCoordinator(leader.partition, leader.partition.leader_epoch, self._dependencies(leader))
+
+    def _dependencies(self, leader: Leader) -> TransactionCoordinatorDependencies:
+        return TransactionCoordinatorDependencies(
             1,
             partial(self._image_of, leader),
             lambda *told: self.tells.append(Told(*told)),
             self._new_producer_id,
-            WallClock(wall_ms, lambda: False),
+            RetentionClock(wall_ms, lambda: False),
             last_epoch=LAST_EPOCH,
         )
-        return TransactionCoordinator(leader.partition, leader.partition.leader_epoch, dependencies)
 
     async def _new_producer_id(self, remainder: int, partitions: int) -> int:
         self._producer_id += 1
         return self._producer_id
 
-    def _new_group_coordinator(self, leader: Leader) -> Coordinator:
+    def _new_group_coordinator(self, leader: Leader) -> GroupCoordinator:
         image = partial(self._image_of, leader)
         new_membership: Any = lambda _: Membership(image)  # noqa: E731
-        dependencies = CoordinatorDependencies(
+        dependencies = GroupCoordinatorDependencies(
             image,
             self,
-            WallClock(wall_ms, lambda: False),
+            RetentionClock(wall_ms, lambda: False),
             new_membership,
             commit_timeout_ms=10_000,
             retention_ms=1 << 40,
             registrar=self,
             producer_expiry_ms=1 << 40,
         )
-        return Coordinator(leader.partition, leader.partition.leader_epoch, dependencies)
+        return GroupCoordinator(leader.partition, leader.partition.leader_epoch, dependencies)
 
     def known(self, partition: GroupPartition) -> int:
-        """See LogEnds."""
+        """See LogEndOffsetSource."""
         return 1 << 40
 
-    def _asked(self, transaction: Transaction, participant: Any, answered: Callable[[Standing], None]) -> None:
+    def _asked(
+        self, transaction: TransactionKey, participant: Any, answered: Callable[[TransactionRegistrationStatus], None]
+    ) -> None:
         self.questions.append(Question(transaction, participant, answered))
 
     ask = _asked
-    """See Registrar."""
+    """See TransactionRegistrar."""
 
-    def abort(self, transaction: Transaction, participant: Participant, cause: str) -> None:
-        """See Registrar."""
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
+        """See TransactionRegistrar."""
         self.questions.append(Question(transaction, participant, _ignore, cause))
 
     # ---- messages
@@ -209,12 +220,12 @@ class Servers:
 
     def _ask_coordinator(self, question: Question, dice: Dice) -> None:
 
-        def arrive(dice: Dice, done: Callable[[Standing], None]) -> None:
+        def arrive(dice: Dice, done: Callable[[TransactionRegistrationStatus], None]) -> None:
             coordinator = self.transactions.anyone(dice).service
             answer = coordinator.ask(question.transaction, question.participant, question.abort_cause)
             answer.add_done_callback(lambda future: done(future.result()))
 
-        self.send(dice, arrive, question.answered, partial(question.answered, Standing.UNKNOWN))
+        self.send(dice, arrive, question.answered, partial(question.answered, TransactionRegistrationStatus.UNKNOWN))
 
     def do_tell(self, dice: Dice) -> bool:
         """Decisions arrive at participants: one, or all that there are."""
@@ -224,7 +235,7 @@ class Servers:
         self.send(dice, partial(self._end, told), told.done, partial(told.done, LOST))
 
     def _end(self, told: Told, dice: Dice, done: Ended) -> None:
-        if isinstance(told.participant, GroupParticipant):
+        if isinstance(told.participant, TransactionGroupParticipant):
             coordinator = self.offsets.anyone(dice).service
             if coordinator.state.value != "active":
                 done(MOVED)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import header_of_kafka
@@ -139,7 +139,7 @@ class World(Servers):
             if answer.reason is Reason.TRANSACTIONAL_ID_TAKEN:
                 program.takeover = int(answer.metadata["takeover"])
             return
-        program.identity = Transaction(answer.producer_id, answer.producer_epoch)
+        program.identity = TransactionKey(answer.producer_id, answer.producer_epoch)
         if any(one.identity == program.identity for one in self.programs if one is not program):
             raise Violation(f"identity: two programs have {program.identity}")
         if not self.in_group:  # the answer may be late, and a successor may be committing by now
@@ -251,10 +251,10 @@ class World(Servers):
             return
         told = bool(work.committing)
         if not isinstance(answer, PenstockError):
-            following, visible = Transaction(answer.producer_id, answer.producer_epoch), answer.visible
+            following, visible = TransactionKey(answer.producer_id, answer.producer_epoch), answer.visible
         elif answer.reason in {Reason.TRANSACTION_ABORTED, Reason.TRANSACTION_COMMITTED}:
             told = answer.reason is Reason.TRANSACTION_COMMITTED
-            following = Transaction(int(answer.metadata["producer_id"]), int(answer.metadata["producer_epoch"]))
+            following = TransactionKey(int(answer.metadata["producer_id"]), int(answer.metadata["producer_epoch"]))
             visible = answer.metadata["visible"] == "true"
         elif answer.reason is Reason.PRODUCER_FENCED:
             program.identity, program.work, program.is_fenced = None, None, True

@@ -5,16 +5,13 @@ Owns build/suites/churn: a folder with the histories and logs of the last run, a
 
 import hashlib
 import shutil
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.peers.kafka import config, jars
-from benchmarks.peers.kafka.brokers import Brokers
+from benchmarks.peers.kafka import jars
 from benchmarks.system import UnavailableError
-from penstock.chaos.programs.prepare import JVM
 from penstock.client.local.cluster import PENSTOCKD
-from penstock.client.local.ports import free_ports
 from tests.suites import running
 from tests.suites.churn import judge, settings
 from tests.suites.churn.history import History
@@ -26,7 +23,6 @@ SEED = 1
 SECONDS = 120
 FOLDER = running.FOLDER / "churn"
 LAST = FOLDER / "last"
-BROKER_JVM = (*JVM, "-Xmx384m")
 CREATE_TIMEOUT_S = 60.0
 
 
@@ -67,24 +63,11 @@ def _play(plan: Sequence[Group], program: Sequence[str], *, with_kafka: bool) ->
     shutil.rmtree(LAST, ignore_errors=True)
     LAST.mkdir(parents=True)
     with ExitStack() as stack:
-        systems = {"kafka": stack.enter_context(_kafka())} if with_kafka else {}
+        systems = {"kafka": stack.enter_context(running.kafka(LAST, settings.BROKER))} if with_kafka else {}
         systems["penstock"] = stack.enter_context(running.cluster(nodes=1, program=program)).bootstrap
         for bootstrap in systems.values():
             _create_topics(bootstrap)
         return play(plan, systems, LAST)
-
-
-@contextmanager
-def _kafka() -> Iterator[str]:
-    """Run one broker, and return its address."""
-    nodes = config.make_nodes(LAST, free_ports(2))
-    brokers = Brokers(nodes, BROKER_JVM)
-    try:
-        brokers.format(lambda node: config.broker_properties(node, nodes, synced=False) | settings.BROKER)
-        brokers.launch()
-        yield brokers.bootstrap
-    finally:
-        brokers.kill()
 
 
 def _create_topics(bootstrap: str) -> None:

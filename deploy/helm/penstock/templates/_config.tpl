@@ -22,14 +22,15 @@ rack = "${PENSTOCK_RACK}"
 {{- range $key, $value := omit .Values.config "kafka" "limits" "security" }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}
+{{- $all := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) }}
 
 [listen]
-kafka = "0.0.0.0:9092" # clients of all kinds begin here
-client = "0.0.0.0:9094"
-peer = "0.0.0.0:9093"
-schemas = "0.0.0.0:8081"
-metrics = "0.0.0.0:9464"
-console = "0.0.0.0:8480"
+kafka = "{{ $all }}:9092" # clients of all kinds begin here
+client = "{{ $all }}:9094"
+peer = "{{ $all }}:9093"
+schemas = "{{ $all }}:8081"
+metrics = "{{ $all }}:9464"
+console = "{{ $all }}:8480"
 
 [advertise]
 kafka = "${PENSTOCK_HOST}:9092"

@@ -1,14 +1,135 @@
-"""The assignors: how a group's partitions are distributed among its members. Pure.
+"""The assignors and the target assignment: how a group's partitions are distributed among its members. Pure.
 
 Each partition of a subscribed topic goes to exactly one member that subscribes to the topic. The same input gives the
 same result on every node, because members are processed in the order of their keys.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from heapq import heapify, heapreplace
+from itertools import groupby
+from typing import NamedTuple
 
-from penstock.node.coordinators.group.membership.sticky_assignor import Leaving, Previous, sticky
-from penstock.raft.metadata.image import GroupPartition
+from penstock.node.coordinators.group.membership.join_request import subscription_of
+from penstock.node.coordinators.group.membership.subscription import MemberSubscription, SubscribableTopics
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 from penstock.v1 import group_service_pb2 as pb
+
+# ---- The sticky assignor: balances partitions while moving as few as possible.
+#
+# If all members subscribe to the same topics, their numbers of partitions differ by at most one, and no such
+# assignment would move fewer partitions. Otherwise, no partition could go to another subscriber that has two fewer,
+# and members keep their partitions unless the balance requires a move.
+
+Held = dict[str, set[GroupPartition]]
+Previous = Mapping[str, frozenset[GroupPartition]]
+Leaving = frozenset[GroupPartition]
+
+
+def sticky(
+    subscribers: Mapping[bytes, Sequence[str]],
+    members: Sequence[str],
+    partitions: Mapping[bytes, int],
+    previous: Previous,
+    leaving: Leaving = frozenset(),
+) -> Held:
+    """Return the partitions of each member. `subscribers`: by topic, in order; each topic has at least one."""
+    held, free = _kept(subscribers, members, partitions, previous)
+    if all(len(those) == len(members) for those in subscribers.values()):
+        _level(held, free, leaving)
+    else:
+        _balance(held, free, subscribers, leaving)
+    return held
+
+
+def _kept(
+    subscribers: Mapping[bytes, Sequence[str]],
+    members: Sequence[str],
+    partitions: Mapping[bytes, int],
+    previous: Previous,
+) -> tuple[Held, list[GroupPartition]]:
+    """Return the partitions that members may keep, and the free ones, in order."""
+    free = {GroupPartition(topic_id, index) for topic_id in subscribers for index in range(partitions[topic_id])}
+    eligible = {topic_id: frozenset(those) for topic_id, those in subscribers.items()}
+    held: Held = {}
+    for member in members:
+        kept = {p for p in previous.get(member, ()) if p in free and member in eligible[p.topic_id]}
+        free -= kept
+        held[member] = kept
+    return held, sorted(free)
+
+
+def _level(held: Held, free: list[GroupPartition], leaving: Leaving) -> None:
+    """All members subscribe to the same topics: give each a quota.
+
+    Members that have more partitions get the larger quotas.
+    """
+    if not held:
+        return
+    each, more = divmod(len(free) + sum(map(len, held.values())), len(held))
+    order = sorted(held, key=lambda member: -len(held[member]))  # the sort is stable, so ties keep the members' order
+    quotas = {member: each + (place < more) for place, member in enumerate(order)}
+    for member, kept in held.items():
+        for partition in sorted(kept, key=lambda p: (p in leaving, p))[quotas[member] :]:
+            kept.remove(partition)
+            free.append(partition)
+    free.sort(reverse=True)
+    needy = [member for member in held if len(held[member]) < quotas[member]]
+    while free:  # in turn, so that the partitions of a topic are spread
+        for member in needy:
+            if free:
+                held[member].add(free.pop())
+        needy = [member for member in needy if len(held[member]) < quotas[member]]
+
+
+def _balance(
+    held: Held, free: list[GroupPartition], subscribers: Mapping[bytes, Sequence[str]], leaving: Leaving
+) -> None:
+    """Deal the free partitions, topics with the fewest subscribers first, then move partitions until balanced."""
+    in_turn = sorted(free, key=lambda p: (len(subscribers[p.topic_id]), p))
+    for topic_id, partitions in groupby(in_turn, key=lambda p: p.topic_id):
+        _deal(partitions, subscribers[topic_id], held)
+    of_topic = {member: Counter(p.topic_id for p in those) for member, those in held.items()}
+    fresh = {*free, *leaving}
+    moved = True
+    while moved:  # each move lowers the sum of squared loads, so this ends
+        moved = False
+        for topic_id, those in subscribers.items():
+            moved = _even_out(topic_id, those, held, of_topic, fresh) or moved
+
+
+def _deal(partitions: Iterable[GroupPartition], those: Sequence[str], held: Held) -> None:
+    """Give each partition to the subscriber with the fewest partitions; a tie goes to the first one."""
+    heap = [(len(held[member]), place, member) for place, member in enumerate(those)]
+    heapify(heap)
+    for partition in partitions:
+        load, place, member = heap[0]
+        held[member].add(partition)
+        heapreplace(heap, (load + 1, place, member))
+
+
+def _even_out(
+    topic_id: bytes, those: Sequence[str], held: Held, of_topic: dict[str, Counter[bytes]], fresh: set[GroupPartition]
+) -> bool:
+    """Move partitions of a topic to subscribers that have at least two fewer. Return whether any moved."""
+    moved = False
+    while True:
+        holders = [member for member in those if of_topic[member][topic_id]]
+        most = max(holders, key=lambda member: len(held[member]))
+        least = min(those, key=lambda member: len(held[member]))
+        if len(held[most]) - len(held[least]) < 2:
+            return moved
+        of_this = [p for p in held[most] if p.topic_id == topic_id]
+        # prefer a partition that the member did not have before, or is giving up
+        partition = min(of_this, key=lambda p: (p not in fresh, -p.partition))
+        held[most].remove(partition)
+        held[least].add(partition)
+        of_topic[most][topic_id] -= 1
+        of_topic[least][topic_id] += 1
+        moved = True
+
+
+# ---- The choice of an assignor, and the range and round-robin assignors
 
 Subscriptions = Mapping[str, frozenset[bytes]]
 """Topic ids by member."""
@@ -97,3 +218,83 @@ def _frozen(shares: Mapping[str, Iterable[GroupPartition]]) -> Shares:
 
 _ASSIGNORS: dict[int, Callable[[Subscriptions, Mapping[bytes, int], Previous, Leaving], Shares]]
 _ASSIGNORS = {pb.ASSIGNOR_STICKY: _sticky, pb.ASSIGNOR_RANGE: _range, pb.ASSIGNOR_ROUND_ROBIN: _round_robin}
+
+
+# ---- Computes the members' target partitions, and checks whether the current targets still fit the topics.
+
+Members = Mapping[str, GroupMemberInfo]
+
+
+class TargetAssignment(NamedTuple):
+    """The assignor that was used, and the target of each member."""
+
+    assignor: int
+    by_member: Mapping[str, frozenset[GroupPartition]]
+
+
+def compute_targets(members: Members, catalog: SubscribableTopics) -> TargetAssignment:
+    """Return the target of each member.
+
+    The sticky assignor keeps the previous targets. A partition without a target stays with its owner. Static members
+    are ordered by instance, so a restart moves nothing.
+    """
+    selects = _selections(catalog)
+    assignor = chosen_assignor(member.assignor for member in members.values())
+    keys = {member_id: _key(member) for member_id, member in members.items()}
+    claimed = frozenset().union(*(member.target for member in members.values()))
+    shares = assign(
+        assignor,
+        {keys[member_id]: selects(subscription_of(member)) for member_id, member in members.items()},
+        catalog.counts,
+        {keys[member_id]: member.target | (member.owned.keys() - claimed) for member_id, member in members.items()},
+        frozenset().union(*(member.owned for member in members.values())) - claimed,
+    )
+    return TargetAssignment(assignor, {member_id: shares[key] for member_id, key in keys.items()})
+
+
+def topic_change_causes(
+    members: Members, staying: Members, catalog: SubscribableTopics, former_names: Mapping[bytes, str]
+) -> list[str]:
+    """Return texts for the topic changes since the targets were computed; empty if the targets still fit.
+
+    `staying`: the members whose subscriptions count. `former_names`: for topics that were deleted.
+    """
+    selects = _selections(catalog)
+    selected: set[bytes] = set().union(*(selects(subscription_of(member)) for member in staying.values()))
+    targeted: dict[bytes, int] = {}
+    for member in members.values():
+        for topic_id, _ in member.target:
+            targeted[topic_id] = targeted.get(topic_id, 0) + 1
+    changed = (
+        topic_id
+        for topic_id in selected | targeted.keys()
+        if topic_id not in selected or targeted.get(topic_id, 0) != catalog.counts[topic_id]
+    )
+    return sorted(_topic_cause(topic_id, targeted.get(topic_id, 0), catalog, former_names) for topic_id in changed)
+
+
+def _topic_cause(topic_id: bytes, targeted: int, catalog: SubscribableTopics, former_names: Mapping[bytes, str]) -> str:
+    known = catalog.names.get(topic_id) or former_names.get(topic_id)
+    name = f"topic {known}" if known else "a topic"
+    present = catalog.counts.get(topic_id, 0)
+    if not present:
+        return f"{name} was deleted"
+    if not targeted:
+        return f"{name} was created"
+    return f"partitions were added to {name}" if targeted < present else f"no member subscribes to {name}"
+
+
+def _selections(catalog: SubscribableTopics) -> Callable[[MemberSubscription], frozenset[bytes]]:
+    """Return a function that evaluates each distinct subscription once: most members have the same one."""
+    found: dict[MemberSubscription, frozenset[bytes]] = {}
+
+    def selects(subscription: MemberSubscription) -> frozenset[bytes]:
+        if subscription not in found:
+            found[subscription] = subscription.selected(catalog)
+        return found[subscription]
+
+    return selects
+
+
+def _key(member: GroupMemberInfo) -> str:
+    return f"instance {member.instance_id}" if member.instance_id else f"member {member.member_id}"

@@ -8,52 +8,161 @@ monotonic milliseconds, except `wall_ms`. Invariants:
 - No partition is taken from a member that may still believe that it owns it (rule 21).
 - No partition changes its owner while a commit for it is in flight (rule 31).
 - This is the one place that knows who is in the group. A group may have members that assign the work themselves (see
-  node/coordinators/group/opaque). While it has any, none of another kind join, and the reverse.
+  node/coordinators/group/client_assigned). While it has any, none of another kind join, and the reverse.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Set
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.coordinators.group.membership.change_in_flight import ChangeInFlight
-from penstock.node.coordinators.group.membership.commits_in_flight import CommitsInFlight
-from penstock.node.coordinators.group.membership.decision import GroupFacts, decide
+from penstock.node.coordinators.group.membership.decision import RebalanceInputs, decide
 from penstock.node.coordinators.group.membership.join_request import (
     GroupLimits,
     MembershipRequest,
     invalid,
     subscription_of,
 )
-from penstock.node.coordinators.group.membership.member_errors import (
+from penstock.node.coordinators.group.membership.member_session import (
+    NO_STREAM,
+    MemberRemovalHistory,
+    MemberSession,
+    describe_member,
     group_full,
     instance_fenced,
     instance_in_use,
     not_a_member,
     stream_replaced,
 )
-from penstock.node.coordinators.group.membership.member_session import NO_STREAM, MemberSession
 from penstock.node.coordinators.group.membership.outputs import (
-    EndStream,
+    EndMemberStream,
     MemberAssignment,
     Outputs,
     SendAssignment,
-    SendJoined,
+    SendJoinResponse,
 )
-from penstock.node.coordinators.group.membership.rebalance_causes import RemovedMembers, describe_member
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog, missing_topic, too_many_partitions
-from penstock.node.coordinators.group.offsets.commit_fencing import (
+from penstock.node.coordinators.group.membership.subscription import (
+    SubscribableTopics,
+    missing_topic,
+    too_many_partitions,
+)
+from penstock.node.coordinators.group.offsets.commit_validation import (
     refusal_of_member,
     refusal_without_member,
-    taken_by_opaque,
+    taken_by_client_assigned,
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
+from penstock.v1 import group_service_pb2
 
+SHOWN_WITHIN_MS = 1_000
+"""How long to wait for new metadata after an answer. If none arrives, the core decides again on the old one."""
+RETRY_MS = 100
+"""Wait before a new decision if the outcome of a change is unknown."""
 REASON_CHARACTERS = 100
 """Maximum length of the reason that a member gives when it leaves."""
 MEMBER_ITEMS = 8
 """In a decision, the group itself and each member take as long as so many partitions."""
+
+
+_AWAITED = frozenset({pb.REFUSAL_UNSPECIFIED, pb.REFUSAL_STALE})
+"""After these answers, new metadata of the group will arrive."""
+
+
+class InFlightGroupChange:
+    """The one change of a group that has been sent to the controller.
+
+    After a change is answered, the next one waits until the group's metadata changes, or until a time limit.
+    """
+
+    def __init__(self) -> None:
+        self.hold_ms = 0
+        """No decision is made before this time."""
+        self.is_under_way = False
+        self._is_over = False
+        """Another node coordinates the group, or is about to."""
+        self._has_moved = False
+        """The group's metadata has changed since the change was sent."""
+        self._joins: tuple[str, ...] = ()
+
+    @property
+    def admits(self) -> bool:
+        """Whether a change is under way with which members join, although they may have gone meanwhile."""
+        return self.is_under_way and bool(self._joins) and not self._has_moved
+
+    def is_possible(self, now_ms: int) -> bool:
+        """Return whether a change may be sent now."""
+        return not self._is_over and not self.is_under_way and now_ms >= self.hold_ms
+
+    def begin(self, joins: Iterable[str]) -> None:
+        """Note that a change is sent. `joins`: the members that join with it."""
+        self.is_under_way, self._has_moved = True, False
+        self._joins = tuple(joins)
+
+    def on_group(self) -> None:
+        """Note that the group's metadata has changed."""
+        self._has_moved = True
+        self.hold_ms = 0
+
+    def end(self, result: pb.ChangeResult | None, now_ms: int) -> PenstockError | None:
+        """Take the answer, or None if there was none. Return the error if the change is refused for good."""
+        self.is_under_way = False
+        refusal = None if result is None else result.refusal
+        self._is_over = self._is_over or refusal == pb.REFUSAL_NOT_COORDINATOR
+        if not self._has_moved:
+            self.hold_ms = now_ms + (RETRY_MS if refusal is None else SHOWN_WITHIN_MS)
+        if result is None or refusal in _AWAITED or self._is_over:
+            return None
+        if refusal == pb.REFUSAL_LIMIT:
+            return PenstockError(Reason.GROUP_FULL, result.detail)
+        return PenstockError(Reason.INTERNAL, f"the controller refused a change of the group: {result.detail}")
+
+    def take_joins(self) -> tuple[str, ...]:
+        """Return the members that join with the last change, once."""
+        joins, self._joins = self._joins, ()
+        return joins
+
+
+class InFlightOffsetCommits:
+    """The partitions of a group with commits in flight, and those that a decision waits for (rule 31).
+
+    Counts the commits of each partition, from their check until their outcome is known.
+    """
+
+    def __init__(self) -> None:
+        self._counts: Counter[GroupPartition] = Counter()
+        self._awaited: set[GroupPartition] = set()
+
+    def __bool__(self) -> bool:
+        """Return whether any commit is in flight."""
+        return bool(self._counts)
+
+    def __contains__(self, partition: object) -> bool:
+        """Return whether a commit for the partition is in flight."""
+        return partition in self._counts
+
+    def began(self, partitions: Iterable[GroupPartition]) -> None:
+        """Count commits that passed their check."""
+        self._counts.update(partitions)
+
+    def ended(self, partitions: Iterable[GroupPartition]) -> bool:
+        """Count finished commits. Return whether a decision was waiting for one of these partitions."""
+        free = False
+        for partition in partitions:
+            self._counts[partition] -= 1
+            if self._counts[partition] <= 0:
+                del self._counts[partition]
+                free = free or partition in self._awaited
+        return free
+
+    def wait_for(self, partitions: Iterable[GroupPartition]) -> None:
+        """Note the partitions that the latest decision left unchanged because of commits."""
+        self._awaited = set(partitions)
+
+    def wait_for_all(self) -> None:
+        """Note that the latest decision waits until no commit is in flight."""
+        self._awaited = set(self._counts)
 
 
 class CoordinatorEpoch(NamedTuple):
@@ -63,26 +172,31 @@ class CoordinatorEpoch(NamedTuple):
     leader_epoch: int
 
 
-class _Join(NamedTuple):
+class _PendingJoin(NamedTuple):
+    """A request to join that waits for a decision, and the number of its stream."""
+
     request: MembershipRequest
     stream: int
 
 
-class GroupCore:
-    """Takes events and returns outputs. `decide` returns the next change of the group, if there is one."""
+class ConsumerGroupCore:
+    """The state machine of one consumer group on its coordinator.
+
+    Takes events and returns outputs. `decide` returns the next change of the group, if there is one.
+    """
 
     def __init__(
         self,
-        group: GroupInfo,
+        group: ConsumerGroupMetadata,
         coordinator: CoordinatorEpoch,
         limits: GroupLimits,
-        catalog: TopicCatalog,
+        catalog: SubscribableTopics,
         now_ms: int,
-        opaque_members: Callable[[], int] = lambda: 0,
+        client_assigned_members: Callable[[], int] = lambda: 0,
     ) -> None:
         """`group`: from the metadata when this coordinator takes over; group_epoch 0 means that it does not exist.
 
-        `opaque_members` returns how many members the group has that assign the work themselves.
+        `client_assigned_members` returns how many members the group has that assign the work themselves.
         """
         self.group = group
         self.is_dirty = True
@@ -91,16 +205,16 @@ class GroupCore:
         self._coordinator = coordinator
         self._limits = limits
         self._catalog = catalog
-        self._opaque_members = opaque_members
+        self._client_assigned_members = client_assigned_members
         self._former_names = catalog.names
         self._topics_changed = True
-        self._joins: dict[str, _Join] = {}
+        self._joins: dict[str, _PendingJoin] = {}
         self._left_early: dict[str, str] = {}
         """Members that left while the change with which they join was in flight, and the cause."""
         self._updates: dict[str, MembershipRequest] = {}
-        self._removed = RemovedMembers()
-        self._committing = CommitsInFlight()
-        self._change = ChangeInFlight()
+        self._removed = MemberRemovalHistory()
+        self._committing = InFlightOffsetCommits()
+        self._change = InFlightGroupChange()
         self._must_exist = False
         self._is_deleting = False
         self.failure: PenstockError | None = None
@@ -195,7 +309,7 @@ class GroupCore:
             self.group,
             is_joining=bool(self._joins) or self._change.admits,
             is_deleting=is_deleting,
-            opaque_members=self._opaque_members(),
+            client_assigned_members=self._client_assigned_members(),
         )
 
     def check_unused(self) -> None:
@@ -215,24 +329,24 @@ class GroupCore:
         if request.generation > 0:
             self.check_instance(member_id, request.member.instance_id)
             raise self._not_a_member(member_id)
-        if opaque_members := self._opaque_members():
-            raise taken_by_opaque(self.group_id, opaque_members)
+        if client_assigned_members := self._client_assigned_members():
+            raise taken_by_client_assigned(self.group_id, client_assigned_members)
         self._check_topics(request, None)
         former = self._joins.get(member_id)
         if former is None and not self._has_room(request.member):
             raise group_full(self.group_id, self._limits.max_members)
         self._claim_instance(request.member)
-        self._joins[member_id] = _Join(request, stream)
+        self._joins[member_id] = _PendingJoin(request, stream)
         self._left_early.pop(member_id, None)
         self.is_dirty = True
-        return [] if former is None else [EndStream(former.stream, stream_replaced(request.member))]
+        return [] if former is None else [EndMemberStream(former.stream, stream_replaced(request.member))]
 
-    def on_opaque_join(self) -> Outputs:
+    def on_client_assigned_join(self) -> Outputs:
         """A member joins that assigns the work itself. Raises GROUP_NOT_EMPTY if the group has others.
 
         This ends a deletion of the group, unless it is on its way to the controller.
         """
-        if not self._opaque_members():
+        if not self._client_assigned_members():
             self.check_unused()
         if self._is_deleting and not self._change.is_under_way:
             self._is_deleting = False
@@ -295,7 +409,7 @@ class GroupCore:
         if join is not None:
             if self._change.is_under_way and not returning:
                 self._left_early[member_id] = cause
-            return [EndStream(join.stream)]
+            return [EndMemberStream(join.stream)]
         member, session = self.group.members.get(member_id), self.sessions.get(member_id)
         if member is None or session is None:
             return []
@@ -305,7 +419,7 @@ class GroupCore:
             session.returning, session.is_awaited = True, False
             session.revoked.clear()
             stream, session.stream = session.stream, NO_STREAM
-            return [EndStream(stream)]
+            return [EndMemberStream(stream)]
         session.leave(cause, now_ms)
         return []  # the stream ends when the member is removed from the group
 
@@ -359,7 +473,7 @@ class GroupCore:
             if cause is not None:
                 session.begin_removal(member, cause)
                 if session.stream != NO_STREAM:
-                    outputs.append(EndStream(session.stream, self._not_a_member(member_id)))
+                    outputs.append(EndMemberStream(session.stream, self._not_a_member(member_id)))
             if session.removal is not None and session.removal.removable_ms <= now_ms:
                 self.is_dirty = True
         return outputs
@@ -369,7 +483,7 @@ class GroupCore:
         for session in self.sessions.values():
             session.extend(pause_ms)
 
-    def on_catalog(self, catalog: TopicCatalog, changed: Set[str] | None = None) -> None:
+    def on_catalog(self, catalog: SubscribableTopics, changed: Set[str] | None = None) -> None:
         """Topics were created or deleted, or got more partitions. `changed`: their names, if the caller has them.
 
         That alone is a reason to decide only if a member may have to do with one of them.
@@ -383,9 +497,9 @@ class GroupCore:
                 self.is_dirty = True
                 return
 
-    def on_group(self, group: GroupInfo | None, now_ms: int) -> Outputs:
+    def on_group(self, group: ConsumerGroupMetadata | None, now_ms: int) -> Outputs:
         """The group's metadata changed; None: the group was deleted."""
-        former, self.group = self.group, group or GroupInfo(self.group_id, group_epoch=0)
+        former, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
         self._change.on_group()
         self.is_dirty = True
         if self.exists:
@@ -408,7 +522,7 @@ class GroupCore:
         """Return the next change to send, or None if there is none or one is in flight."""
         if not self.is_dirty or not self._change.is_possible(now_ms):
             return None
-        if self._joins or self.group.members or self._opaque_members():
+        if self._joins or self.group.members or self._client_assigned_members():
             self._is_deleting = False
         change = self._deletion(wall_ms) if self._is_deleting else self._alteration(now_ms, wall_ms)
         if change is None:
@@ -433,13 +547,13 @@ class GroupCore:
         for member_id in self._change.take_joins():
             join = self._joins.pop(member_id, None)
             if join is not None:
-                outputs.append(EndStream(join.stream, error))
+                outputs.append(EndMemberStream(join.stream, error))
         return outputs
 
     # ---- inside
 
     def _alteration(self, now_ms: int, wall_ms: int) -> pb.GroupChange | None:
-        facts = GroupFacts(
+        facts = RebalanceInputs(
             self.group,
             self.sessions,
             {member_id: join.request for member_id, join in self._joins.items()},
@@ -478,18 +592,22 @@ class GroupCore:
             time_ms=wall_ms,
         )
 
-    def _on_rejoin(self, member: MemberInfo, request: MembershipRequest, stream: int, now_ms: int) -> Outputs:
+    def _on_rejoin(self, member: GroupMemberInfo, request: MembershipRequest, stream: int, now_ms: int) -> Outputs:
         session = self.sessions[member.member_id]
         if session.removal is not None:
             raise self._not_a_member(member.member_id)
-        if opaque_members := self._opaque_members():  # it was added by a change that everybody had given up
-            raise taken_by_opaque(self.group_id, opaque_members)
+        if (
+            client_assigned_members := self._client_assigned_members()
+        ):  # it was added by a change that everybody had given up
+            raise taken_by_client_assigned(self.group_id, client_assigned_members)
         if request.member.instance_id != member.instance_id:
             raise invalid(
                 f"{describe_member(member)} joined with instance_id {member.instance_id!r} and cannot change it"
             )
         self._check_topics(request, member)
-        outputs: Outputs = [] if session.stream == NO_STREAM else [EndStream(session.stream, stream_replaced(member))]
+        outputs: Outputs = (
+            [] if session.stream == NO_STREAM else [EndMemberStream(session.stream, stream_replaced(member))]
+        )
         outputs += self._refuse_heirs(member)
         session.stream, session.returning, session.is_awaited = stream, False, False
         session.polled_ms = max(session.polled_ms, now_ms)  # polls could not be reported without a stream
@@ -497,25 +615,25 @@ class GroupCore:
         self._updates[member.member_id] = request
         self._update_session(member, session, now_ms)
         self.is_dirty = True
-        return [*outputs, SendJoined(stream, member, self.group.generation), SendAssignment(stream)]
+        return [*outputs, SendJoinResponse(stream, member, self.group.generation), SendAssignment(stream)]
 
-    def _has_room(self, newcomer: MemberInfo) -> bool:
+    def _has_room(self, newcomer: GroupMemberInfo) -> bool:
         """Return whether another member may join. A member that replaces its static predecessor always may."""
         if len(self.group.members) + len(self._joins) < self._limits.max_members:
             return True
         instances = {member.instance_id for member in self.group.members.values()}
         return bool(newcomer.instance_id) and newcomer.instance_id in instances
 
-    def _refuse_heirs(self, member: MemberInfo) -> Outputs:
+    def _refuse_heirs(self, member: GroupMemberInfo) -> Outputs:
         """A static member has come to this coordinator: who waits for its place does not get it."""
         heirs = [
             member_id
             for member_id, join in self._joins.items()
             if member.instance_id and join.request.member.instance_id == member.instance_id
         ]
-        return [EndStream(self._joins.pop(member_id).stream, instance_in_use(member)) for member_id in heirs]
+        return [EndMemberStream(self._joins.pop(member_id).stream, instance_in_use(member)) for member_id in heirs]
 
-    def _claim_instance(self, newcomer: MemberInfo) -> None:
+    def _claim_instance(self, newcomer: GroupMemberInfo) -> None:
         """Fence the current member of this instance. Raises INSTANCE_IN_USE if it is connected.
 
         If it has not come to this coordinator yet, the newcomer waits for it, or for the end of its session.
@@ -537,7 +655,7 @@ class GroupCore:
             cause = f"was replaced by another member of instance {instance_id[:REASON_CHARACTERS]}"
             session.begin_removal(member, cause, Reason.INSTANCE_FENCED)
 
-    def _on_removed(self, member: MemberInfo) -> Outputs:
+    def _on_removed(self, member: GroupMemberInfo) -> Outputs:
         self._updates.pop(member.member_id, None)
         session = self.sessions.pop(member.member_id)
         removal = session.removal
@@ -546,16 +664,16 @@ class GroupCore:
         if session.stream == NO_STREAM:
             return []
         left = removal is not None and removal.has_left
-        return [EndStream(session.stream, None if left else self._not_a_member(member.member_id))]
+        return [EndMemberStream(session.stream, None if left else self._not_a_member(member.member_id))]
 
-    def _on_changed(self, member: MemberInfo, now_ms: int) -> Outputs:
+    def _on_changed(self, member: GroupMemberInfo, now_ms: int) -> Outputs:
         session = self.sessions.get(member.member_id) or MemberSession(now_ms, now_ms)
         self._update_session(member, session, now_ms)
         outputs: Outputs = []
         join = self._joins.pop(member.member_id, None)
         if join is not None:
             session.stream = join.stream
-            outputs.append(SendJoined(join.stream, member, self.group.generation))
+            outputs.append(SendJoinResponse(join.stream, member, self.group.generation))
             self._updates[member.member_id] = join.request
         elif member.member_id in self._left_early:
             session.leave(self._left_early[member.member_id], now_ms)
@@ -563,11 +681,11 @@ class GroupCore:
             outputs.append(SendAssignment(session.stream))
         return outputs
 
-    def _update_session(self, member: MemberInfo, session: MemberSession, now_ms: int) -> None:
+    def _update_session(self, member: GroupMemberInfo, session: MemberSession, now_ms: int) -> None:
         self.sessions[member.member_id] = session
         session.on_metadata(member, now_ms)
 
-    def _check_topics(self, request: MembershipRequest, present: MemberInfo | None) -> None:
+    def _check_topics(self, request: MembershipRequest, present: GroupMemberInfo | None) -> None:
         wanted = request.subscription
         error = missing_topic(wanted, () if present is None else present.topics, self._catalog)
         if error is None and (present is None or subscription_of(present) != wanted):
@@ -583,3 +701,11 @@ class GroupCore:
         removal = self._removed.of(member_id) if session is None else session.removal
         returning = session is not None and session.returning
         return not_a_member(self.group_id, member_id, removal, returning=returning)
+
+
+def group_state(group: ConsumerGroupMetadata) -> "group_service_pb2.GroupState.ValueType":
+    """Return the state of a group, from the metadata of any node."""
+    if not group.members:
+        return group_service_pb2.GROUP_STATE_EMPTY
+    settled = all(member.owned.keys() == member.target for member in group.members.values())
+    return group_service_pb2.GROUP_STATE_STABLE if settled else group_service_pb2.GROUP_STATE_REBALANCING

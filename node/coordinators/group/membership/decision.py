@@ -9,20 +9,19 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass, field, replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.coordinators.group.membership.assignor import compute_targets, topic_change_causes
 from penstock.node.coordinators.group.membership.join_request import MembershipRequest, subscription_of
-from penstock.node.coordinators.group.membership.member_session import MemberSession
-from penstock.node.coordinators.group.membership.rebalance_causes import combine_causes, describe_member
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog
-from penstock.node.coordinators.group.membership.targets import compute_targets, topic_change_causes
-from penstock.raft.metadata.group_records import member_record
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
+from penstock.node.coordinators.group.membership.member_session import MemberSession, combine_causes, describe_member
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
+from penstock.raft.metadata.records import member_record
 
 
 @dataclass(frozen=True, slots=True)
-class GroupFacts:
-    """What a decision is based on."""
+class RebalanceInputs:
+    """The facts from which the next change of a group is derived."""
 
-    group: GroupInfo
+    group: ConsumerGroupMetadata
     """From the metadata; group_epoch 0: it does not exist."""
     sessions: Mapping[str, MemberSession]
     """One for each member."""
@@ -32,7 +31,7 @@ class GroupFacts:
     """New subscriptions of members."""
     committing: Container[GroupPartition]
     """The partitions with commits in flight (rule 31)."""
-    catalog: TopicCatalog
+    catalog: SubscribableTopics
     former_names: Mapping[bytes, str]
     """Of the catalog before this one, for topics that were deleted."""
     topics_changed: bool
@@ -42,11 +41,11 @@ class GroupFacts:
 
 
 @dataclass(slots=True)
-class Decision:
+class RebalanceDecision:
     """The group as it will be; `members` starts as the current members."""
 
-    facts: GroupFacts
-    members: dict[str, MemberInfo]
+    facts: RebalanceInputs
+    members: dict[str, GroupMemberInfo]
     generation: int
     assignor: int
     removed: list[str] = field(default_factory=list)
@@ -79,10 +78,10 @@ class Decision:
         return change
 
 
-def decide(facts: GroupFacts) -> Decision:
+def decide(facts: RebalanceInputs) -> RebalanceDecision:
     """Return the group's next state."""
     group = facts.group
-    decision = Decision(facts, dict(group.members), group.generation, group.assignor)
+    decision = RebalanceDecision(facts, dict(group.members), group.generation, group.assignor)
     gone = _remove_members(decision)
     _add_members(decision, gone)
     _update_subscriptions(decision)
@@ -92,7 +91,7 @@ def decide(facts: GroupFacts) -> Decision:
     return decision
 
 
-def _remove_members(decision: Decision) -> dict[str, MemberInfo]:
+def _remove_members(decision: RebalanceDecision) -> dict[str, GroupMemberInfo]:
     """Remove members whose session has certainly ended, unless one of their commits is in flight (rule 31)."""
     facts = decision.facts
     gone = {}
@@ -115,7 +114,7 @@ def _remove_members(decision: Decision) -> dict[str, MemberInfo]:
     return gone
 
 
-def _add_members(decision: Decision, gone: Mapping[str, MemberInfo]) -> None:
+def _add_members(decision: RebalanceDecision, gone: Mapping[str, GroupMemberInfo]) -> None:
     """Add the members that want to join.
 
     A static member that replaces a former member of its instance gets that member's target, so no partition moves.
@@ -137,7 +136,7 @@ def _add_members(decision: Decision, gone: Mapping[str, MemberInfo]) -> None:
         decision.members[member_id] = member
 
 
-def _update_subscriptions(decision: Decision) -> None:
+def _update_subscriptions(decision: RebalanceDecision) -> None:
     for member_id, request in decision.facts.updates.items():
         member = decision.members.get(member_id)
         if member is None or not _subscription_differs(member, request.member):
@@ -150,11 +149,11 @@ def _update_subscriptions(decision: Decision) -> None:
         decision.must_reassign = True
 
 
-def _subscription_differs(former: MemberInfo, member: MemberInfo) -> bool:
+def _subscription_differs(former: GroupMemberInfo, member: GroupMemberInfo) -> bool:
     return subscription_of(former) != subscription_of(member) or former.assignor != member.assignor
 
 
-def _take_released(decision: Decision) -> None:
+def _take_released(decision: RebalanceDecision) -> None:
     """Take partitions from members that released them (rule 21), unless a commit is in flight (rule 31).
 
     Also takes partitions of deleted topics, and revoked partitions of static members that are restarting: those read
@@ -179,7 +178,7 @@ def _take_released(decision: Decision) -> None:
             decision.members[member_id] = replace(member, owned=kept)
 
 
-def _assign_targets(decision: Decision) -> None:
+def _assign_targets(decision: RebalanceDecision) -> None:
     """Compute new targets if subscriptions or topics have changed, and start a new generation."""
     facts = decision.facts
     staying = {
@@ -200,7 +199,7 @@ def _assign_targets(decision: Decision) -> None:
         decision.generation += 1
 
 
-def _gets_partitions(decision: Decision, member: MemberInfo) -> bool:
+def _gets_partitions(decision: RebalanceDecision, member: GroupMemberInfo) -> bool:
     """Return whether a member gets partitions. One that is being removed does not, unless it is being replaced."""
     session = decision.facts.sessions.get(member.member_id)
     if session is None or session.removal is None:
@@ -209,7 +208,7 @@ def _gets_partitions(decision: Decision, member: MemberInfo) -> bool:
     return bool(member.instance_id) and any(request.member.instance_id == member.instance_id for request in joins)
 
 
-def _grant_partitions(decision: Decision) -> None:
+def _grant_partitions(decision: RebalanceDecision) -> None:
     """Grant members the free partitions of their targets, unless a commit is in flight (rules 21, 31)."""
     facts = decision.facts
     owned: set[GroupPartition] = set().union(*(member.owned for member in decision.members.values()))

@@ -1,17 +1,67 @@
-"""What the members' shell needs from outside."""
+"""What the members' shell needs from outside: from its coordinator, and what all coordinators of a node share."""
 
-from collections.abc import Awaitable, Callable, Sequence
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from penstock.internal.v1 import metadata_pb2
-from penstock.node.coordinators.group.membership.group_difference import DifferenceCache
-from penstock.node.coordinators.group.membership.pauses import Pauses
-from penstock.node.coordinators.group.membership.subscription import CatalogCache
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopicsCache
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.node.process.pace import Pace
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
+from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
+
+_log = logging.getLogger("penstock.node.coordinators.group.membership.pauses")
+SILENT_S = 1.0
+
+Groups = Mapping[str, ConsumerGroupMetadata]
+
+
+class GroupMetadataDelta(NamedTuple):
+    """The ids of the groups that differ between two metadata images."""
+
+    changed: tuple[str, ...] = ()
+    """Also the new ones."""
+    deleted: tuple[str, ...] = ()
+
+
+class GroupMetadataDeltaCache:
+    """The latest delta, shared by all coordinators of a node, because computing it looks at every group."""
+
+    def __init__(self) -> None:
+        self._old: Groups = {}
+        self._new: Groups = {}
+        self._difference = GroupMetadataDelta()
+
+    def of(self, old: Groups, new: Groups) -> GroupMetadataDelta:
+        """Return the difference."""
+        if new is old:
+            return GroupMetadataDelta()
+        if old is not self._old or new is not self._new:
+            changed = tuple(group_id for group_id, group in new.items() if old.get(group_id) is not group)
+            deleted = tuple(group_id for group_id in old if group_id not in new)
+            self._old, self._new, self._difference = old, new, GroupMetadataDelta(changed, deleted)
+        return self._difference
+
+
+class ProcessPauseLogger:
+    """The logger of pauses of this process: one line for each, although every coordinator notices it.
+
+    Shared by all coordinators of a node. Loop thread only.
+    """
+
+    def __init__(self) -> None:
+        self._silent_until_s = 0.0
+
+    def tell(self, pause_ms: int) -> None:
+        """Log a pause, unless another coordinator has just done so."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._silent_until_s:
+            self._silent_until_s = now_s + SILENT_S
+            _log.info("the event loop was blocked for %d ms; all group members' sessions are extended", pause_ms)
+
 
 Propose = Callable[[Sequence[metadata_pb2.GroupChange]], Awaitable[Sequence[metadata_pb2.ChangeResult]]]
 
@@ -41,15 +91,15 @@ class MembershipDependencies:
     """
     now_ms: Callable[[], int] = monotonic_ms
     wall_ms: Callable[[], int] = wall_ms
-    catalog_cache: CatalogCache = field(default_factory=CatalogCache)
+    catalog_cache: SubscribableTopicsCache = field(default_factory=SubscribableTopicsCache)
     """Shared by all coordinators of the node."""
-    pauses: Pauses = field(default_factory=Pauses)
+    pauses: ProcessPauseLogger = field(default_factory=ProcessPauseLogger)
     """Shared as well, like the following."""
-    differences: DifferenceCache = field(default_factory=DifferenceCache)
-    pace: Pace = field(default_factory=Pace)
+    differences: GroupMetadataDeltaCache = field(default_factory=GroupMetadataDeltaCache)
+    pace: LoopWorkBudget = field(default_factory=LoopWorkBudget)
 
 
-class CommittedOffsets(Protocol):
+class CommittedOffsetStore(Protocol):
     """The committed offsets of this coordinator's groups."""
 
     def committed(self, group_id: str, partition: GroupPartition) -> pb.CommittedOffset | None:
@@ -60,6 +110,6 @@ class CommittedOffsets(Protocol):
         """Begin a commit. The checks run before this returns. Raises PenstockError for a malformed request."""
         ...
 
-    def on_rebalance(self, group: GroupInfo) -> None:
+    def on_rebalance(self, group: ConsumerGroupMetadata) -> None:
         """A group has a new generation: add it to the group's history."""
         ...

@@ -7,8 +7,8 @@ again. So heartbeats cost nothing here, and each group is checked about once per
 import heapq
 
 
-class DueTimes:
-    """Of each group, only the earliest entry counts."""
+class GroupDeadlineHeap:
+    """A heap of the times at which groups are checked next. Of each group, only the earliest entry counts."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, str]] = []

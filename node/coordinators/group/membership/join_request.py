@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from google.protobuf.duration_pb2 import Duration
 
-from penstock.node.coordinators.group.membership.subscription import Subscription, check_subscription
+from penstock.node.coordinators.group.membership.subscription import MemberSubscription, check_subscription
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_ID, MAX_GROUP_MEMBERS, MAX_MEMBER_HOST, MAX_MEMBER_ID
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import MemberInfo
+from penstock.raft.metadata.image import GroupMemberInfo
 from penstock.v1 import group_service_pb2 as pb
 
 DEFAULT_SESSION_TIMEOUT_MS = 10_000
@@ -38,19 +38,19 @@ class GroupLimits(NamedTuple):
 class MembershipRequest:
     """The membership that a client asks for. `member` has no partitions yet."""
 
-    member: MemberInfo
+    member: GroupMemberInfo
     generation: int
     """The last generation that the member knows; 0: it joins for the first time."""
 
     @property
-    def subscription(self) -> Subscription:
+    def subscription(self) -> MemberSubscription:
         """The requested subscription."""
         return subscription_of(self.member)
 
 
-def subscription_of(member: MemberInfo) -> Subscription:
+def subscription_of(member: GroupMemberInfo) -> MemberSubscription:
     """Return a member's subscription."""
-    return Subscription(member.topics, member.pattern)
+    return MemberSubscription(member.topics, member.pattern)
 
 
 def heartbeat_interval_ms(session_timeout_ms: int) -> int:
@@ -69,7 +69,7 @@ def parse_join_start(start: pb.JoinStart, host: str, limits: GroupLimits) -> Mem
     if not limits.session_timeout_min_ms <= session_ms <= limits.session_timeout_max_ms:
         text = f"from {limits.session_timeout_min_ms} to {limits.session_timeout_max_ms} ms"
         raise invalid(f"session_timeout is {session_ms} ms, this cluster allows {text}")
-    member = MemberInfo(
+    member = GroupMemberInfo(
         member_id=start.member_id,
         instance_id=start.instance_id,
         client_id=start.client_id,

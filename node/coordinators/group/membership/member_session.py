@@ -1,21 +1,27 @@
-"""What a coordinator knows about a member beyond the metadata. It is lost with the coordinator. Pure.
+"""A member's session, and the texts and errors that say why it began or ended. Pure.
+
+The session is what a coordinator knows about a member beyond the metadata. It is lost with the coordinator.
 
 Invariants: the removal of a member is final once it has begun. A released partition stays released until the metadata
 shows it without an owner or granted again. A member that is being removed gets no more acknowledgements. Its own
 session counts from when it sent the last acknowledged heartbeat, so by `removable_ms` it knows that it owns nothing.
 """
 
+from collections import OrderedDict
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
+from penstock.protocol.count_limits import CountLimit
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupPartition, MemberInfo
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 
 NO_STREAM = 0
 
 
 @dataclass(frozen=True, slots=True)
-class PendingRemoval:
-    """Why and when a member will be removed from the group."""
+class PendingMemberRemoval:
+    """The cause and time of a member's coming removal from its group."""
 
     cause: str
     """Follows the member's name in a text: "was silent for 10 s"."""
@@ -29,7 +35,7 @@ class PendingRemoval:
 
 @dataclass(slots=True)
 class MemberSession:
-    """Times are monotonic ms."""
+    """One member's session on its coordinator: heartbeats, polls and stream. Times are monotonic ms."""
 
     heard_ms: int
     """When the last acknowledged heartbeat arrived; later after a pause of this process or a takeover."""
@@ -42,7 +48,7 @@ class MemberSession:
     """It joined at a former coordinator and has not come here yet. It may be alive."""
     returning: bool = False
     """The member has announced a restart, and reads nothing now."""
-    removal: PendingRemoval | None = None
+    removal: PendingMemberRemoval | None = None
     revoked: dict[GroupPartition, int] = field(default_factory=dict)
     """The partitions that the member must release, and since when."""
     released: dict[GroupPartition, int] = field(default_factory=dict)
@@ -60,23 +66,23 @@ class MemberSession:
         self.polled_ms += pause_ms
         self.revoked = {partition: since_ms + pause_ms for partition, since_ms in self.revoked.items()}
 
-    def end_ms(self, member: MemberInfo) -> int:
+    def end_ms(self, member: GroupMemberInfo) -> int:
         """Return when the session times out."""
         return self.heard_ms + member.session_timeout_ms
 
-    def begin_removal(self, member: MemberInfo, cause: str, reason: Reason = Reason.UNKNOWN_MEMBER) -> None:
+    def begin_removal(self, member: GroupMemberInfo, cause: str, reason: Reason = Reason.UNKNOWN_MEMBER) -> None:
         """Begin to remove the member."""
         if self.removal is None:
-            self.removal = PendingRemoval(cause, 0 if self.returning else self.end_ms(member), reason)
+            self.removal = PendingMemberRemoval(cause, 0 if self.returning else self.end_ms(member), reason)
 
     def leave(self, cause: str, now_ms: int) -> None:
         """The member leaves, and knows that it owns nothing. So a removal that has begun waits no longer."""
         if self.removal is None:
-            self.removal = PendingRemoval(cause, now_ms, has_left=True)
+            self.removal = PendingMemberRemoval(cause, now_ms, has_left=True)
         elif now_ms < self.removal.removable_ms:
             self.removal = replace(self.removal, removable_ms=now_ms)
 
-    def due_ms(self, member: MemberInfo) -> int:
+    def due_ms(self, member: GroupMemberInfo) -> int:
         """Return when `removal_cause` may have a result, or when the member may be removed."""
         if self.removal is not None:
             return self.removal.removable_ms
@@ -87,7 +93,7 @@ class MemberSession:
             due_ms = min(due_ms, min(self.revoked.values()) + member.rebalance_timeout_ms)
         return due_ms
 
-    def removal_cause(self, member: MemberInfo, now_ms: int) -> str | None:
+    def removal_cause(self, member: GroupMemberInfo, now_ms: int) -> str | None:
         """Return why the member cannot stay, as words that follow its name; None: it can stay."""
         if now_ms >= self.end_ms(member):
             what = "did not come back within" if self.returning else "was silent for"
@@ -102,7 +108,7 @@ class MemberSession:
             return f"did not give up {what} within {duration(member.rebalance_timeout_ms)}"
         return None
 
-    def on_metadata(self, member: MemberInfo, now_ms: int) -> None:
+    def on_metadata(self, member: GroupMemberInfo, now_ms: int) -> None:
         """The member's metadata changed."""
         self.released = {p: granted for p, granted in self.released.items() if member.owned.get(p) == granted}
         asked = [p for p in member.owned if p not in member.target and p not in self.released]
@@ -112,3 +118,94 @@ class MemberSession:
 def duration(time_ms: int) -> str:
     """Return a time for people."""
     return f"{time_ms / 1000:g} s"
+
+
+# ---- Texts that say why a generation began. Their length is limited.
+
+CAUSES_TOLD = 5
+"""Causes in one text; the rest is only counted."""
+CAUSE_CHARACTERS = 150
+"""Length of one cause. CAUSES_TOLD of them, and the count of the rest, fit into the metadata's limit."""
+REMEMBERED_MEMBERS = 200
+"""Removed members of a group whose cause is remembered, so that they get the reason if they come back."""
+
+
+def describe_member(member: GroupMemberInfo) -> str:
+    """Return a member's client id and member id, for people."""
+    if not member.client_id:
+        return f"member {_short(member.member_id)}"
+    return f"member {_short(member.client_id)} ({_short(member.member_id)})"
+
+
+def combine_causes(causes: Iterable[str]) -> str:
+    """Return several causes as one text."""
+    every = list(dict.fromkeys(causes))
+    text = "; ".join(cause[:CAUSE_CHARACTERS] for cause in every[:CAUSES_TOLD])
+    return text + (f"; and {len(every) - CAUSES_TOLD} more" if every[CAUSES_TOLD:] else "")
+
+
+class MemberRemovalHistory:
+    """The most recently removed members of a group, each with the cause."""
+
+    def __init__(self) -> None:
+        self._latest: OrderedDict[str, PendingMemberRemoval] = OrderedDict()
+
+    def note(self, member_id: str, removal: PendingMemberRemoval) -> None:
+        """Remember why a member was removed."""
+        self._latest[member_id] = removal
+        while len(self._latest) > REMEMBERED_MEMBERS:
+            self._latest.popitem(last=False)
+
+    def of(self, member_id: str) -> PendingMemberRemoval | None:
+        """Return why a member was removed, or None if that is not known."""
+        return self._latest.get(member_id)
+
+
+def _short(text: str) -> str:
+    return text if len(text) <= 40 else text[:39] + "…"
+
+
+# ---- The errors that members get when their stream or call is refused.
+
+SHOWN_CHARACTERS = 100
+"""Characters of a client's id that an error shows."""
+REJOIN = "; join again with a new member_id"
+
+
+def not_a_member(
+    group_id: str, member_id: str, removal: PendingMemberRemoval | None, *, returning: bool
+) -> PenstockError:
+    """Return the error for a process that is not a member, or is being removed.
+
+    `removal`: why it was removed. `returning`: it announced a restart.
+    """
+    text = f"{member_id[:SHOWN_CHARACTERS]!r} is not a member of group {group_id!r}"
+    if removal is not None:
+        advice = REJOIN if removal.reason is Reason.UNKNOWN_MEMBER else ""  # a fenced instance was replaced on purpose
+        return PenstockError(removal.reason, f"{text} any more: it {removal.cause}{advice}")
+    if returning:
+        return PenstockError(Reason.UNKNOWN_MEMBER, f"{text} at the moment: it announced a restart{REJOIN}")
+    return PenstockError(Reason.UNKNOWN_MEMBER, f"{text}: it was removed or never joined{REJOIN}")
+
+
+def stream_replaced(member: GroupMemberInfo) -> PenstockError:
+    """Return the error for a stream that was replaced by a newer one."""
+    return PenstockError(Reason.MEMBER_REPLACED, f"{describe_member(member)} has opened a newer Join stream")
+
+
+def instance_in_use(member: GroupMemberInfo) -> PenstockError:
+    """Return the error for a join with the instance_id of a connected member."""
+    text = f"instance_id {member.instance_id!r} is in use by {describe_member(member)}: give each process its own"
+    return PenstockError(Reason.INSTANCE_IN_USE, text, {"member_id": member.member_id})
+
+
+def instance_fenced(group_id: str, member_id: str, holder: GroupMemberInfo) -> PenstockError:
+    """Return the error for a static member whose place another one has taken."""
+    text = f"{member_id[:SHOWN_CHARACTERS]!r} is not a member of group {group_id!r} any more"
+    return PenstockError(Reason.INSTANCE_FENCED, f"{text}: {describe_member(holder)} has taken its place")
+
+
+def group_full(group_id: str, members: int) -> PenstockError:
+    """Return the error for a join when the group has no room."""
+    text = f"group {group_id!r} already has {members} members, which is the limit: {CountLimit.GROUP_MEMBERS.remedy}"
+    return PenstockError(Reason.GROUP_FULL, text)

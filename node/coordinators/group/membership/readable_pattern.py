@@ -5,47 +5,53 @@ The group's metadata then has their names instead of the pattern, because it doe
 
 from collections.abc import Iterable
 
-from penstock.node.coordinators.group.membership.subscription import Matching, TopicCatalog
-from penstock.node.guard.access.authorizer import Rights
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics, TopicPatternMatcher
+from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_TOPIC
 
 NO_TOPIC = r"[^\x00-\x{10FFFF}]"
 """A pattern that matches nothing. A subscription must not be empty."""
 
 
-class ReadablePattern:
-    """For one member. Remembers the answer until the topics, the rights or the pattern change."""
+class AuthorizedPatternResolver:
+    """The resolver of one member's pattern. Remembers the answer until the topics, the ACLs or the pattern change."""
 
     def __init__(self) -> None:
-        self._asked: tuple[str, TopicCatalog, object] | None = None
+        self._asked: tuple[str, SubscribableTopics, object] | None = None
         self._names: tuple[str, ...] | None = None
 
     def resolve(
-        self, names: Iterable[str], pattern: str, rights: Rights, catalog: TopicCatalog
+        self, names: Iterable[str], pattern: str, permissions: CallerPermissions, catalog: SubscribableTopics
     ) -> tuple[tuple[str, ...], str]:
         """Return names and a pattern that select the same, without what the user may not read.
 
         Only the pattern is changed: names must have been checked. Raises INVALID_SUBSCRIPTION.
         """
         wanted = tuple(names)
-        found = self._matches(pattern, rights, catalog) if pattern else None
+        found = self._matches(pattern, permissions, catalog) if pattern else None
         if found is None:
             return wanted, pattern
         selected = tuple(sorted({*wanted, *found}))
         return selected, "" if selected else NO_TOPIC
 
-    def _matches(self, pattern: str, rights: Rights, catalog: TopicCatalog) -> tuple[str, ...] | None:
+    def _matches(
+        self, pattern: str, permissions: CallerPermissions, catalog: SubscribableTopics
+    ) -> tuple[str, ...] | None:
         """Return the topics that match and may be read. None: all may be read, also future ones."""
         asked = self._asked
-        if asked is None or asked[0] != pattern or asked[1] is not catalog or asked[2] is not rights.basis:
-            self._names = _readable(Matching(pattern), rights, catalog)
-            self._asked = pattern, catalog, rights.basis
+        if asked is None or asked[0] != pattern or asked[1] is not catalog or asked[2] is not permissions.basis:
+            self._names = _readable(TopicPatternMatcher(pattern), permissions, catalog)
+            self._asked = pattern, catalog, permissions.basis
         return self._names
 
 
-def _readable(matching: Matching, rights: Rights, catalog: TopicCatalog) -> tuple[str, ...] | None:
-    if rights.may_all(OPERATION_READ, RESOURCE_TYPE_TOPIC, matching):
+def _readable(
+    matching: TopicPatternMatcher, permissions: CallerPermissions, catalog: SubscribableTopics
+) -> tuple[str, ...] | None:
+    if permissions.may_all(OPERATION_READ, RESOURCE_TYPE_TOPIC, matching):
         return None
     return tuple(
-        name for name in catalog.ids if matching.has(name) and rights.may(OPERATION_READ, RESOURCE_TYPE_TOPIC, name)
+        name
+        for name in catalog.ids
+        if matching.has(name) and permissions.may(OPERATION_READ, RESOURCE_TYPE_TOPIC, name)
     )

@@ -1,17 +1,17 @@
 """The members of all groups of one __offsets partition, in one leader epoch: the shell around the groups' cores.
 
-Owns the Join streams and the session timers, and sends the groups' changes to the controller (see ChangeSender). It
-ends with `close`. Loop thread only.
+Owns the Join streams and the session timers, and sends the groups' changes to the controller (see GroupChangeSender).
+It ends with `close`. Loop thread only.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+import logging
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
-from penstock.node.coordinators.group.membership.assignment_message import encoded_assignment
-from penstock.node.coordinators.group.membership.change_sender import ChangeSender
-from penstock.node.coordinators.group.membership.core import CoordinatorEpoch, GroupCore
-from penstock.node.coordinators.group.membership.dependencies import CommittedOffsets, MembershipDependencies
-from penstock.node.coordinators.group.membership.due_times import DueTimes
+from penstock.internal.v1 import metadata_pb2
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore, CoordinatorEpoch
+from penstock.node.coordinators.group.membership.dependencies import CommittedOffsetStore, MembershipDependencies
+from penstock.node.coordinators.group.membership.due_times import GroupDeadlineHeap
 from penstock.node.coordinators.group.membership.join_request import (
     GroupLimits,
     MembershipRequest,
@@ -19,17 +19,25 @@ from penstock.node.coordinators.group.membership.join_request import (
     invalid,
     parse_join_start,
 )
-from penstock.node.coordinators.group.membership.member_stream import MemberStream, Send
-from penstock.node.coordinators.group.membership.outputs import Outputs
-from penstock.node.coordinators.group.membership.request_reader import RequestReader
-from penstock.node.coordinators.group.membership.streams import Stream, Streams
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog
-from penstock.node.process.clock import occasion
+from penstock.node.coordinators.group.membership.outputs import Outputs, encoded_assignment
+from penstock.node.coordinators.group.membership.streams import (
+    GroupMemberStream,
+    JoinStreamReader,
+    JoinStreamWriter,
+    MemberStreamRegistry,
+    Send,
+)
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
+from penstock.node.process.clock import wait_with_timeout
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
+from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
+_log = logging.getLogger("penstock.node.coordinators.group.membership.change_sender")
+CHANGES_PER_REQUEST = 500
+BYTES_PER_REQUEST = 1024 * 1024
+"""Once a request has this size, further changes wait for the next one."""
 TICK_MS = 500
 """Longest time between two timer checks."""
 TICKED_GROUPS = 50
@@ -42,27 +50,126 @@ TOPIC_WAIT_S = 1.0
 """How long to wait for an unknown topic that a member names: this node's metadata may be slightly behind."""
 
 
-class MembershipShell:
-    """Created once the partition's leadership has begun and its committed offsets are loaded."""
+Result = metadata_pb2.ChangeResult
+_Asked = list[tuple[ConsumerGroupCore, metadata_pb2.GroupChange]]
 
-    def __init__(self, dependencies: MembershipDependencies, offsets: CommittedOffsets, limits: GroupLimits) -> None:
+
+class GroupChangeSender:
+    """The sender of the groups' changes to the controller, one request at a time.
+
+    Changes that arrive while a request is in flight are sent together in the next one. `perform` executes the outputs
+    of a core after an answer.
+    """
+
+    def __init__(
+        self,
+        dependencies: MembershipDependencies,
+        cores: Mapping[str, ConsumerGroupCore],
+        perform: Callable[[ConsumerGroupCore, Outputs], None],
+    ) -> None:
+        self._dependencies = dependencies
+        self._cores = cores
+        self._perform = perform
+        self._scheduled: dict[str, None] = {}
+        self._due = asyncio.Event()
+        self._at_limit: dict[str, str] = {}
+        """Groups whose last change was refused because of a limit, and what was said."""
+
+    def _tell(self, group_id: str, result: Result) -> None:
+        """Log a refusal. A group that is at a limit stays as it is and tries again, so that is said once."""
+        if result.refusal != metadata_pb2.REFUSAL_LIMIT:
+            self._at_limit.pop(group_id, None)
+            if result.refusal:
+                _log.info("the controller refused a change of group %r: %s", group_id, result.detail)
+        elif self._at_limit.get(group_id) != result.detail:
+            self._at_limit[group_id] = result.detail
+            _log.warning("group %r cannot be rebalanced and stays as it is: %s", group_id, result.detail)
+
+    def schedule(self, group_id: str) -> None:
+        """Ask this group's core for a change soon."""
+        self._scheduled[group_id] = None
+        self._due.set()
+
+    async def run(self) -> None:
+        """Send changes until cancelled."""
+        while True:
+            await self._due.wait()
+            self._due.clear()
+            asked = await self._gather()
+            if asked:
+                await self._propose(asked)
+
+    async def _gather(self) -> _Asked:
+        """Ask the scheduled groups for their changes, in turn.
+
+        A group without a change is scheduled again when its core becomes due or something happens to it.
+        """
+        asked: _Asked = []
+        size = 0
+        while self._scheduled and len(asked) < CHANGES_PER_REQUEST and size < BYTES_PER_REQUEST:
+            group_id = next(iter(self._scheduled))
+            if (core := self._cores.get(group_id)) is not None:
+                await self._dependencies.pace.admit(core.decision_items)
+            del self._scheduled[group_id]
+            core = self._cores.get(group_id)
+            change = None if core is None else core.decide(self._dependencies.now_ms(), self._dependencies.wall_ms())
+            if core is not None and change is not None:
+                asked.append((core, change))
+                size += change.ByteSize()
+        if self._scheduled:
+            self._due.set()
+        return asked
+
+    async def _propose(self, asked: _Asked) -> None:
+        results: Sequence[Result | None] = [None] * len(asked)
+        refused: PenstockError | None = None
+        try:
+            results = await self._dependencies.propose([change for _, change in asked])
+        except PenstockError as error:
+            _log.info("sending the changes of %s failed: %s", _groups(asked), error.message)
+            refused = error if error.outcome is Outcome.DEFINITE else None
+        except TimeoutError:
+            _log.info("the changes of %s were not confirmed in time; they are retried", _groups(asked))
+        except Exception:  # noqa: BLE001  the loop must go on, or no group could change any more
+            _log.exception("sending the changes of %s failed; they are retried", _groups(asked))
+        for (core, change), result in zip(asked, results, strict=True):
+            if result is not None:
+                self._tell(change.group_id, result)
+            outputs = core.on_answer(result, self._dependencies.now_ms())
+            self._perform(core, outputs if refused is None else [*outputs, *core.on_refused(refused)])
+
+
+def _groups(asked: _Asked) -> str:
+    first = f"group {asked[0][1].group_id!r}"
+    return first if len(asked) == 1 else f"{first} and {len(asked) - 1} more"
+
+
+class GroupMembershipManager:
+    """The shell around the cores of one coordinator's groups.
+
+    Created once the partition's leadership has begun and its committed offsets are loaded.
+    """
+
+    def __init__(
+        self, dependencies: MembershipDependencies, offsets: CommittedOffsetStore, limits: GroupLimits
+    ) -> None:
         self._dependencies = dependencies
         self._offsets = offsets
         self._limits = limits
         self._error: PenstockError | None = None
-        self.streams = Streams()
+        self.streams = MemberStreamRegistry()
         """Those of members that speak another protocol are opened and closed by its package."""
-        self._cores: dict[str, GroupCore] = {}
+        self._cores: dict[str, ConsumerGroupCore] = {}
         """Each group with members has one. Others get it when something happens to them."""
-        self._due = DueTimes()
+        self._due = GroupDeadlineHeap()
         self._wake = asyncio.Event()
         self._ticked_ms = dependencies.now_ms()
         self._deaf_ms = 0
         """For so long this node has not served, and has refused heartbeats. No session runs out meanwhile."""
         self._waiting: dict[asyncio.Event, None] = {}
         """One event for each call that waits for a change."""
-        self._change_sender = ChangeSender(dependencies, self._cores, self.perform)
-        self.opaque_members: Callable[[str], int] = lambda _: 0
+        self._change_sender = GroupChangeSender(dependencies, self._cores, self.perform)
+        self.client_assigned_members: Callable[[str], int] = lambda _: 0
         """Returns how many members a group has that assign the work themselves. The coordinator sets it."""
         self._start(dependencies.image())
         self._tasks = [asyncio.create_task(self._run_timers()), asyncio.create_task(self._change_sender.run())]
@@ -85,18 +192,18 @@ class MembershipShell:
         place = image.offsets_partition(group_id)
         return place is not None and place.partition == self._dependencies.partition
 
-    def _new_core(self, group: GroupInfo) -> GroupCore:
+    def _new_core(self, group: ConsumerGroupMetadata) -> ConsumerGroupCore:
         coordinator = CoordinatorEpoch(self._dependencies.node_id, self._dependencies.leader_epoch)
-        return GroupCore(
+        return ConsumerGroupCore(
             group,
             coordinator,
             self._limits,
             self._catalog,
             self._dependencies.now_ms(),
-            lambda: self.opaque_members(group.group_id),
+            lambda: self.client_assigned_members(group.group_id),
         )
 
-    def _add_core(self, group: GroupInfo) -> GroupCore:
+    def _add_core(self, group: ConsumerGroupMetadata) -> ConsumerGroupCore:
         core = self._cores[group.group_id] = self._new_core(group)
         self._schedule(core)
         return core
@@ -124,28 +231,28 @@ class MembershipShell:
         if first.WhichOneof("request") != "start":
             raise invalid("the first request of a Join stream must be start")
         request = parse_join_start(first.start, host, self._limits)
-        stream = self.streams.open(lambda number: MemberStream(number, first.start.group_id, request.member))
+        stream = self.streams.open(lambda number: JoinStreamWriter(number, first.start.group_id, request.member))
         try:
             await self._join(stream, request)
             await self._serve(stream, requests, send)
         finally:
             self.close_stream(stream)
 
-    async def _join(self, stream: Stream, request: MembershipRequest) -> None:
-        def join(core: GroupCore, now_ms: int) -> Outputs:
+    async def _join(self, stream: GroupMemberStream, request: MembershipRequest) -> None:
+        def join(core: ConsumerGroupCore, now_ms: int) -> Outputs:
             return core.on_join(request, stream.number, now_ms)
 
         session_ms = request.member.session_timeout_ms
         await self.retry_while_topic_missing(lambda: self.act(stream.group_id, join), session_ms)
 
-    def act(self, group_id: str, action: Callable[[GroupCore, int], Outputs]) -> None:
+    def act(self, group_id: str, action: Callable[[ConsumerGroupCore, int], Outputs]) -> None:
         """Let a member act on its group, which may be a new one. `action` gets the group's core and the time."""
         core = self._core(group_id)
         self.perform(core, action(core, self._dependencies.now_ms()))
 
-    async def _serve(self, stream: MemberStream, requests: AsyncIterator[pb.JoinRequest], send: Send) -> None:
+    async def _serve(self, stream: JoinStreamWriter, requests: AsyncIterator[pb.JoinRequest], send: Send) -> None:
         """Read and write until either side ends. If the member has left or was removed, send what is queued first."""
-        reading = RequestReader(self, stream, self._offsets)
+        reading = JoinStreamReader(self, stream, self._offsets)
         writer = asyncio.create_task(stream.write(send, lambda: self._assignment(stream)))
         reader = asyncio.create_task(reading.run(requests))
         try:
@@ -160,7 +267,7 @@ class MembershipShell:
                 task.cancel()
             await asyncio.gather(reader, writer, return_exceptions=True)
 
-    def close_stream(self, stream: Stream) -> None:
+    def close_stream(self, stream: GroupMemberStream) -> None:
         """The stream has ended. The member stays until its session is over."""
         self.streams.close(stream)
         core = self._cores.get(stream.group_id)
@@ -168,7 +275,7 @@ class MembershipShell:
             core.on_stream_end(stream.member_id, stream.number)
             self._drop_idle(core)
 
-    def _assignment(self, stream: MemberStream) -> bytes | None:
+    def _assignment(self, stream: JoinStreamWriter) -> bytes | None:
         core = self._cores.get(stream.group_id)
         assigned = None if core is None else core.assignment(stream.member_id, self._dependencies.now_ms())
         if core is None or assigned is None:
@@ -178,9 +285,9 @@ class MembershipShell:
             assigned, self._catalog.names, lambda p: committed(stream.group_id, p), lambda p: in_flight([p])
         )
 
-    # ---- for RequestReader and ChangeSender
+    # ---- for JoinStreamReader and GroupChangeSender
 
-    def serving_core(self, group_id: str) -> GroupCore:
+    def serving_core(self, group_id: str) -> ConsumerGroupCore:
         """Return the core of a group. Raises NOT_SERVING if this node may have lost its leadership."""
         if not self._dependencies.serving():
             raise PenstockError(Reason.NOT_SERVING, "this coordinator has no contact with the controller; try again")
@@ -204,7 +311,7 @@ class MembershipShell:
                 return
 
     @property
-    def catalog(self) -> TopicCatalog:
+    def catalog(self) -> SubscribableTopics:
         """The topics that groups may read."""
         return self._catalog
 
@@ -212,7 +319,7 @@ class MembershipShell:
         """Return the monotonic time."""
         return self._dependencies.now_ms()
 
-    def perform(self, core: GroupCore, outputs: Outputs) -> None:
+    def perform(self, core: ConsumerGroupCore, outputs: Outputs) -> None:
         """Perform a core's outputs, then schedule its next check."""
         self.streams.tell(outputs)
         self._schedule(core)
@@ -267,7 +374,7 @@ class MembershipShell:
         core = self.create_group(group_id)
         await self._wait_until(core, lambda: core.exists)
 
-    def create_group(self, group_id: str) -> GroupCore:
+    def create_group(self, group_id: str) -> ConsumerGroupCore:
         """Begin to create a group without members if it does not exist."""
         core = self._core(group_id)
         if not core.exists:
@@ -294,7 +401,9 @@ class MembershipShell:
                 raise PenstockError(Reason.GROUP_NOT_EMPTY, text)
         return self._dependencies.image().version
 
-    async def _wait_until(self, core: GroupCore, condition: Callable[[], bool], *, may_be_done: bool = False) -> None:
+    async def _wait_until(
+        self, core: ConsumerGroupCore, condition: Callable[[], bool], *, may_be_done: bool = False
+    ) -> None:
         """Wait until the condition holds.
 
         `may_be_done`: a retry on the next coordinator could do harm, so report OUTCOME_UNKNOWN if this leadership ends.
@@ -344,7 +453,7 @@ class MembershipShell:
                 if core.is_dirty:
                     self._change_sender.schedule(group_id)
 
-    def _apply_group(self, core: GroupCore, group: GroupInfo | None) -> None:
+    def _apply_group(self, core: ConsumerGroupCore, group: ConsumerGroupMetadata | None) -> None:
         generation = core.group.generation
         self.perform(core, core.on_group(group, self._dependencies.now_ms()))
         if group is not None and group.generation > generation:
@@ -353,22 +462,22 @@ class MembershipShell:
 
     # ---- inside
 
-    def _core(self, group_id: str) -> GroupCore:
+    def _core(self, group_id: str) -> ConsumerGroupCore:
         """Return the core of a group, and keep it, even if the group does not exist yet."""
         if self._error is not None:
             raise self._error
         return self._cores.get(group_id) or self._add_core(self._group(group_id))
 
-    def _core_for_query(self, group_id: str) -> GroupCore:
+    def _core_for_query(self, group_id: str) -> ConsumerGroupCore:
         """Return the core of a group for a question. A core that did not exist is not kept."""
         if self._error is not None:
             raise self._error
         return self._cores.get(group_id) or self._new_core(self._group(group_id))
 
-    def _group(self, group_id: str) -> GroupInfo:
-        return self._dependencies.image().groups.get(group_id) or GroupInfo(group_id, group_epoch=0)
+    def _group(self, group_id: str) -> ConsumerGroupMetadata:
+        return self._dependencies.image().groups.get(group_id) or ConsumerGroupMetadata(group_id, group_epoch=0)
 
-    def _drop_idle(self, core: GroupCore) -> None:
+    def _drop_idle(self, core: ConsumerGroupCore) -> None:
         if core.is_idle and self._cores.get(core.group_id) is core:
             del self._cores[core.group_id]
             self._due.forget(core.group_id)
@@ -378,7 +487,7 @@ class MembershipShell:
         event = asyncio.Event()  # an event of its own, since it may stay set after the timeout
         self._waiting[event] = None
         try:
-            await occasion(event, timeout_s)
+            await wait_with_timeout(event, timeout_s)
         finally:
             del self._waiting[event]
 
@@ -386,7 +495,7 @@ class MembershipShell:
         for event in self._waiting:
             event.set()
 
-    def _schedule(self, core: GroupCore) -> None:
+    def _schedule(self, core: ConsumerGroupCore) -> None:
         """Something happened to a group: ask it for a change, and update its due time."""
         if core.is_dirty:
             self._change_sender.schedule(core.group_id)
@@ -407,7 +516,7 @@ class MembershipShell:
                 self._deaf_ms += now_ms - self._ticked_ms
                 self._ticked_ms = now_ms
                 self._wake.clear()
-                await occasion(self._wake, TICK_MS / 1000)
+                await wait_with_timeout(self._wake, TICK_MS / 1000)
                 continue
             self._check_pause(now_ms)
             for group_id in self._due.take(now_ms, TICKED_GROUPS):
@@ -418,7 +527,7 @@ class MembershipShell:
             next_ms = self._due.next_ms()
             wait_ms = TICK_MS if next_ms is None else max(1, min(TICK_MS, next_ms - now_ms))
             self._wake.clear()
-            await occasion(self._wake, wait_ms / 1000)
+            await wait_with_timeout(self._wake, wait_ms / 1000)
 
     def _check_pause(self, now_ms: int) -> None:
         pause_ms = now_ms - self._ticked_ms - TICK_MS

@@ -28,7 +28,7 @@ empty quotation repeats what is before them."""
 
 
 @dataclass(frozen=True, slots=True)
-class TopicCatalog:
+class SubscribableTopics:
     """The topics that groups may read: all except the internal ones."""
 
     ids: Mapping[str, bytes] = field(default_factory=dict)
@@ -39,7 +39,7 @@ class TopicCatalog:
     _matched: dict[str, frozenset[bytes]] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @classmethod
-    def of(cls, topics: Iterable[TopicInfo]) -> "TopicCatalog":
+    def of(cls, topics: Iterable[TopicInfo]) -> "SubscribableTopics":
         """Return the catalog of these topics."""
         readable = [topic for topic in topics if not topic.internal]
         return cls(
@@ -52,19 +52,19 @@ class TopicCatalog:
         """Return the ids of the topics that a pattern selects. Raises INVALID_SUBSCRIPTION."""
         found = self._matched.get(pattern)
         if found is None:
-            matches, beginning = compiled(pattern).fullmatch, Matching(pattern).beginning
+            matches, beginning = compiled(pattern).fullmatch, TopicPatternMatcher(pattern).beginning
             found = frozenset(one for name, one in self.ids.items() if name.startswith(beginning) and matches(name))
             if len(self._matched) < MATCHED_PATTERNS:
                 self._matched[pattern] = found
         return found
 
-    def changed_since(self, former: "TopicCatalog") -> frozenset[str]:
+    def changed_since(self, former: "SubscribableTopics") -> frozenset[str]:
         """Return the names of the topics that were created or deleted, or got more partitions."""
         changed = self.counts.items() ^ former.counts.items()
         return frozenset(self.names.get(topic_id) or former.names[topic_id] for topic_id, _ in changed)
 
 
-class CatalogCache:
+class SubscribableTopicsCache:
     """The catalog of the latest topics, shared by all coordinators of a node.
 
     Topics change with every leader and ISR, but what groups may read rarely changes. The catalog stays the same object
@@ -73,31 +73,31 @@ class CatalogCache:
 
     def __init__(self) -> None:
         self._topics: Mapping[bytes, TopicInfo] = {}
-        self._catalog = TopicCatalog()
+        self._catalog = SubscribableTopics()
 
-    def of(self, topics: Mapping[bytes, TopicInfo]) -> TopicCatalog:
+    def of(self, topics: Mapping[bytes, TopicInfo]) -> SubscribableTopics:
         """Return the catalog of these topics."""
         if topics is not self._topics:
             self._topics = topics
-            made = TopicCatalog.of(topics.values())
+            made = SubscribableTopics.of(topics.values())
             self._catalog = self._catalog if made == self._catalog else made
         return self._catalog
 
 
 @dataclass(frozen=True, slots=True)
-class Subscription:
+class MemberSubscription:
     """Topic names, sorted and without duplicates, and a pattern or ""."""
 
     topics: tuple[str, ...] = ()
     pattern: str = ""
 
-    def selected(self, catalog: TopicCatalog) -> frozenset[bytes]:
+    def selected(self, catalog: SubscribableTopics) -> frozenset[bytes]:
         """Return the ids of the topics that are selected now."""
         ids = frozenset(catalog.ids[name] for name in self.topics if name in catalog.ids)
         return ids | catalog.matching(self.pattern) if self.pattern else ids
 
 
-class Matching(NamedTuple):
+class TopicPatternMatcher(NamedTuple):
     """The names that a pattern selects, also those of topics that do not exist yet."""
 
     pattern: str
@@ -119,7 +119,7 @@ class Matching(NamedTuple):
         return compiled(self.pattern).fullmatch(name) is not None
 
 
-def check_subscription(topics: Iterable[str], pattern: str) -> Subscription:
+def check_subscription(topics: Iterable[str], pattern: str) -> MemberSubscription:
     """Return the subscription. Raises INVALID_SUBSCRIPTION."""
     names = tuple(sorted(set(topics)))
     if not names and not pattern:
@@ -136,11 +136,11 @@ def check_subscription(topics: Iterable[str], pattern: str) -> Subscription:
         raise _invalid(f"the pattern has {len(pattern)} characters, the limit is {MAX_PATTERN}")
     if pattern:
         compiled(pattern)
-    return Subscription(names, pattern)
+    return MemberSubscription(names, pattern)
 
 
 def too_many_partitions(
-    wanted: Subscription, others: Iterable[Subscription], catalog: TopicCatalog
+    wanted: MemberSubscription, others: Iterable[MemberSubscription], catalog: SubscribableTopics
 ) -> PenstockError | None:
     """Return INVALID_SUBSCRIPTION if a group with these subscriptions has more partitions than it may.
 
@@ -157,7 +157,9 @@ def too_many_partitions(
     return _invalid(f"{text}; the limit is {MAX_GROUP_PARTITIONS}: select fewer topics, or divide them among groups")
 
 
-def missing_topic(wanted: Subscription, known: Collection[str], catalog: TopicCatalog) -> PenstockError | None:
+def missing_topic(
+    wanted: MemberSubscription, known: Collection[str], catalog: SubscribableTopics
+) -> PenstockError | None:
     """Return UNKNOWN_TOPIC if a name matches no topic, unless it is in `known`: the names subscribed before."""
     missing = [name for name in wanted.topics if name not in catalog.ids and name not in known]
     if not missing:

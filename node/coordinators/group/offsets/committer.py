@@ -6,30 +6,176 @@ Invariants: a partition counts as in flight from the membership check until the 
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
-from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLog
-from penstock.node.coordinators.group.offsets.pending_commit import PendingCommit
-from penstock.node.coordinators.group.offsets.records import Commit
-from penstock.node.coordinators.group.offsets.request_validation import (
+from penstock.node.coordinators.group.offsets.commit_validation import (
     OffsetsRequest,
     check_request,
     offset_errors,
     unknown_topic,
 )
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
+from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, OffsetsRecord
+from penstock.node.coordinators.group.offsets.staging_rules import GroupOffsetsView
+from penstock.node.coordinators.group.offsets.table import is_stale
+from penstock.node.coordinators.internal_log.log import CoordinatorLogWrite
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.protocol.errors import PenstockError
+from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition, MetadataImage
+from penstock.v1 import consumer_service_pb2
 from penstock.v1 import group_service_pb2 as pb
 
+PART_OFFSETS = 500
+PART_METADATA_BYTES = 512 * 1024
 WAITING_CALLS = 10_000
 """Commit requests without an answer; further requests are refused."""
+ASK_TIMEOUT_S = 1.0
+"""If a leader does not answer within this time, the commit is accepted without the check."""
+SILENT_MS = 5_000
+"""A partition whose leader did not answer is not asked about again for this long."""
+REMEMBERED_LOG_ENDS = 100_000
+"""Partitions whose log end is remembered."""
 
 
-class MembershipChecks(Protocol):
-    """Which member may commit which partition (see MembershipShell)."""
+Settled = Callable[[str, Sequence[GroupPartition]], None]
+
+
+class PendingOffsetCommit:
+    """One request to commit offsets that is being processed, and the result of each of its offsets.
+
+    The offsets are written in parts; each part goes into one batch. When the request times out, the caller gets an
+    answer, but offsets that were already appended still count as in flight until their outcome is known (rule 31).
+
+    `on_settled` is called with the partitions whose commit is no longer in flight. `answer` is set once.
+    """
+
+    late = "the replicas of __offsets did not acknowledge the commit in time; it may still take effect"
+    """What the caller is told when its time is over."""
+
+    def __init__(self, request: OffsetsRequest, client_id: str, now_ms: int, on_settled: Settled) -> None:
+        self.group_id = request.group_id
+        self.partitions = [GroupPartition(item.topic_id, item.partition) for item in request.offsets]
+        self.commits = [
+            OffsetCommitValue(
+                item.offset,
+                item.leader_epoch if item.HasField("leader_epoch") else None,
+                item.metadata,
+                now_ms,
+                request.member_id,
+                client_id,
+                request.generation,
+                request.sequence,
+            )
+            for item in request.offsets
+        ]
+        self.may_be_beyond_end = False
+        """Whether offsets above the high watermark are accepted."""
+        self.may_delete = False
+        """Whether negative offsets are accepted. They delete the committed ones."""
+        self.answer: asyncio.Future[list[pb.OffsetCommitResult]] = asyncio.get_running_loop().create_future()
+        self._on_settled = on_settled
+        self._errors: list[PenstockError | None] = [None] * len(self.commits)
+        self._unsettled = set(range(len(self.commits)))
+
+    def unsettled(self) -> list[int]:
+        """Return the indexes of the offsets without a result, in order."""
+        return sorted(self._unsettled)
+
+    def refuse(self, errors: dict[int, PenstockError], *, in_flight: bool) -> None:
+        """Record errors for offsets that were not and will not be appended.
+
+        `in_flight`: these offsets have counted as in flight until now.
+        """
+        if in_flight and errors:
+            self._on_settled(self.group_id, [self.partitions[index] for index in errors])
+        for index, error in errors.items():
+            self._errors[index] = error
+        self._settle(errors)
+
+    def parts(self) -> Iterator[CoordinatorLogWrite[OffsetsRecord]]:
+        """Split all unsettled offsets into parts for the log."""
+        indexes: list[int] = []
+        size = 0
+        for index in self.unsettled():
+            indexes.append(index)
+            size += len(self.commits[index].metadata)
+            if len(indexes) >= PART_OFFSETS or size >= PART_METADATA_BYTES:
+                yield OffsetCommitWrite(self, indexes)
+                indexes, size = [], 0
+        if indexes:
+            yield OffsetCommitWrite(self, indexes)
+
+    def on_submitted(self) -> None:
+        """The parts have been passed to the log."""
+
+    def settle(self, indexes: Sequence[int], error: PenstockError | None) -> None:
+        """Record the outcome of appended offsets. With OUTCOME_UNKNOWN they stay in flight."""
+        if error is None or error.reason is not Reason.OUTCOME_UNKNOWN:
+            self.release(indexes)
+        self.report(indexes, error)
+
+    def release(self, indexes: Sequence[int]) -> None:
+        """These offsets of the request are no longer in flight."""
+        self._on_settled(self.group_id, [self.partitions[index] for index in indexes])
+
+    def report(self, indexes: Sequence[int], error: PenstockError | None) -> None:
+        """Set the results of these offsets."""
+        for index in indexes:
+            self._errors[index] = self._errors[index] or error
+        self._settle(indexes)
+
+    def _settle(self, indexes: "Sequence[int] | dict[int, PenstockError]") -> None:
+        self._unsettled.difference_update(indexes)
+        if not self._unsettled and not self.answer.done():
+            self.answer.set_result([_result(error) for error in self._errors])
+
+    def expire(self) -> None:
+        """Answer OUTCOME_UNKNOWN for every offset that has no result yet: the request timed out."""
+        if self.answer.done():
+            return
+        unknown = PenstockError(Reason.OUTCOME_UNKNOWN, self.late)
+        errors = [unknown if index in self._unsettled else error for index, error in enumerate(self._errors)]
+        self.answer.set_result([_result(error) for error in errors])
+
+
+class OffsetCommitWrite:
+    """Some of a request's offsets, written in one batch."""
+
+    starts_batch = False
+
+    def __init__(self, call: PendingOffsetCommit, indexes: Sequence[int]) -> None:
+        self._call = call
+        self._indexes = indexes
+        self._stale: dict[int, PenstockError] = {}
+
+    def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
+        """Return the records, without commits that are older than what is already committed."""
+        call, records = self._call, []
+        for index in self._indexes:
+            partition, commit = call.partitions[index], call.commits[index]
+            if is_stale(offsets.committed(call.group_id, partition), commit):
+                text = f"a commit with a higher sequence than {commit.sequence} has already been accepted"
+                self._stale[index] = PenstockError(Reason.STALE_COMMIT, text)
+            else:
+                records.append(OffsetCommitRecord(call.group_id, partition, commit if commit.offset >= 0 else None))
+        return records
+
+    def on_result(self, error: PenstockError | None) -> bool:
+        """Report the result to the request. A failed commit is not retried here; the client may retry it."""
+        if self._stale:
+            self._call.refuse(self._stale, in_flight=True)
+        self._call.settle([index for index in self._indexes if index not in self._stale], error)
+        return False
+
+
+def _result(error: PenstockError | None) -> pb.OffsetCommitResult:
+    return pb.OffsetCommitResult() if error is None else pb.OffsetCommitResult(error=to_status(error))
+
+
+class CommitMembershipChecks(Protocol):
+    """The checks of which member may commit which partition (see GroupMembershipManager)."""
 
     def check_commit(
         self, group_id: str, member_id: str, generation: int, partitions: Sequence[GroupPartition]
@@ -46,7 +192,7 @@ class MembershipChecks(Protocol):
         ...
 
 
-class LogEnds(Protocol):
+class LogEndOffsetSource(Protocol):
     """What this node knows about the log ends of the partitions that groups read."""
 
     def known(self, partition: GroupPartition) -> int:
@@ -58,18 +204,18 @@ class LogEnds(Protocol):
         ...
 
 
-class Committer:
-    """`membership` is set before the first commit.
+class OffsetCommitHandler:
+    """The handler of one coordinator's offset commits. `membership` is set before the first commit.
 
     `spawn` runs a coroutine that is cancelled when the coordinator closes.
     """
 
-    membership: MembershipChecks
+    membership: CommitMembershipChecks
 
     def __init__(
         self,
-        log: OffsetsLog,
-        ends: LogEnds,
+        log: OffsetsLogWriter,
+        ends: LogEndOffsetSource,
         image: Callable[[], MetadataImage],
         spawn: Callable[[Coroutine[Any, Any, None]], object],
         *,
@@ -80,10 +226,10 @@ class Committer:
         self._image = image
         self._spawn = spawn
         self._timeout_ms = timeout_ms
-        self._calls: deque[tuple[int, PendingCommit]] = deque()
+        self._calls: deque[tuple[int, PendingOffsetCommit]] = deque()
         """Requests by deadline; some of them may be answered already."""
         self._unanswered = 0
-        self._waiting_for_ends: dict[str, deque[PendingCommit]] = {}
+        self._waiting_for_ends: dict[str, deque[PendingOffsetCommit]] = {}
         """By group: the request whose log ends are being looked up, and the requests that arrived after it."""
 
     def commit(
@@ -93,22 +239,24 @@ class Committer:
         *,
         beside_members: bool = False,
         may_be_beyond_end: bool = False,
+        may_delete: bool = False,
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
         """Begin a commit and return a future with one result for each offset, in order.
 
-        `may_be_beyond_end`: offsets above the high watermark are accepted, as Kafka does. The checks run now, not when
-        the future is awaited. Raises INVALID_ARGUMENT, OVERLOADED.
+        `may_be_beyond_end`: offsets above the high watermark are accepted, as Kafka does. `may_delete`: a negative
+        offset deletes the committed one, because it means none to Kafka's clients. The checks run now, not when the
+        future is awaited. Raises INVALID_ARGUMENT, OVERLOADED.
         """
 
-        def new_call() -> PendingCommit:
-            call = PendingCommit(request, client_id, wall_ms(), self.membership.commit_ended)
-            call.may_be_beyond_end = may_be_beyond_end
+        def new_call() -> PendingOffsetCommit:
+            call = PendingOffsetCommit(request, client_id, wall_ms(), self.membership.commit_ended)
+            call.may_be_beyond_end, call.may_delete = may_be_beyond_end, may_delete
             return call
 
         return self.begin(request, new_call, beside_members=beside_members)
 
     def begin(
-        self, request: OffsetsRequest, new_call: Callable[[], PendingCommit], *, beside_members: bool = False
+        self, request: OffsetsRequest, new_call: Callable[[], PendingOffsetCommit], *, beside_members: bool = False
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
         """Do the same for a request of any kind. `new_call` is called if the request is not refused as a whole.
 
@@ -134,9 +282,9 @@ class Committer:
         del answer
         self._unanswered -= 1
 
-    def _admit(self, call: PendingCommit, request: OffsetsRequest, *, beside_members: bool) -> None:
+    def _admit(self, call: PendingOffsetCommit, request: OffsetsRequest, *, beside_members: bool) -> None:
         """Refuse what must not be committed. The other offsets count as in flight from now on."""
-        call.refuse(offset_errors(request, self._image().topics), in_flight=False)
+        call.refuse(offset_errors(request, self._image().topics, may_delete=call.may_delete), in_flight=False)
         indexes = call.unsettled()
         partitions = [call.partitions[index] for index in indexes]
         if not partitions:
@@ -150,7 +298,7 @@ class Committer:
             self.membership.commit_began(call.group_id, accepted)
         call.refuse(refused, in_flight=False)
 
-    def _route(self, call: PendingCommit) -> None:
+    def _route(self, call: PendingOffsetCommit) -> None:
         held = self._waiting_for_ends.get(call.group_id)
         if held is not None:
             held.append(call)
@@ -160,7 +308,7 @@ class Committer:
         else:
             self._submit(call)
 
-    def _possibly_above_end(self, call: PendingCommit) -> dict[int, GroupPartition]:
+    def _possibly_above_end(self, call: PendingOffsetCommit) -> dict[int, GroupPartition]:
         """Return the offsets that may lie above the log end and must not, as far as this node knows."""
         if call.may_be_beyond_end:
             return {}
@@ -190,7 +338,7 @@ class Committer:
                 self._submit(call)
         self._waiting_for_ends.pop(group_id, None)
 
-    def _submit(self, call: PendingCommit) -> None:
+    def _submit(self, call: PendingOffsetCommit) -> None:
         for part in call.parts():
             try:
                 self._log.submit(part)
@@ -216,7 +364,7 @@ class Committer:
         self._calls.clear()
 
 
-def committed_message(commit: Commit) -> pb.CommittedOffset:
+def committed_message(commit: OffsetCommitValue) -> pb.CommittedOffset:
     """Return a committed offset as the API shows it."""
     return pb.CommittedOffset(
         offset=commit.offset,
@@ -229,7 +377,7 @@ def committed_message(commit: Commit) -> pb.CommittedOffset:
 
 
 def _above_end_errors(
-    call: PendingCommit, beyond: dict[int, GroupPartition], ends: dict[GroupPartition, int]
+    call: PendingOffsetCommit, beyond: dict[int, GroupPartition], ends: dict[GroupPartition, int]
 ) -> dict[int, PenstockError]:
     """Return the errors of offsets above the log end. If the leader did not answer, the offset is accepted."""
     errors = {}
@@ -241,7 +389,59 @@ def _above_end_errors(
     return errors
 
 
-def _deleted_topic_errors(call: PendingCommit, image: MetadataImage) -> dict[int, PenstockError]:
+def _deleted_topic_errors(call: PendingOffsetCommit, image: MetadataImage) -> dict[int, PenstockError]:
     """Return errors for topics that were deleted meanwhile: their offsets are already deleted."""
     gone = [index for index in call.unsettled() if call.partitions[index].topic_id not in image.topics]
     return {index: unknown_topic(call.partitions[index].topic_id) for index in gone}
+
+
+Found = consumer_service_pb2.FoundOffset | PenstockError
+Find = Callable[[Sequence[consumer_service_pb2.OffsetQuery], float], Awaitable[list[Found]]]
+
+
+class LogEndOffsetCache:
+    """The known log ends of the partitions that groups read. A commit must not lie above them.
+
+    A log end never moves back, except after an unclean election, so a value that was once reported stays valid. `local`
+    returns the high watermark of this node's replica, 0 if it has none. `find` asks the leaders.
+    """
+
+    def __init__(self, local: Callable[[GroupPartition], int], find: Find) -> None:
+        self._local = local
+        self._find = find
+        self._last_known: dict[GroupPartition, int] = {}
+        self._silent_until_ms: dict[GroupPartition, int] = {}
+
+    def known(self, partition: GroupPartition) -> int:
+        """Return an offset that the high watermark has reached."""
+        return max(self._local(partition), self._last_known.get(partition, 0))
+
+    async def ask(self, partitions: Sequence[GroupPartition]) -> dict[GroupPartition, int]:
+        """Return the high watermarks of the partitions whose leader answers."""
+        now_ms = monotonic_ms()
+        asked = [partition for partition in partitions if self._silent_until_ms.get(partition, 0) <= now_ms]
+        if not asked:
+            return {}
+        found = await self._find([end_query(partition) for partition in asked], ASK_TIMEOUT_S)
+        answered = {}
+        for partition, answer in zip(asked, found, strict=True):
+            if isinstance(answer, PenstockError):
+                _remember(self._silent_until_ms, partition, now_ms + SILENT_MS)
+                continue
+            self._silent_until_ms.pop(partition, None)
+            answered[partition] = answer.offset
+            _remember(self._last_known, partition, answer.offset)
+        return answered
+
+
+def end_query(partition: GroupPartition) -> consumer_service_pb2.OffsetQuery:
+    """Return a query for the high watermark."""
+    latest = consumer_service_pb2.LatestOffset()
+    return consumer_service_pb2.OffsetQuery(topic_id=partition.topic_id, partition=partition.partition, latest=latest)
+
+
+def _remember(known: dict[GroupPartition, int], partition: GroupPartition, number: int) -> None:
+    known.pop(partition, None)
+    known[partition] = number
+    if len(known) > REMEMBERED_LOG_ENDS:
+        del known[next(iter(known))]

@@ -10,23 +10,28 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 
-from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLog
-from penstock.node.coordinators.group.offsets.opaque_records import OpaqueRecord
-from penstock.node.coordinators.group.offsets.records import Commit, CommitRecord, OffsetsRecord, rebalance_of
-from penstock.node.coordinators.group.offsets.table import OffsetTable
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
+from penstock.node.coordinators.group.offsets.records import (
+    ClientAssignedGroupRecord,
+    OffsetCommitRecord,
+    OffsetCommitValue,
+    OffsetsRecord,
+    rebalance_of,
+)
+from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 
 TOMBSTONES = 200
 """Offsets of deleted topics that one batch deletes. All coordinators of a node may encode theirs in one turn."""
-_NOTHING: Mapping[GroupPartition, Commit] = MappingProxyType({})
+_NOTHING: Mapping[GroupPartition, OffsetCommitValue] = MappingProxyType({})
 
 
 def _nothing() -> None:
     pass
 
 
-class _GeneratedWrite:
+class _HousekeepingWrite:
     """Records that a function generates from the table. `then` is called once the write is finished."""
 
     starts_batch = True
@@ -54,12 +59,12 @@ class _GeneratedWrite:
         return False
 
 
-class _OpaqueWrite:
-    """Stores an opaque group."""
+class _ClientAssignedGroupWrite:
+    """The write that stores a group with client-side assignment."""
 
     starts_batch = False
 
-    def __init__(self, record: OpaqueRecord, done: Callable[[bool], None]) -> None:
+    def __init__(self, record: ClientAssignedGroupRecord, done: Callable[[bool], None]) -> None:
         self._record = record
         self._done = done
 
@@ -74,38 +79,38 @@ class _OpaqueWrite:
         return False
 
 
-class Housekeeping:
+class OffsetHousekeeper:
     """The committed offsets of one coordinator as callers may see them, and their deletion."""
 
-    def __init__(self, table: OffsetTable, log: OffsetsLog) -> None:
+    def __init__(self, table: CommittedOffsetTable, log: OffsetsLogWriter) -> None:
         self._table = table
         self._log = log
         self._deleted: Counter[str] = Counter()
         """Deleted groups whose offsets are not deleted yet, and how many deletions of each are pending."""
 
-    def committed(self, group_id: str, partition: GroupPartition) -> Commit | None:
+    def committed(self, group_id: str, partition: GroupPartition) -> OffsetCommitValue | None:
         """Return a durable committed offset, or None."""
         return self.of_group(group_id).get(partition)
 
-    def of_group(self, group_id: str) -> Mapping[GroupPartition, Commit]:
+    def of_group(self, group_id: str) -> Mapping[GroupPartition, OffsetCommitValue]:
         """Return all durable committed offsets of a group."""
         return _NOTHING if group_id in self._deleted else self._table.of_group(group_id)
 
-    def record_rebalance(self, group: GroupInfo) -> None:
+    def record_rebalance(self, group: ConsumerGroupMetadata) -> None:
         """Add the group's generation to the history, and delete the oldest entries above the limit."""
         record = rebalance_of(group)
         outdated_rebalances = partial(self._table.outdated_rebalances, group.group_id, group.generation)
-        self._log.submit_internal(_GeneratedWrite(lambda: [record, *outdated_rebalances()], must_retry=False))
+        self._log.submit_internal(_HousekeepingWrite(lambda: [record, *outdated_rebalances()], must_retry=False))
 
-    def record_missing_rebalances(self, groups: Iterable[GroupInfo]) -> None:
+    def record_missing_rebalances(self, groups: Iterable[ConsumerGroupMetadata]) -> None:
         """Add generations that a previous coordinator started but did not record."""
         for group in groups:
             if group.generation and group.generation not in self._table.generations(group.group_id):
                 self.record_rebalance(group)
 
-    def save_opaque(self, record: OpaqueRecord, done: Callable[[bool], None]) -> None:
-        """Store an opaque group, and call `done` with whether it is stored."""
-        self._log.submit_internal(_OpaqueWrite(record, done))
+    def save_client_assigned(self, record: ClientAssignedGroupRecord, done: Callable[[bool], None]) -> None:
+        """Store a client-assigned group, and call `done` with whether it is stored."""
+        self._log.submit_internal(_ClientAssignedGroupWrite(record, done))
 
     # ---- deleting
 
@@ -132,16 +137,20 @@ class Housekeeping:
         def written() -> None:
             self._deleted -= Counter(group_ids)
 
-        self._log.submit_internal(_GeneratedWrite(tombstones_of_group, written, must_retry=True))
+        self._log.submit_internal(_HousekeepingWrite(tombstones_of_group, written, must_retry=True))
 
     def delete_offsets(self, group_id: str, partitions: Collection[GroupPartition], then: Callable[[], None]) -> None:
         """Delete a group's offsets of these partitions, and call `then`."""
 
         def tombstones() -> list[OffsetsRecord]:
             present = self._table.of_group(group_id)
-            return [CommitRecord(group_id, partition, None) for partition in sorted(partitions) if partition in present]
+            return [
+                OffsetCommitRecord(group_id, partition, None)
+                for partition in sorted(partitions)
+                if partition in present
+            ]
 
-        self._log.submit_internal(_GeneratedWrite(tombstones, then, must_retry=True))
+        self._log.submit_internal(_HousekeepingWrite(tombstones, then, must_retry=True))
 
     def delete_topics(self, topic_ids: Collection[bytes]) -> None:
         """Delete the offsets of deleted topics, in portions. Commits continue between the portions."""
@@ -153,9 +162,9 @@ class Housekeeping:
             if self._table.tombstones_of_topics(topic_ids, 1):
                 self.delete_topics(topic_ids)
 
-        self._log.submit_internal(_GeneratedWrite(portion, go_on, must_retry=True))
+        self._log.submit_internal(_HousekeepingWrite(portion, go_on, must_retry=True))
 
-    def is_deletable(self, group: GroupInfo, now_ms: int, retention_ms: int) -> bool:
+    def is_deletable(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> bool:
         """Return whether an empty group has passed its retention time and has no offsets left."""
         return self._table.is_deletable(group, now_ms, retention_ms)
 
@@ -163,9 +172,9 @@ class Housekeeping:
         """Forget transactions that ended long ago."""
         expired = partial(self._table.staged.expired_fences, now_ms, expiry_ms, TOMBSTONES)
         if expired():
-            self._log.submit_internal(_GeneratedWrite(expired, must_retry=False))
+            self._log.submit_internal(_HousekeepingWrite(expired, must_retry=False))
 
-    def expire(self, group: Callable[[], GroupInfo | None], now_ms: int, retention_ms: int) -> None:
+    def expire(self, group: Callable[[], ConsumerGroupMetadata | None], now_ms: int, retention_ms: int) -> None:
         """Delete the expired offsets of an empty group. `group` returns the group at the time of the call."""
 
         def expired_offsets() -> Sequence[OffsetsRecord]:
@@ -173,4 +182,4 @@ class Housekeeping:
             return [] if present is None else self._table.expired_offsets(present, now_ms, retention_ms)
 
         if expired_offsets():
-            self._log.submit_internal(_GeneratedWrite(expired_offsets, must_retry=False))
+            self._log.submit_internal(_HousekeepingWrite(expired_offsets, must_retry=False))

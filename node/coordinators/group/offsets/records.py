@@ -9,18 +9,65 @@ from typing import NamedTuple
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import offsets_pb2 as pb
-from penstock.node.coordinators.group.offsets.opaque_records import OpaqueRecord, opaque_key, opaque_value, read_opaque
-from penstock.raft.metadata.image import GroupInfo, GroupPartition
+from penstock.node.coordinators.group.client_assigned.core import SavedClassicGroup, SavedClassicMember
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 
 KEYS_KEPT = 65_536
 """Size of the caches for encoded and decoded keys; the same keys are used again and again."""
 
 
-class InvalidRecordError(ValueError):
+class ClientAssignedGroupRecord(NamedTuple):
+    """The latest generation of a group with client-side assignment; `group` None: it is deleted."""
+
+    group_id: str
+    group: SavedClassicGroup | None
+    saved_ms: int = 0
+
+
+def has_members(record: ClientAssignedGroupRecord) -> bool:
+    """Return whether the group has members."""
+    return record.group is not None and bool(record.group.members)
+
+
+def client_assigned_key(group_id: str) -> bytes:
+    """Return the key of a client-assigned group."""
+    return pb.OffsetsKey(opaque=pb.OpaqueKey(group_id=group_id)).SerializeToString(deterministic=True)
+
+
+def client_assigned_value(record: ClientAssignedGroupRecord) -> bytes | None:
+    """Return the value of a client-assigned group."""
+    group = record.group
+    if group is None:
+        return None
+    members = [pb.OpaqueMember(**member._asdict()) for member in group.members]
+    return pb.OpaqueValue(
+        generation=group.generation,
+        protocol_type=group.protocol_type,
+        protocol=group.protocol,
+        leader=group.leader,
+        members=members,
+        saved_ms=record.saved_ms,
+    ).SerializeToString()
+
+
+def read_client_assigned(group_id: str, value: bytes | None) -> ClientAssignedGroupRecord:
+    """Return the record. Raises DecodeError."""
+    if value is None:
+        return ClientAssignedGroupRecord(group_id, None)
+    message = pb.OpaqueValue.FromString(value)
+    members = tuple(
+        SavedClassicMember(*(getattr(member, name) for name in SavedClassicMember._fields))
+        for member in message.members
+    )
+    group = SavedClassicGroup(message.generation, message.protocol_type, message.protocol, message.leader, members)
+    return ClientAssignedGroupRecord(group_id, group, message.saved_ms)
+
+
+class InvalidOffsetsRecordError(ValueError):
     """The bytes are not a record of __offsets."""
 
 
-class Commit(NamedTuple):
+class OffsetCommitValue(NamedTuple):
     """A committed offset. `offset` is the offset of the next record to read."""
 
     offset: int
@@ -34,7 +81,7 @@ class Commit(NamedTuple):
     """The member's sequence number of the commit; 0: not checked."""
 
 
-class Share(NamedTuple):
+class MemberPartitionCount(NamedTuple):
     """How many partitions a member has been assigned."""
 
     member_id: str
@@ -42,20 +89,20 @@ class Share(NamedTuple):
     partitions: int
 
 
-class Rebalance(NamedTuple):
+class RebalanceHistoryEntry(NamedTuple):
     """A new generation, as the history shows it."""
 
     time_ms: int
     cause: str
-    members: tuple[Share, ...] = ()
+    members: tuple[MemberPartitionCount, ...] = ()
 
 
-class CommitRecord(NamedTuple):
+class OffsetCommitRecord(NamedTuple):
     """A committed offset; `commit` None: it is deleted."""
 
     group_id: str
     partition: GroupPartition
-    commit: Commit | None
+    commit: OffsetCommitValue | None
 
 
 class RebalanceRecord(NamedTuple):
@@ -63,14 +110,14 @@ class RebalanceRecord(NamedTuple):
 
     group_id: str
     generation: int
-    rebalance: Rebalance | None
+    rebalance: RebalanceHistoryEntry | None
 
 
-class Staged(NamedTuple):
+class StagedTransactionOffsets(NamedTuple):
     """What a producer's latest transaction in the group has staged, or the fence that it left behind (rule 39)."""
 
     producer_epoch: int
-    offsets: tuple[tuple[GroupPartition, Commit], ...] = ()
+    offsets: tuple[tuple[GroupPartition, OffsetCommitValue], ...] = ()
     """Everything that the transaction has staged, each partition once. Empty when it has ended."""
     ended: bool = False
     """The transaction has ended here. Nothing of this epoch or a lower one is staged any more."""
@@ -82,31 +129,33 @@ class Staged(NamedTuple):
         return frozenset(partition for partition, _ in self.offsets)
 
 
-class StagedRecord(NamedTuple):
+class StagedOffsetsRecord(NamedTuple):
     """Staged offsets of a producer; `staged` None: they are deleted."""
 
     group_id: str
     producer_id: int
-    staged: Staged | None
+    staged: StagedTransactionOffsets | None
 
 
-OffsetsRecord = CommitRecord | RebalanceRecord | StagedRecord | OpaqueRecord
+OffsetsRecord = OffsetCommitRecord | RebalanceRecord | StagedOffsetsRecord | ClientAssignedGroupRecord
 
 
-def rebalance_of(group: GroupInfo) -> RebalanceRecord:
+def rebalance_of(group: ConsumerGroupMetadata) -> RebalanceRecord:
     """Return the history's entry for a group's current generation."""
-    shares = tuple(Share(m.member_id, m.client_id, len(m.target)) for m in group.members.values())
-    return RebalanceRecord(group.group_id, group.generation, Rebalance(group.rebalanced_ms, group.cause, shares))
+    shares = tuple(MemberPartitionCount(m.member_id, m.client_id, len(m.target)) for m in group.members.values())
+    return RebalanceRecord(
+        group.group_id, group.generation, RebalanceHistoryEntry(group.rebalanced_ms, group.cause, shares)
+    )
 
 
 def encode(record: OffsetsRecord) -> tuple[bytes, bytes | None]:
     """Return key and value."""
-    if isinstance(record, CommitRecord):
+    if isinstance(record, OffsetCommitRecord):
         return commit_key(record.group_id, record.partition), _commit_value(record.commit)
-    if isinstance(record, StagedRecord):
+    if isinstance(record, StagedOffsetsRecord):
         return staged_key(record.group_id, record.producer_id), _staged_value(record.staged)
-    if isinstance(record, OpaqueRecord):
-        return opaque_key(record.group_id), opaque_value(record)
+    if isinstance(record, ClientAssignedGroupRecord):
+        return client_assigned_key(record.group_id), client_assigned_value(record)
     return rebalance_key(record.group_id, record.generation), _rebalance_value(record.rebalance)
 
 
@@ -129,11 +178,11 @@ def staged_key(group_id: str, producer_id: int) -> bytes:
     return pb.OffsetsKey(staged=key).SerializeToString(deterministic=True)
 
 
-def _commit_value(commit: Commit | None) -> bytes | None:
+def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
     return None if commit is None else _commit_message(commit).SerializeToString()
 
 
-def _commit_message(commit: Commit) -> pb.CommitValue:
+def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
     offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence = commit
     return pb.CommitValue(
         offset=offset,
@@ -147,7 +196,7 @@ def _commit_message(commit: Commit) -> pb.CommitValue:
     )
 
 
-def _staged_value(staged: Staged | None) -> bytes | None:
+def _staged_value(staged: StagedTransactionOffsets | None) -> bytes | None:
     if staged is None:
         return None
     offsets = [
@@ -159,7 +208,7 @@ def _staged_value(staged: Staged | None) -> bytes | None:
     ).SerializeToString()
 
 
-def _rebalance_value(rebalance: Rebalance | None) -> bytes | None:
+def _rebalance_value(rebalance: RebalanceHistoryEntry | None) -> bytes | None:
     if rebalance is None:
         return None
     shares = [pb.RebalanceShare(member_id=m, client_id=c, partitions=n) for m, c, n in rebalance.members]
@@ -167,32 +216,35 @@ def _rebalance_value(rebalance: Rebalance | None) -> bytes | None:
 
 
 def decode(key: bytes, value: bytes | None) -> OffsetsRecord | None:
-    """Decode a record; None if this version does not know its kind. Raises InvalidRecordError."""
+    """Decode a record; None if this version does not know its kind. Raises InvalidOffsetsRecordError."""
     try:
         known = _read_key(key)
         if known is None:
             return None
         group_id, subject = known
         if isinstance(subject, GroupPartition):
-            return CommitRecord(group_id, subject, None if value is None else _read_commit(value))
-        if isinstance(subject, _Producer):
-            return StagedRecord(group_id, subject.producer_id, None if value is None else _read_staged(value))
+            return OffsetCommitRecord(group_id, subject, None if value is None else _read_commit(value))
+        if isinstance(subject, _StagedOffsetsKey):
+            return StagedOffsetsRecord(group_id, subject.producer_id, None if value is None else _read_staged(value))
         if subject is None:
-            return read_opaque(group_id, value)
+            return read_client_assigned(group_id, value)
         return RebalanceRecord(group_id, subject, None if value is None else _read_rebalance(value))
     except DecodeError as error:
-        raise InvalidRecordError(f"not a record of __offsets: {error}") from error
+        raise InvalidOffsetsRecordError(f"not a record of __offsets: {error}") from error
 
 
-class _Producer(NamedTuple):
+class _StagedOffsetsKey(NamedTuple):
+    """The part of a record's key that names the producer whose offsets are staged."""
+
     producer_id: int
 
 
 @lru_cache(maxsize=KEYS_KEPT)
-def _read_key(key: bytes) -> tuple[str, GroupPartition | _Producer | int | None] | None:
+def _read_key(key: bytes) -> tuple[str, GroupPartition | _StagedOffsetsKey | int | None] | None:
     """Return the group and what the record is about.
 
-    The partition of a commit, the producer of staged offsets, a rebalance's generation, or None for an opaque group.
+    The partition of a commit, the producer of staged offsets, a rebalance's generation, or None for a
+    client-assigned group.
     """
     message = pb.OffsetsKey.FromString(key)
     kind = message.WhichOneof("kind")
@@ -202,26 +254,26 @@ def _read_key(key: bytes) -> tuple[str, GroupPartition | _Producer | int | None]
     if kind == "rebalance":
         return message.rebalance.group_id, message.rebalance.generation
     if kind == "staged":
-        return message.staged.group_id, _Producer(message.staged.producer_id)
+        return message.staged.group_id, _StagedOffsetsKey(message.staged.producer_id)
     if kind == "opaque":
         return message.opaque.group_id, None
     return None
 
 
-def _read_commit(value: bytes) -> Commit:
+def _read_commit(value: bytes) -> OffsetCommitValue:
     return _commit_of(pb.CommitValue.FromString(value))
 
 
-def _read_staged(value: bytes) -> Staged:
+def _read_staged(value: bytes) -> StagedTransactionOffsets:
     message = pb.StagedValue.FromString(value)
     offsets = tuple(
         (GroupPartition(item.topic_id, item.partition), _commit_of(item.commit)) for item in message.offsets
     )
-    return Staged(message.producer_epoch, offsets, message.ended, message.updated_ms)
+    return StagedTransactionOffsets(message.producer_epoch, offsets, message.ended, message.updated_ms)
 
 
-def _commit_of(message: pb.CommitValue) -> Commit:
-    return Commit(
+def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
+    return OffsetCommitValue(
         message.offset,
         message.leader_epoch if message.HasField("leader_epoch") else None,
         message.metadata,
@@ -233,7 +285,9 @@ def _commit_of(message: pb.CommitValue) -> Commit:
     )
 
 
-def _read_rebalance(value: bytes) -> Rebalance:
+def _read_rebalance(value: bytes) -> RebalanceHistoryEntry:
     message = pb.RebalanceValue.FromString(value)
-    shares = tuple(Share(share.member_id, share.client_id, share.partitions) for share in message.members)
-    return Rebalance(message.time_ms, message.cause, shares)
+    shares = tuple(
+        MemberPartitionCount(share.member_id, share.client_id, share.partitions) for share in message.members
+    )
+    return RebalanceHistoryEntry(message.time_ms, message.cause, shares)

@@ -1,6 +1,6 @@
 """The part that one coordinator's groups take in transactions: it stages offsets, settles them, and asks about them.
 
-Decisions are in `staging_rules` and `open_transactions`. Invariants:
+Decisions are in `staging_rules`. Invariants:
 
 - A partition counts as in flight from the check of its offset until the end of the transaction is committed, also for a
   coordinator that finds the offset staged when it loads (rule 31).
@@ -11,45 +11,227 @@ Loop thread only.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from typing import Protocol
 
-from penstock.node.coordinators.group.offsets.committer import Committer, MembershipChecks
-from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLog
-from penstock.node.coordinators.group.offsets.open_transactions import OpenTransactions
-from penstock.node.coordinators.group.offsets.staged_table import OpenTransaction, StagedTable
-from penstock.node.coordinators.group.offsets.staging_rules import End, OffsetsView, check_room, end, transaction_over
-from penstock.node.coordinators.group.offsets.staging_writes import EndWrite, PendingStaging
-from penstock.node.partitions.transaction_ports import GroupParticipant, Registrar, Standing, Transaction
+from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest
+from penstock.node.coordinators.group.offsets.committer import (
+    CommitMembershipChecks,
+    OffsetCommitHandler,
+    PendingOffsetCommit,
+)
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
+from penstock.node.coordinators.group.offsets.records import (
+    OffsetsRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
+)
+from penstock.node.coordinators.group.offsets.staging_rules import (
+    GroupOffsetsView,
+    GroupTransactionTracker,
+    TransactionEndRecords,
+    check_room,
+    end,
+    is_late,
+    refusal_to_stage,
+    size_refusal,
+    stage,
+    transaction_over,
+)
+from penstock.node.coordinators.group.offsets.table import OpenGroupTransaction, StagedOffsetTable
+from penstock.node.coordinators.internal_log.log import CoordinatorLogWrite
+from penstock.node.partitions.transaction_ports import (
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrar,
+    TransactionRegistrationStatus,
+)
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
+
+
+class StagingWriteListener(Protocol):
+    """The receiver of what the writes report (see TransactionalOffsetManager)."""
+
+    def submitted(self, place: OpenGroupTransaction, *, is_named: bool) -> None:
+        """Offsets of this transaction are on their way to the log. `is_named`: see PendingTxnOffsetCommit."""
+        ...
+
+    def staged(self, call: "PendingTxnOffsetCommit", indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
+        """These offsets are committed as staged. `added`: the partitions that the transaction had not staged before."""
+        ...
+
+    def blocked(self, place: OpenGroupTransaction) -> None:
+        """An earlier transaction of the same producer is open, so this one must wait."""
+        ...
+
+
+class PendingTxnOffsetCommit(PendingOffsetCommit):
+    """One StageOffsets request. All its offsets are written in one record, with what was staged before."""
+
+    late = (
+        "the offsets were not staged, or the transaction's coordinator did not register the group, in time; try again"
+    )
+
+    def __init__(
+        self,
+        request: OffsetsRequest,
+        client_id: str,
+        now_ms: int,
+        on_settled: Callable[[str, Sequence[GroupPartition]], None],
+        place: OpenGroupTransaction,
+        owner: StagingWriteListener,
+    ) -> None:
+        super().__init__(request, client_id, now_ms, on_settled)
+        self.place = place
+        self.owner = owner
+        self.now_ms = now_ms
+        self.is_named = isinstance(request, pb.StageOffsetsRequest) and request.names_group
+        """The producer names the group when it ends the transaction."""
+
+    def parts(self) -> Iterator[CoordinatorLogWrite[OffsetsRecord]]:
+        """Return the one write, unless everything was refused."""
+        indexes = self.unsettled()
+        if indexes:
+            yield StagedOffsetsWrite(self, indexes)
+
+    def on_submitted(self) -> None:
+        """Ask about the transaction while the offsets are being written."""
+        if self.unsettled():
+            self.owner.submitted(self.place, is_named=self.is_named)
+
+
+class StagedOffsetsWrite:
+    """The write that stages the offsets of one request."""
+
+    starts_batch = False
+
+    def __init__(self, call: PendingTxnOffsetCommit, indexes: Sequence[int]) -> None:
+        self._call = call
+        self._indexes = indexes
+        self._refused: dict[int, PenstockError] = {}
+        self._added: list[GroupPartition] = []
+
+    def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
+        """Return the record with all that the transaction has staged, unless the transaction has ended."""
+        call, (group_id, transaction) = self._call, self._call.place
+        known = offsets.staged(group_id, transaction.producer_id)
+        error = refusal_to_stage(known, transaction)
+        if error is not None:
+            if error.reason is Reason.TRANSACTION_ENDING:
+                call.owner.blocked(call.place)
+            return self._refuse(self._indexes, error)
+        fresh, staged_before = {}, {} if known is None else dict(known.offsets)
+        for index in self._indexes:
+            partition, commit = call.partitions[index], call.commits[index]
+            if is_late(staged_before.get(partition), offsets.committed(group_id, partition), commit):
+                text = f"offsets with a higher sequence than {commit.sequence} have already been accepted"
+                self._refuse([index], PenstockError(Reason.STALE_COMMIT, text))
+            else:
+                fresh[partition] = commit
+        if not fresh:
+            return []
+        staged = stage(known, transaction, fresh, call.now_ms)
+        error = size_refusal(staged)
+        if error is not None:
+            return self._refuse(self._indexes, error)
+        self._added = [partition for partition in fresh if partition not in staged_before]
+        return [StagedOffsetsRecord(group_id, transaction.producer_id, staged)]
+
+    def _refuse(self, indexes: Sequence[int], error: PenstockError) -> Sequence[OffsetsRecord]:
+        self._refused |= dict.fromkeys(indexes, error)
+        return []
+
+    def on_result(self, error: PenstockError | None) -> bool:
+        """Report the result to the request. A failed write is not retried here; the client may retry it."""
+        call = self._call
+        if self._refused:
+            call.refuse(self._refused, in_flight=True)
+        indexes = [index for index in self._indexes if index not in self._refused]
+        if error is not None:
+            call.settle(indexes, error)
+        elif indexes:
+            call.owner.staged(call, indexes, self._added)
+        return False
+
+
+class TransactionEndWrite:
+    """The write that settles what a transaction has staged, in as many batches as it takes.
+
+    `next_part` returns the records of the next one, from the number of offsets that are settled. `done` gets the
+    partitions that the transaction had staged, or the error.
+    """
+
+    starts_batch = False
+
+    def __init__(
+        self,
+        place: OpenGroupTransaction,
+        next_part: Callable[[GroupOffsetsView, int], TransactionEndRecords],
+        submit: Callable[["TransactionEndWrite"], None],
+        done: Callable[[Sequence[GroupPartition], PenstockError | None], None],
+    ) -> None:
+        self._place = place
+        self._next_part = next_part
+        self._submit = submit
+        self._done = done
+        self._part = TransactionEndRecords([])
+        self._staged: StagedTransactionOffsets | None = None
+        self._refusal: PenstockError | None = None
+
+    def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
+        """Return plain commits, if the transaction is committed, and the fence after the last one (rule 39)."""
+        known = offsets.staged(self._place.group_id, self._place.transaction.producer_id)
+        settled = self._part.settled if known is self._staged else None  # else a late request has staged something
+        self._staged = known
+        try:
+            self._part = self._next_part(offsets, settled or 0)
+        except PenstockError as error:
+            self._refusal = error
+            return []
+        return self._part.records
+
+    def on_result(self, error: PenstockError | None) -> bool:
+        """Go on with the next part, or report the result. Whoever decided the transaction repeats a failed end."""
+        error = self._refusal or error
+        if error is None and self._part.settled is not None:
+            self._submit(self)
+        else:
+            self._done(self._freed() if error is None else (), error)
+        return False
+
+    def _freed(self) -> Sequence[GroupPartition]:
+        if self._staged is None or not self._part.records:
+            return ()
+        return [partition for partition, _ in self._staged.offsets]
 
 
 def _ignore(error: PenstockError | None) -> None:
     del error
 
 
-class Membership(MembershipChecks, Protocol):
-    """Who may stage offsets, and who is being removed (see MembershipShell)."""
+class StagingMembershipChecks(CommitMembershipChecks, Protocol):
+    """The checks of who may stage offsets, and who is being removed (see GroupMembershipManager)."""
 
     def removals(self, group_id: str) -> Mapping[str, str]:
         """Return the members that are being removed, and why, as words that follow their name."""
         ...
 
 
-class Staging:
-    """Created when the coordinator has loaded its log."""
+class TransactionalOffsetManager:
+    """The manager of the offsets that transactions stage at one coordinator. Created when that has loaded its log."""
 
     def __init__(
         self,
-        log: OffsetsLog,
-        table: StagedTable,
-        committer: Committer,
-        membership: Membership,
-        registrar: Registrar,
+        log: OffsetsLogWriter,
+        table: StagedOffsetTable,
+        committer: OffsetCommitHandler,
+        membership: StagingMembershipChecks,
+        registrar: TransactionRegistrar,
         image: Callable[[], MetadataImage],
     ) -> None:
         self._log = log
@@ -58,8 +240,8 @@ class Staging:
         self._membership = membership
         self._registrar = registrar
         self._image = image
-        self._open = OpenTransactions()
-        self._waiting: dict[OpenTransaction, list[tuple[PendingStaging, Sequence[int]]]] = {}
+        self._open = GroupTransactionTracker()
+        self._waiting: dict[OpenGroupTransaction, list[tuple[PendingTxnOffsetCommit, Sequence[int]]]] = {}
         """Requests whose offsets are staged, until the group is registered."""
         self._is_closed = False
         self._take_over()
@@ -82,25 +264,25 @@ class Staging:
     def stage(
         self, request: pb.StageOffsetsRequest, client_id: str, *, beside_members: bool = False
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
-        """Begin to stage offsets, and return a future with one result for each. See Committer.begin.
+        """Begin to stage offsets, and return a future with one result for each. See OffsetCommitHandler.begin.
 
         Raises GROUP_FULL for a new producer if too many have taken part in transactions of the group.
         """
         check_room(self._table, request.group_id, request.producer_id)
-        place = OpenTransaction(request.group_id, Transaction(request.producer_id, request.producer_epoch))
+        place = OpenGroupTransaction(request.group_id, TransactionKey(request.producer_id, request.producer_epoch))
         released = self._membership.commit_ended
         return self._committer.begin(
             request,
-            lambda: PendingStaging(request, client_id, wall_ms(), released, place, self),
+            lambda: PendingTxnOffsetCommit(request, client_id, wall_ms(), released, place, self),
             beside_members=beside_members,
         )
 
-    def submitted(self, place: OpenTransaction, *, is_named: bool) -> None:
-        """See Owner. The question goes at the same time as the append."""
+    def submitted(self, place: OpenGroupTransaction, *, is_named: bool) -> None:
+        """See StagingWriteListener. The question goes at the same time as the append."""
         self._inquire(place, is_named=is_named)
 
-    def staged(self, call: PendingStaging, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
-        """See Owner."""
+    def staged(self, call: PendingTxnOffsetCommit, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
+        """See StagingWriteListener."""
         if added:
             self._membership.commit_began(call.group_id, added)  # before the request lets go of them
         call.release(indexes)
@@ -111,35 +293,35 @@ class Staging:
             waiting = [one for one in self._waiting.get(call.place, ()) if not one[0].answer.done()]
             self._waiting[call.place] = [*waiting, (call, indexes)]
 
-    def blocked(self, place: OpenTransaction) -> None:
-        """See Owner."""
+    def blocked(self, place: OpenGroupTransaction) -> None:
+        """See StagingWriteListener."""
         entry = self._table.open_in(place.group_id).get(place.transaction.producer_id)
         if entry is not None:
             present = place.transaction._replace(producer_epoch=entry.producer_epoch)
             self._open.ask_again(place._replace(transaction=present))
 
-    def _report(self, place: OpenTransaction, error: PenstockError | None) -> None:
+    def _report(self, place: OpenGroupTransaction, error: PenstockError | None) -> None:
         for call, indexes in self._waiting.pop(place, ()):
             call.report(indexes, error)
 
     # ---- questions to the transactions' coordinators
 
-    def _inquire(self, place: OpenTransaction, *, is_named: bool = False) -> None:
+    def _inquire(self, place: OpenGroupTransaction, *, is_named: bool = False) -> None:
         if self._open.began(place, monotonic_ms(), is_named=is_named):
             self._ask(place)
 
-    def _ask(self, place: OpenTransaction) -> None:
-        participant = GroupParticipant(place.group_id)
+    def _ask(self, place: OpenGroupTransaction) -> None:
+        participant = TransactionGroupParticipant(place.group_id)
         self._registrar.ask(place.transaction, participant, partial(self._answered, place))
 
-    def _answered(self, place: OpenTransaction, standing: Standing) -> None:
+    def _answered(self, place: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
         if self._is_closed:
             return
         self._open.answered(place, standing)
-        if standing is Standing.REGISTERED:
+        if standing is TransactionRegistrationStatus.REGISTERED:
             self._report(place, None)
-        elif standing is not Standing.UNKNOWN:
-            self._settle(place, committed=standing is Standing.COMMITTED)
+        elif standing is not TransactionRegistrationStatus.UNKNOWN:
+            self._settle(place, committed=standing is TransactionRegistrationStatus.COMMITTED)
 
     def tick(self, now_ms: int) -> None:
         """Ask again where it is time, and give up the transactions of removed members (rule 42)."""
@@ -147,9 +329,9 @@ class Staging:
         for place in self._open.due(now_ms):
             self._ask(place)
         for place, cause in self._open.to_abort(self._table.open_transactions(), self._membership.removals):
-            self._registrar.abort(place.transaction, GroupParticipant(place.group_id), cause)
+            self._registrar.abort(place.transaction, TransactionGroupParticipant(place.group_id), cause)
 
-    def _is_open(self, place: OpenTransaction) -> bool:
+    def _is_open(self, place: OpenGroupTransaction) -> bool:
         entry = self._table.open_in(place.group_id).get(place.transaction.producer_id)
         return entry is not None and entry.producer_epoch == place.transaction.producer_epoch
 
@@ -160,7 +342,7 @@ class Staging:
 
     # ---- the end
 
-    async def end(self, group_id: str, transaction: Transaction, *, committed: bool) -> None:
+    async def end(self, group_id: str, transaction: TransactionKey, *, committed: bool) -> None:
         """End a transaction in a group. Returns when the log shows it, or shows nothing to end (rule 36).
 
         Raises the error of a failed append, or TRANSACTION_ENDING; it can then be repeated.
@@ -171,17 +353,17 @@ class Staging:
             if not ended.done():
                 ended.set_result(error)
 
-        self._settle(OpenTransaction(group_id, transaction), committed=committed, done=done)
+        self._settle(OpenGroupTransaction(group_id, transaction), committed=committed, done=done)
         error = await ended
         if error is not None:
             raise error
 
     def _settle(
-        self, place: OpenTransaction, *, committed: bool, done: Callable[[PenstockError | None], None] = _ignore
+        self, place: OpenGroupTransaction, *, committed: bool, done: Callable[[PenstockError | None], None] = _ignore
     ) -> None:
         """Write the end. If that fails, the transaction's coordinator is asked again, and tells the decision again."""
 
-        def next_part(view: OffsetsView, settled: int) -> End:
+        def next_part(view: GroupOffsetsView, settled: int) -> TransactionEndRecords:
             return end(view, place, self._image().topics, wall_ms(), committed=committed, settled=settled)
 
         def written(freed: Sequence[GroupPartition], error: PenstockError | None) -> None:
@@ -193,4 +375,4 @@ class Staging:
                 self.blocked(place)
             done(error)
 
-        self._log.submit_internal(EndWrite(place, next_part, self._log.submit_internal, written))
+        self._log.submit_internal(TransactionEndWrite(place, next_part, self._log.submit_internal, written))

@@ -3,13 +3,25 @@
 The group's log says all that these decisions need, so each coordinator of the group decides alike.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from penstock.node.coordinators.group.offsets.records import Commit, CommitRecord, OffsetsRecord, Staged, StagedRecord
-from penstock.node.coordinators.group.offsets.staged_table import OpenTransaction, StagedTable
-from penstock.node.coordinators.group.offsets.table import is_overtaken, is_stale
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.coordinators.group.offsets.records import (
+    OffsetCommitRecord,
+    OffsetCommitValue,
+    OffsetsRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
+)
+from penstock.node.coordinators.group.offsets.table import (
+    OpenGroupTransaction,
+    StagedOffsetTable,
+    is_overtaken,
+    is_stale,
+)
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
+from penstock.protocol.count_limits import CountLimit
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_OFFSETS, MAX_GROUP_PRODUCERS
 from penstock.protocol.reasons import Reason
@@ -23,19 +35,19 @@ END_OFFSETS = 500
 """How many staged offsets become plain commits in one batch, so that the event loop is not busy for long."""
 
 
-class OffsetsView(Protocol):
+class GroupOffsetsView(Protocol):
     """What the group's log says, including everything that is written before the records that are being decided."""
 
-    def committed(self, group_id: str, partition: GroupPartition) -> Commit | None:
+    def committed(self, group_id: str, partition: GroupPartition) -> OffsetCommitValue | None:
         """Return a committed offset, or None."""
         ...
 
-    def staged(self, group_id: str, producer_id: int) -> Staged | None:
+    def staged(self, group_id: str, producer_id: int) -> StagedTransactionOffsets | None:
         """Return a producer's entry in the group, or None."""
         ...
 
 
-def refusal_to_stage(known: Staged | None, transaction: Transaction) -> PenstockError | None:
+def refusal_to_stage(known: StagedTransactionOffsets | None, transaction: TransactionKey) -> PenstockError | None:
     """Return why nothing of this transaction can be staged now, or None. `known`: the producer's entry in the group."""
     epoch = transaction.producer_epoch
     if known is None or (known.ended and known.producer_epoch < epoch):
@@ -47,20 +59,20 @@ def refusal_to_stage(known: Staged | None, transaction: Transaction) -> Penstock
     return None
 
 
-def transaction_over(transaction: Transaction) -> PenstockError:
+def transaction_over(transaction: TransactionKey) -> PenstockError:
     """Return TRANSACTION_OVER: it has ended, and nothing more can be staged."""
     producer_id, producer_epoch = transaction
     text = f"the transaction of producer {producer_id} in epoch {producer_epoch} has ended"
     return PenstockError(Reason.TRANSACTION_OVER, text)
 
 
-def earlier_is_open(known: Staged, transaction: Transaction) -> PenstockError:
+def earlier_is_open(known: StagedTransactionOffsets, transaction: TransactionKey) -> PenstockError:
     """Return TRANSACTION_ENDING: an earlier transaction of the producer has not ended here yet."""
     text = f"producer {transaction.producer_id} has staged offsets in epoch {known.producer_epoch}, which has not ended"
     return PenstockError(Reason.TRANSACTION_ENDING, f"{text} here yet; try again")
 
 
-def is_late(staged: Commit | None, committed: Commit | None, new: Commit) -> bool:
+def is_late(staged: OffsetCommitValue | None, committed: OffsetCommitValue | None, new: OffsetCommitValue) -> bool:
     """Return whether a later offset of the same member is already staged by the transaction, or committed."""
     former = staged
     if former is not None and former.member_id == new.member_id and is_overtaken(former, new):
@@ -69,22 +81,27 @@ def is_late(staged: Commit | None, committed: Commit | None, new: Commit) -> boo
 
 
 def stage(
-    known: Staged | None, transaction: Transaction, offsets: Mapping[GroupPartition, Commit], now_ms: int
-) -> Staged:
+    known: StagedTransactionOffsets | None,
+    transaction: TransactionKey,
+    offsets: Mapping[GroupPartition, OffsetCommitValue],
+    now_ms: int,
+) -> StagedTransactionOffsets:
     """Return the producer's entry after `offsets` are added. The transaction must not be refused."""
     former = {} if known is None or known.ended else dict(known.offsets)
-    return Staged(transaction.producer_epoch, tuple((former | dict(offsets)).items()), updated_ms=now_ms)
+    return StagedTransactionOffsets(
+        transaction.producer_epoch, tuple((former | dict(offsets)).items()), updated_ms=now_ms
+    )
 
 
-def check_room(table: StagedTable, group_id: str, producer_id: int) -> None:
+def check_room(table: StagedOffsetTable, group_id: str, producer_id: int) -> None:
     """Raise GROUP_FULL if the group cannot remember another producer. Each one leaves a fence until that expires."""
     if table.producer_count(group_id) < MAX_GROUP_PRODUCERS or table.of_producer(group_id, producer_id) is not None:
         return
     text = f"{MAX_GROUP_PRODUCERS} producers have committed offsets of group {group_id!r} in transactions"
-    raise PenstockError(Reason.GROUP_FULL, f"{text}, the most that it remembers: give each program a fixed id")
+    raise PenstockError(Reason.GROUP_FULL, f"{text}, the most that it remembers: {CountLimit.GROUP_PRODUCERS.remedy}")
 
 
-def size_refusal(staged: Staged) -> PenstockError | None:
+def size_refusal(staged: StagedTransactionOffsets) -> PenstockError | None:
     """Return why a transaction cannot stage so much, or None."""
     count = len(staged.offsets)
     size = sum(_size(commit) for _, commit in staged.offsets)
@@ -95,14 +112,14 @@ def size_refusal(staged: Staged) -> PenstockError | None:
     return PenstockError(Reason.TRANSACTION_TOO_LARGE, f"{text}; {limits}")
 
 
-def _size(commit: Commit) -> int:
+def _size(commit: OffsetCommitValue) -> int:
     return OFFSET_BYTES + sum(
         len(text) if text.isascii() else len(text.encode())
         for text in (commit.metadata, commit.member_id, commit.client_id)
     )
 
 
-class End(NamedTuple):
+class TransactionEndRecords(NamedTuple):
     """What one batch does to end a transaction in a group."""
 
     records: Sequence[OffsetsRecord]
@@ -112,8 +129,14 @@ class End(NamedTuple):
 
 
 def end(
-    view: OffsetsView, place: OpenTransaction, topics: Container[bytes], now_ms: int, *, committed: bool, settled: int
-) -> End:
+    view: GroupOffsetsView,
+    place: OpenGroupTransaction,
+    topics: Container[bytes],
+    now_ms: int,
+    *,
+    committed: bool,
+    settled: int,
+) -> TransactionEndRecords:
     """Return the next records that settle what the transaction has staged. `settled`: how many were settled before.
 
     Offsets of deleted topics are left out. Raises TRANSACTION_ENDING if an earlier transaction of the producer is still
@@ -126,22 +149,138 @@ def end(
     group_id, transaction = place
     known = view.staged(group_id, transaction.producer_id)
     if known is None or (known.ended and known.producer_epoch < transaction.producer_epoch):
-        return End([fence(place, now_ms)])
+        return TransactionEndRecords([fence(place, now_ms)])
     if known.ended or transaction.producer_epoch < known.producer_epoch:
-        return End([])
+        return TransactionEndRecords([])
     if known.producer_epoch < transaction.producer_epoch:
         raise earlier_is_open(known, transaction)
     records: list[OffsetsRecord] = []
     for partition, commit in known.offsets[settled:] if committed else ():
         if len(records) == END_OFFSETS:
-            return End(records, settled)
+            return TransactionEndRecords(records, settled)
         settled += 1
         if partition.topic_id in topics and not is_stale(view.committed(group_id, partition), commit):
-            records.append(CommitRecord(group_id, partition, commit._replace(commit_time_ms=now_ms)))
-    return End([*records, fence(place, now_ms)])
+            records.append(OffsetCommitRecord(group_id, partition, commit._replace(commit_time_ms=now_ms)))
+    return TransactionEndRecords([*records, fence(place, now_ms)])
 
 
-def fence(place: OpenTransaction, now_ms: int) -> StagedRecord:
+def fence(place: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
     """Return the record that keeps late offsets of this transaction and of earlier ones out of the group (rule 39)."""
     producer_id, producer_epoch = place.transaction
-    return StagedRecord(place.group_id, producer_id, Staged(producer_epoch, ended=True, updated_ms=now_ms))
+    return StagedOffsetsRecord(
+        place.group_id, producer_id, StagedTransactionOffsets(producer_epoch, ended=True, updated_ms=now_ms)
+    )
+
+
+# ---- Which transactions are open in this coordinator's groups, and when their coordinators are asked about them.
+#
+# A group takes part in a transaction from the first offset that is staged until the end is committed in its log. Its
+# coordinator asks (rule 34): at once when offsets are staged or loaded, and then again and again, so that a
+# transaction whose end was never told does not stay open.
+
+ASK_NAMED_MS = 1_000
+"""How long a transaction whose producer names its groups is open before its coordinator is asked about it."""
+ASK_AGAIN_MS = 60_000
+"""Time between two questions about a transaction that stays open."""
+CAUSE_CHARACTERS = 200
+
+
+@dataclass(slots=True)
+class _TransactionStatusPoll:
+    """What is known of one open transaction, and when its coordinator is asked next."""
+
+    ask_ms: int
+    """When to ask next."""
+    is_registered: bool = False
+    is_named: bool = False
+    """The producer names the group when it ends the transaction."""
+    is_aborting: bool = False
+    """Its abort has been asked for (rule 42)."""
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the transaction's coordinator knows of the group, or will be told of it."""
+        return self.is_registered or self.is_named
+
+
+class GroupTransactionTracker:
+    """What is known of each open transaction, in one leadership. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._inquiries: dict[OpenGroupTransaction, _TransactionStatusPoll] = {}
+
+    def began(self, place: OpenGroupTransaction, now_ms: int, *, is_named: bool = False) -> bool:
+        """Offsets were found staged, or are being staged. Return whether to ask now: the transaction was not known.
+
+        `is_named`: the producer names the group when it ends the transaction. Then the question can wait.
+        """
+        known = self._inquiries.get(place)
+        if known is not None:
+            known.is_named |= is_named
+            return False
+        self._inquiries[place] = _TransactionStatusPoll(
+            now_ms + (ASK_NAMED_MS if is_named else ASK_AGAIN_MS), is_named=is_named
+        )
+        return not is_named
+
+    def may_answer(self, place: OpenGroupTransaction) -> bool:
+        """Return whether the transaction's coordinator knows of the group, or will be told of it (rule 33)."""
+        inquiry = self._inquiries.get(place)
+        return inquiry is not None and inquiry.is_known
+
+    def answered(self, place: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
+        """Take an answer. After UNKNOWN the next `due` returns the transaction again."""
+        inquiry = self._inquiries.get(place)
+        if inquiry is not None and standing is TransactionRegistrationStatus.REGISTERED:
+            inquiry.is_registered = True
+        if standing is TransactionRegistrationStatus.UNKNOWN:
+            self.ask_again(place)
+
+    def ask_again(self, place: OpenGroupTransaction) -> None:
+        """Something waits for the end of this transaction, or its end could not be written: ask soon."""
+        inquiry = self._inquiries.get(place)
+        if inquiry is not None:
+            inquiry.ask_ms = 0
+
+    def ended(self, place: OpenGroupTransaction) -> None:
+        """The transaction has ended in the group."""
+        self._inquiries.pop(place, None)
+
+    def forget_all_but(self, is_open: Callable[[OpenGroupTransaction], bool]) -> None:
+        """Forget transactions of which nothing was staged in the end."""
+        for place in [place for place in self._inquiries if not is_open(place)]:
+            del self._inquiries[place]
+
+    def due(self, now_ms: int) -> list[OpenGroupTransaction]:
+        """Return the transactions to ask about now."""
+        asked = []
+        for place, inquiry in self._inquiries.items():
+            if inquiry.ask_ms <= now_ms:
+                inquiry.ask_ms = now_ms + ASK_AGAIN_MS
+                inquiry.is_aborting = False
+                asked.append(place)
+        return asked
+
+    def to_abort(
+        self,
+        staged: Iterable[tuple[OpenGroupTransaction, StagedTransactionOffsets]],
+        removals: Callable[[str], Mapping[str, str]],
+    ) -> list[tuple[OpenGroupTransaction, str]]:
+        """Return the transactions whose members are being removed, and the cause, once (rule 42).
+
+        `removals`: the members of a group that are being removed, with the reason as words that follow their name.
+        """
+        found, known = [], dict[str, Mapping[str, str]]()
+        for place, entry in staged:
+            if place.group_id not in known:  # asked for once, because a group can have thousands of members
+                known[place.group_id] = removals(place.group_id)
+            removed = known[place.group_id]
+            inquiry = self._inquiries.get(place)
+            if not removed or inquiry is None or not inquiry.is_known or inquiry.is_aborting:
+                continue  # offsets that were not acknowledged hold nobody up for long
+            lost = next((commit.member_id for _, commit in entry.offsets if commit.member_id in removed), None)
+            if lost is not None:
+                inquiry.is_aborting = True
+                text = f"member {lost!r} of group {place.group_id!r} {removed[lost]}"
+                found.append((place, text[:CAUSE_CHARACTERS]))
+        return found

@@ -5,58 +5,146 @@ are applied in log order, each after the high watermark has passed it.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from itertools import islice
 from types import MappingProxyType
+from typing import NamedTuple, TypeAlias
 
-from penstock.node.coordinators.group.offsets.opaque_records import OpaqueRecord, has_members
 from penstock.node.coordinators.group.offsets.records import (
-    Commit,
-    CommitRecord,
+    ClientAssignedGroupRecord,
+    OffsetCommitRecord,
+    OffsetCommitValue,
     OffsetsRecord,
     RebalanceRecord,
-    StagedRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
+    has_members,
 )
-from penstock.node.coordinators.group.offsets.staged_table import StagedTable
-from penstock.raft.metadata.image import GroupInfo, GroupPartition
+from penstock.node.partitions.transaction_ports import TransactionKey
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 
 GENERATIONS_KEPT = 100
 """Rebalances that the history keeps for each group."""
-_NONE: Mapping[GroupPartition, Commit] = MappingProxyType({})
+
+_Entries: TypeAlias = dict[str, dict[int, StagedTransactionOffsets]]
+_NOTHING_STAGED: Mapping[int, StagedTransactionOffsets] = MappingProxyType({})
+
+
+class OpenGroupTransaction(NamedTuple):
+    """A transaction that has staged offsets in a group and has not ended there."""
+
+    group_id: str
+    transaction: TransactionKey
+
+
+class StagedOffsetTable:
+    """The offsets that transactions have staged, by group and producer. A part of CommittedOffsetTable.
+
+    Each producer has one entry in a group: the offsets of its open transaction, or the fence that its last one has left
+    behind (rule 39).
+    """
+
+    def __init__(self) -> None:
+        self._open: _Entries = {}
+        self._fences: _Entries = {}
+
+    def apply(self, record: StagedOffsetsRecord) -> None:
+        """Apply the next record of the log."""
+        group_id, producer_id, staged = record
+        for entries in (self._open, self._fences):
+            in_group = entries.get(group_id)
+            if in_group is not None:
+                in_group.pop(producer_id, None)
+                if not in_group:
+                    del entries[group_id]
+        if staged is not None:
+            entries = self._fences if staged.ended else self._open
+            entries.setdefault(group_id, {})[producer_id] = staged
+
+    def of_producer(self, group_id: str, producer_id: int) -> StagedTransactionOffsets | None:
+        """Return a producer's entry, or None."""
+        return self.open_in(group_id).get(producer_id) or self._fences.get(group_id, _NOTHING_STAGED).get(producer_id)
+
+    def producer_count(self, group_id: str) -> int:
+        """Return how many producers have an entry in the group."""
+        return len(self.open_in(group_id)) + len(self._fences.get(group_id, _NOTHING_STAGED))
+
+    def producer_counts(self) -> list[tuple[int, str]]:
+        """Return that number for each group that has entries, with its id."""
+        return [(self.producer_count(group_id), group_id) for group_id in self._open.keys() | self._fences.keys()]
+
+    def open_in(self, group_id: str) -> Mapping[int, StagedTransactionOffsets]:
+        """Return what open transactions have staged in a group, by producer id."""
+        return self._open.get(group_id, _NOTHING_STAGED)
+
+    def open_groups(self) -> Set[str]:
+        """Return the groups in which open transactions have staged offsets."""
+        return self._open.keys()
+
+    def fences_of_group(self, group_id: str) -> list[StagedOffsetsRecord]:
+        """Return the records that end all open transactions of a deleted group. Their offsets go with the group."""
+        return [
+            StagedOffsetsRecord(group_id, producer_id, staged._replace(offsets=(), ended=True))
+            for producer_id, staged in sorted(self.open_in(group_id).items())
+        ]
+
+    def open_transactions(self) -> Iterator[tuple[OpenGroupTransaction, StagedTransactionOffsets]]:
+        """Yield all open transactions."""
+        for group_id, in_group in self._open.items():
+            for producer_id, staged in in_group.items():
+                yield OpenGroupTransaction(group_id, TransactionKey(producer_id, staged.producer_epoch)), staged
+
+    def expired_fences(self, now_ms: int, expiry_ms: int, most: int) -> list[StagedOffsetsRecord]:
+        """Return tombstones for fences that are older than `expiry_ms`, at most `most`.
+
+        A late request of such a transaction is staged again, and ends when the coordinator is asked about it.
+        """
+        old = (
+            StagedOffsetsRecord(group_id, producer_id, None)
+            for group_id, in_group in self._fences.items()
+            for producer_id, fence in in_group.items()
+            if fence.updated_ms + expiry_ms <= now_ms
+        )
+        return list(islice(old, most))
+
+
+_NONE: Mapping[GroupPartition, OffsetCommitValue] = MappingProxyType({})
 
 
 @dataclass(slots=True)
-class _Group:
-    commits: dict[GroupPartition, Commit] = field(default_factory=dict)
+class _GroupOffsetsAndHistory:
+    """One group's committed offsets, and the generations in its history."""
+
+    commits: dict[GroupPartition, OffsetCommitValue] = field(default_factory=dict)
     generations: set[int] = field(default_factory=set)
     """Generations whose rebalance is in the log."""
 
 
-class OffsetTable:
+class CommittedOffsetTable:
     """Committed offsets by group and partition."""
 
     def __init__(self) -> None:
-        self.staged = StagedTable()
+        self.staged = StagedOffsetTable()
         """What transactions have staged."""
-        self.opaque: dict[str, OpaqueRecord] = {}
-        """Opaque groups, with and without members."""
-        self._groups: dict[str, _Group] = {}
+        self.client_assigned: dict[str, ClientAssignedGroupRecord] = {}
+        """Client-assigned groups, with and without members."""
+        self._groups: dict[str, _GroupOffsetsAndHistory] = {}
         self._groups_by_topic: dict[bytes, Counter[str]] = {}
         """By topic: the groups with committed offsets, and how many each has."""
 
     def apply(self, record: OffsetsRecord) -> None:
         """Apply the next record of the log."""
-        if isinstance(record, StagedRecord):
+        if isinstance(record, StagedOffsetsRecord):
             self.staged.apply(record)
             return
-        if isinstance(record, OpaqueRecord):
-            self._apply_opaque(record)
+        if isinstance(record, ClientAssignedGroupRecord):
+            self._apply_client_assigned(record)
             return
         group = self._groups.get(record.group_id)
         if group is None:
-            group = self._groups[record.group_id] = _Group()
-        if isinstance(record, CommitRecord):
+            group = self._groups[record.group_id] = _GroupOffsetsAndHistory()
+        if isinstance(record, OffsetCommitRecord):
             self._apply_commit(group.commits, record)
         elif record.rebalance is None:
             group.generations.discard(record.generation)
@@ -65,13 +153,13 @@ class OffsetTable:
         if not group.commits and not group.generations:
             del self._groups[record.group_id]
 
-    def _apply_opaque(self, record: OpaqueRecord) -> None:
+    def _apply_client_assigned(self, record: ClientAssignedGroupRecord) -> None:
         if record.group is None:
-            self.opaque.pop(record.group_id, None)
+            self.client_assigned.pop(record.group_id, None)
         else:
-            self.opaque[record.group_id] = record
+            self.client_assigned[record.group_id] = record
 
-    def _apply_commit(self, commits: dict[GroupPartition, Commit], record: CommitRecord) -> None:
+    def _apply_commit(self, commits: dict[GroupPartition, OffsetCommitValue], record: OffsetCommitRecord) -> None:
         before = len(commits)
         if record.commit is None:
             commits.pop(record.partition, None)
@@ -88,20 +176,20 @@ class OffsetTable:
         if not readers:
             del self._groups_by_topic[topic_id]
 
-    def committed(self, group_id: str, partition: GroupPartition) -> Commit | None:
+    def committed(self, group_id: str, partition: GroupPartition) -> OffsetCommitValue | None:
         """Return a committed offset, or None."""
         group = self._groups.get(group_id)
         return None if group is None else group.commits.get(partition)
 
     def group_ids(self) -> Set[str]:
         """Return the groups that have any record, other than fences of transactions."""
-        return self._groups.keys() | self.staged.open_groups() | self.opaque.keys()
+        return self._groups.keys() | self.staged.open_groups() | self.client_assigned.keys()
 
     def topic_ids(self) -> Set[bytes]:
         """Return the topics that have committed offsets."""
         return self._groups_by_topic.keys()
 
-    def of_group(self, group_id: str) -> Mapping[GroupPartition, Commit]:
+    def of_group(self, group_id: str) -> Mapping[GroupPartition, OffsetCommitValue]:
         """Return all committed offsets of a group."""
         group = self._groups.get(group_id)
         return _NONE if group is None else group.commits
@@ -116,8 +204,8 @@ class OffsetTable:
     def tombstones_of_group(self, group_id: str) -> list[OffsetsRecord]:
         """Return the records that delete a group: tombstones, and fences for its open transactions."""
         others: list[OffsetsRecord] = [*self.staged.fences_of_group(group_id)]
-        if group_id in self.opaque:
-            others.append(OpaqueRecord(group_id, None))
+        if group_id in self.client_assigned:
+            others.append(ClientAssignedGroupRecord(group_id, None))
         group = self._groups.get(group_id)
         if group is None:
             return others
@@ -147,7 +235,7 @@ class OffsetTable:
         commits = self._groups[group_id].commits
         return self._tombstones(group_id, [partition for partition in commits if partition.topic_id in topic_ids])
 
-    def expired_offsets(self, group: GroupInfo, now_ms: int, retention_ms: int) -> list[OffsetsRecord]:
+    def expired_offsets(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> list[OffsetsRecord]:
         """Return tombstones for the expired offsets of an empty group.
 
         An offset expires when the retention time has passed both since the group became empty and since the offset's
@@ -159,30 +247,32 @@ class OffsetTable:
         old = [partition for partition, commit in commits.items() if commit.commit_time_ms + retention_ms <= now_ms]
         return self._tombstones(group.group_id, old)
 
-    def is_deletable(self, group: GroupInfo, now_ms: int, retention_ms: int) -> bool:
+    def is_deletable(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> bool:
         """Return whether an empty group is to be deleted: its retention time is over and it has no offsets."""
         has_offsets = self.of_group(group.group_id) or self.staged.open_in(group.group_id)
         return self._has_expired(group, now_ms, retention_ms) and not has_offsets
 
-    def _has_expired(self, group: GroupInfo, now_ms: int, retention_ms: int) -> bool:
+    def _has_expired(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> bool:
         """Return whether the group has had no members for the retention time."""
-        opaque = self.opaque.get(group.group_id)
-        if opaque is not None and (has_members(opaque) or opaque.saved_ms > now_ms - retention_ms):
+        client_assigned = self.client_assigned.get(group.group_id)
+        if client_assigned is not None and (
+            has_members(client_assigned) or client_assigned.saved_ms > now_ms - retention_ms
+        ):
             return False
         return not group.members and 0 < group.emptied_ms <= now_ms - retention_ms
 
     def _tombstones(self, group_id: str, partitions: Iterable[GroupPartition]) -> list[OffsetsRecord]:
-        return [CommitRecord(group_id, partition, None) for partition in sorted(partitions)]
+        return [OffsetCommitRecord(group_id, partition, None) for partition in sorted(partitions)]
 
 
-def is_stale(former: Commit | None, new: Commit) -> bool:
+def is_stale(former: OffsetCommitValue | None, new: OffsetCommitValue) -> bool:
     """Return whether the same member has already made a later commit. An identical repeat is not stale."""
     if former is None or former.member_id != new.member_id or not new.member_id:
         return False
     return is_overtaken(former, new)
 
 
-def is_overtaken(former: Commit, new: Commit) -> bool:
+def is_overtaken(former: OffsetCommitValue, new: OffsetCommitValue) -> bool:
     """Return whether `former` was sent after `new`, by their sequences. Both are from the same program."""
     if not new.sequence:
         return False

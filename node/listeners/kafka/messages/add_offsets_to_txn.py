@@ -56,5 +56,5 @@ def _write_AddOffsetsToTxnResponse_1(o, m):
     o.append(0)
 
 
-ADD_OFFSETS_TO_TXN_REQUEST = Layouts(AddOffsetsToTxnRequest, 3, {0: _read_AddOffsetsToTxnRequest_0, 1: _read_AddOffsetsToTxnRequest_0, 2: _read_AddOffsetsToTxnRequest_0, 3: _read_AddOffsetsToTxnRequest_1, 4: _read_AddOffsetsToTxnRequest_1}, {})
-ADD_OFFSETS_TO_TXN_RESPONSE = Layouts(AddOffsetsToTxnResponse, 3, {}, {0: _write_AddOffsetsToTxnResponse_0, 1: _write_AddOffsetsToTxnResponse_0, 2: _write_AddOffsetsToTxnResponse_0, 3: _write_AddOffsetsToTxnResponse_1, 4: _write_AddOffsetsToTxnResponse_1})
+ADD_OFFSETS_TO_TXN_REQUEST = MessageCodec(AddOffsetsToTxnRequest, 3, {0: _read_AddOffsetsToTxnRequest_0, 1: _read_AddOffsetsToTxnRequest_0, 2: _read_AddOffsetsToTxnRequest_0, 3: _read_AddOffsetsToTxnRequest_1, 4: _read_AddOffsetsToTxnRequest_1}, {})
+ADD_OFFSETS_TO_TXN_RESPONSE = MessageCodec(AddOffsetsToTxnResponse, 3, {}, {0: _write_AddOffsetsToTxnResponse_0, 1: _write_AddOffsetsToTxnResponse_0, 2: _write_AddOffsetsToTxnResponse_0, 3: _write_AddOffsetsToTxnResponse_1, 4: _write_AddOffsetsToTxnResponse_1})

@@ -172,5 +172,5 @@ def _write_AddPartitionsToTxnResponse_2(o, m):
     o.append(0)
 
 
-ADD_PARTITIONS_TO_TXN_REQUEST = Layouts(AddPartitionsToTxnRequest, 3, {0: _read_AddPartitionsToTxnRequest_0, 1: _read_AddPartitionsToTxnRequest_0, 2: _read_AddPartitionsToTxnRequest_0, 3: _read_AddPartitionsToTxnRequest_1, 4: _read_AddPartitionsToTxnRequest_2, 5: _read_AddPartitionsToTxnRequest_2}, {})
-ADD_PARTITIONS_TO_TXN_RESPONSE = Layouts(AddPartitionsToTxnResponse, 3, {}, {0: _write_AddPartitionsToTxnResponse_0, 1: _write_AddPartitionsToTxnResponse_0, 2: _write_AddPartitionsToTxnResponse_0, 3: _write_AddPartitionsToTxnResponse_1, 4: _write_AddPartitionsToTxnResponse_2, 5: _write_AddPartitionsToTxnResponse_2})
+ADD_PARTITIONS_TO_TXN_REQUEST = MessageCodec(AddPartitionsToTxnRequest, 3, {0: _read_AddPartitionsToTxnRequest_0, 1: _read_AddPartitionsToTxnRequest_0, 2: _read_AddPartitionsToTxnRequest_0, 3: _read_AddPartitionsToTxnRequest_1, 4: _read_AddPartitionsToTxnRequest_2, 5: _read_AddPartitionsToTxnRequest_2}, {})
+ADD_PARTITIONS_TO_TXN_RESPONSE = MessageCodec(AddPartitionsToTxnResponse, 3, {}, {0: _write_AddPartitionsToTxnResponse_0, 1: _write_AddPartitionsToTxnResponse_0, 2: _write_AddPartitionsToTxnResponse_0, 3: _write_AddPartitionsToTxnResponse_1, 4: _write_AddPartitionsToTxnResponse_2, 5: _write_AddPartitionsToTxnResponse_2})

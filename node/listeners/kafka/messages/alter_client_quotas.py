@@ -160,5 +160,5 @@ def _write_AlterClientQuotasResponse_1(o, m):
     o.append(0)
 
 
-ALTER_CLIENT_QUOTAS_REQUEST = Layouts(AlterClientQuotasRequest, 1, {0: _read_AlterClientQuotasRequest_0, 1: _read_AlterClientQuotasRequest_1}, {})
-ALTER_CLIENT_QUOTAS_RESPONSE = Layouts(AlterClientQuotasResponse, 1, {}, {0: _write_AlterClientQuotasResponse_0, 1: _write_AlterClientQuotasResponse_1})
+ALTER_CLIENT_QUOTAS_REQUEST = MessageCodec(AlterClientQuotasRequest, 1, {0: _read_AlterClientQuotasRequest_0, 1: _read_AlterClientQuotasRequest_1}, {})
+ALTER_CLIENT_QUOTAS_RESPONSE = MessageCodec(AlterClientQuotasResponse, 1, {}, {0: _write_AlterClientQuotasResponse_0, 1: _write_AlterClientQuotasResponse_1})

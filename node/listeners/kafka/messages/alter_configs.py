@@ -129,5 +129,5 @@ def _write_AlterConfigsResponse_1(o, m):
     o.append(0)
 
 
-ALTER_CONFIGS_REQUEST = Layouts(AlterConfigsRequest, 2, {0: _read_AlterConfigsRequest_0, 1: _read_AlterConfigsRequest_0, 2: _read_AlterConfigsRequest_1}, {})
-ALTER_CONFIGS_RESPONSE = Layouts(AlterConfigsResponse, 2, {}, {0: _write_AlterConfigsResponse_0, 1: _write_AlterConfigsResponse_0, 2: _write_AlterConfigsResponse_1})
+ALTER_CONFIGS_REQUEST = MessageCodec(AlterConfigsRequest, 2, {0: _read_AlterConfigsRequest_0, 1: _read_AlterConfigsRequest_0, 2: _read_AlterConfigsRequest_1}, {})
+ALTER_CONFIGS_RESPONSE = MessageCodec(AlterConfigsResponse, 2, {}, {0: _write_AlterConfigsResponse_0, 1: _write_AlterConfigsResponse_0, 2: _write_AlterConfigsResponse_1})

@@ -125,5 +125,5 @@ def _write_AlterPartitionReassignmentsResponse_1(o, m):
     o.append(0)
 
 
-ALTER_PARTITION_REASSIGNMENTS_REQUEST = Layouts(AlterPartitionReassignmentsRequest, 0, {0: _read_AlterPartitionReassignmentsRequest_0, 1: _read_AlterPartitionReassignmentsRequest_1}, {})
-ALTER_PARTITION_REASSIGNMENTS_RESPONSE = Layouts(AlterPartitionReassignmentsResponse, 0, {}, {0: _write_AlterPartitionReassignmentsResponse_0, 1: _write_AlterPartitionReassignmentsResponse_1})
+ALTER_PARTITION_REASSIGNMENTS_REQUEST = MessageCodec(AlterPartitionReassignmentsRequest, 0, {0: _read_AlterPartitionReassignmentsRequest_0, 1: _read_AlterPartitionReassignmentsRequest_1}, {})
+ALTER_PARTITION_REASSIGNMENTS_RESPONSE = MessageCodec(AlterPartitionReassignmentsResponse, 0, {}, {0: _write_AlterPartitionReassignmentsResponse_0, 1: _write_AlterPartitionReassignmentsResponse_1})

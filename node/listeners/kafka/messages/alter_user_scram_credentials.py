@@ -92,5 +92,5 @@ def _write_AlterUserScramCredentialsResponse_0(o, m):
     o.append(0)
 
 
-ALTER_USER_SCRAM_CREDENTIALS_REQUEST = Layouts(AlterUserScramCredentialsRequest, 0, {0: _read_AlterUserScramCredentialsRequest_0}, {})
-ALTER_USER_SCRAM_CREDENTIALS_RESPONSE = Layouts(AlterUserScramCredentialsResponse, 0, {}, {0: _write_AlterUserScramCredentialsResponse_0})
+ALTER_USER_SCRAM_CREDENTIALS_REQUEST = MessageCodec(AlterUserScramCredentialsRequest, 0, {0: _read_AlterUserScramCredentialsRequest_0}, {})
+ALTER_USER_SCRAM_CREDENTIALS_RESPONSE = MessageCodec(AlterUserScramCredentialsResponse, 0, {}, {0: _write_AlterUserScramCredentialsResponse_0})

@@ -112,25 +112,25 @@ def _write_ApiVersionsResponse_2(o, m):
     o += _pack_i(throttle_time_ms)
     t = []
     if supported_features:
-        v = Out()
+        v = WriteBuffer()
         put_ccount(v, len(supported_features))
         for i in supported_features: _write_SupportedFeatureKey_0(v, i)
         t.append((0, v))
     if finalized_features_epoch != -1:
-        v = Out()
+        v = WriteBuffer()
         v += _pack_q(finalized_features_epoch)
         t.append((1, v))
     if finalized_features:
-        v = Out()
+        v = WriteBuffer()
         put_ccount(v, len(finalized_features))
         for i in finalized_features: _write_FinalizedFeatureKey_0(v, i)
         t.append((2, v))
     if zk_migration_ready != False:
-        v = Out()
+        v = WriteBuffer()
         v += _pack_o(zk_migration_ready)
         t.append((3, v))
     put_tags(o, t)
 
 
-API_VERSIONS_REQUEST = Layouts(ApiVersionsRequest, 3, {0: _read_ApiVersionsRequest_0, 1: _read_ApiVersionsRequest_0, 2: _read_ApiVersionsRequest_0, 3: _read_ApiVersionsRequest_1, 4: _read_ApiVersionsRequest_1}, {})
-API_VERSIONS_RESPONSE = Layouts(ApiVersionsResponse, 3, {}, {0: _write_ApiVersionsResponse_0, 1: _write_ApiVersionsResponse_1, 2: _write_ApiVersionsResponse_1, 3: _write_ApiVersionsResponse_2, 4: _write_ApiVersionsResponse_2})
+API_VERSIONS_REQUEST = MessageCodec(ApiVersionsRequest, 3, {0: _read_ApiVersionsRequest_0, 1: _read_ApiVersionsRequest_0, 2: _read_ApiVersionsRequest_0, 3: _read_ApiVersionsRequest_1, 4: _read_ApiVersionsRequest_1}, {})
+API_VERSIONS_RESPONSE = MessageCodec(ApiVersionsResponse, 3, {}, {0: _write_ApiVersionsResponse_0, 1: _write_ApiVersionsResponse_1, 2: _write_ApiVersionsResponse_1, 3: _write_ApiVersionsResponse_2, 4: _write_ApiVersionsResponse_2})

@@ -171,5 +171,5 @@ def _write_ConsumerGroupDescribeResponse_1(o, m):
     o.append(0)
 
 
-CONSUMER_GROUP_DESCRIBE_REQUEST = Layouts(ConsumerGroupDescribeRequest, 0, {0: _read_ConsumerGroupDescribeRequest_0, 1: _read_ConsumerGroupDescribeRequest_0}, {})
-CONSUMER_GROUP_DESCRIBE_RESPONSE = Layouts(ConsumerGroupDescribeResponse, 0, {}, {0: _write_ConsumerGroupDescribeResponse_0, 1: _write_ConsumerGroupDescribeResponse_1})
+CONSUMER_GROUP_DESCRIBE_REQUEST = MessageCodec(ConsumerGroupDescribeRequest, 0, {0: _read_ConsumerGroupDescribeRequest_0, 1: _read_ConsumerGroupDescribeRequest_0}, {})
+CONSUMER_GROUP_DESCRIBE_RESPONSE = MessageCodec(ConsumerGroupDescribeResponse, 0, {}, {0: _write_ConsumerGroupDescribeResponse_0, 1: _write_ConsumerGroupDescribeResponse_1})

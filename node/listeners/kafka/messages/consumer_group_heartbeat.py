@@ -128,5 +128,5 @@ def _write_ConsumerGroupHeartbeatResponse_0(o, m):
     o.append(0)
 
 
-CONSUMER_GROUP_HEARTBEAT_REQUEST = Layouts(ConsumerGroupHeartbeatRequest, 0, {0: _read_ConsumerGroupHeartbeatRequest_0, 1: _read_ConsumerGroupHeartbeatRequest_1}, {})
-CONSUMER_GROUP_HEARTBEAT_RESPONSE = Layouts(ConsumerGroupHeartbeatResponse, 0, {}, {0: _write_ConsumerGroupHeartbeatResponse_0, 1: _write_ConsumerGroupHeartbeatResponse_0})
+CONSUMER_GROUP_HEARTBEAT_REQUEST = MessageCodec(ConsumerGroupHeartbeatRequest, 0, {0: _read_ConsumerGroupHeartbeatRequest_0, 1: _read_ConsumerGroupHeartbeatRequest_1}, {})
+CONSUMER_GROUP_HEARTBEAT_RESPONSE = MessageCodec(ConsumerGroupHeartbeatResponse, 0, {}, {0: _write_ConsumerGroupHeartbeatResponse_0, 1: _write_ConsumerGroupHeartbeatResponse_0})

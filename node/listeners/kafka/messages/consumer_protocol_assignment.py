@@ -51,4 +51,4 @@ def _write_ConsumerProtocolAssignment_0(o, m):
     put_ndata(o, user_data)
 
 
-CONSUMER_PROTOCOL_ASSIGNMENT = Layouts(ConsumerProtocolAssignment, 32767, {0: _read_ConsumerProtocolAssignment_0, 1: _read_ConsumerProtocolAssignment_0, 2: _read_ConsumerProtocolAssignment_0, 3: _read_ConsumerProtocolAssignment_0}, {0: _write_ConsumerProtocolAssignment_0, 1: _write_ConsumerProtocolAssignment_0, 2: _write_ConsumerProtocolAssignment_0, 3: _write_ConsumerProtocolAssignment_0})
+CONSUMER_PROTOCOL_ASSIGNMENT = MessageCodec(ConsumerProtocolAssignment, 32767, {0: _read_ConsumerProtocolAssignment_0, 1: _read_ConsumerProtocolAssignment_0, 2: _read_ConsumerProtocolAssignment_0, 3: _read_ConsumerProtocolAssignment_0}, {0: _write_ConsumerProtocolAssignment_0, 1: _write_ConsumerProtocolAssignment_0, 2: _write_ConsumerProtocolAssignment_0, 3: _write_ConsumerProtocolAssignment_0})

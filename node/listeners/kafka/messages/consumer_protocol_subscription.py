@@ -117,4 +117,4 @@ def _write_ConsumerProtocolSubscription_3(o, m):
     put_nstring(o, rack_id)
 
 
-CONSUMER_PROTOCOL_SUBSCRIPTION = Layouts(ConsumerProtocolSubscription, 32767, {0: _read_ConsumerProtocolSubscription_0, 1: _read_ConsumerProtocolSubscription_1, 2: _read_ConsumerProtocolSubscription_2, 3: _read_ConsumerProtocolSubscription_3}, {0: _write_ConsumerProtocolSubscription_0, 1: _write_ConsumerProtocolSubscription_1, 2: _write_ConsumerProtocolSubscription_2, 3: _write_ConsumerProtocolSubscription_3})
+CONSUMER_PROTOCOL_SUBSCRIPTION = MessageCodec(ConsumerProtocolSubscription, 32767, {0: _read_ConsumerProtocolSubscription_0, 1: _read_ConsumerProtocolSubscription_1, 2: _read_ConsumerProtocolSubscription_2, 3: _read_ConsumerProtocolSubscription_3}, {0: _write_ConsumerProtocolSubscription_0, 1: _write_ConsumerProtocolSubscription_1, 2: _write_ConsumerProtocolSubscription_2, 3: _write_ConsumerProtocolSubscription_3})

@@ -111,5 +111,5 @@ def _write_CreateAclsResponse_1(o, m):
     o.append(0)
 
 
-CREATE_ACLS_REQUEST = Layouts(CreateAclsRequest, 2, {1: _read_CreateAclsRequest_0, 2: _read_CreateAclsRequest_1, 3: _read_CreateAclsRequest_1}, {})
-CREATE_ACLS_RESPONSE = Layouts(CreateAclsResponse, 2, {}, {1: _write_CreateAclsResponse_0, 2: _write_CreateAclsResponse_1, 3: _write_CreateAclsResponse_1})
+CREATE_ACLS_REQUEST = MessageCodec(CreateAclsRequest, 2, {1: _read_CreateAclsRequest_0, 2: _read_CreateAclsRequest_1, 3: _read_CreateAclsRequest_1}, {})
+CREATE_ACLS_RESPONSE = MessageCodec(CreateAclsResponse, 2, {}, {1: _write_CreateAclsResponse_0, 2: _write_CreateAclsResponse_1, 3: _write_CreateAclsResponse_1})

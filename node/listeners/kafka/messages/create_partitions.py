@@ -127,5 +127,5 @@ def _write_CreatePartitionsResponse_1(o, m):
     o.append(0)
 
 
-CREATE_PARTITIONS_REQUEST = Layouts(CreatePartitionsRequest, 2, {0: _read_CreatePartitionsRequest_0, 1: _read_CreatePartitionsRequest_0, 2: _read_CreatePartitionsRequest_1, 3: _read_CreatePartitionsRequest_1}, {})
-CREATE_PARTITIONS_RESPONSE = Layouts(CreatePartitionsResponse, 2, {}, {0: _write_CreatePartitionsResponse_0, 1: _write_CreatePartitionsResponse_0, 2: _write_CreatePartitionsResponse_1, 3: _write_CreatePartitionsResponse_1})
+CREATE_PARTITIONS_REQUEST = MessageCodec(CreatePartitionsRequest, 2, {0: _read_CreatePartitionsRequest_0, 1: _read_CreatePartitionsRequest_0, 2: _read_CreatePartitionsRequest_1, 3: _read_CreatePartitionsRequest_1}, {})
+CREATE_PARTITIONS_RESPONSE = MessageCodec(CreatePartitionsResponse, 2, {}, {0: _write_CreatePartitionsResponse_0, 1: _write_CreatePartitionsResponse_0, 2: _write_CreatePartitionsResponse_1, 3: _write_CreatePartitionsResponse_1})

@@ -175,7 +175,7 @@ def _write_CreatableTopicResult_1(o, m):
         for i in configs: _write_CreatableTopicConfigs_0(o, i)
     t = []
     if topic_config_error_code != 0:
-        v = Out()
+        v = WriteBuffer()
         v += _pack_h(topic_config_error_code)
         t.append((0, v))
     put_tags(o, t)
@@ -201,7 +201,7 @@ def _write_CreatableTopicResult_2(o, m):
         for i in configs: _write_CreatableTopicConfigs_0(o, i)
     t = []
     if topic_config_error_code != 0:
-        v = Out()
+        v = WriteBuffer()
         v += _pack_h(topic_config_error_code)
         t.append((0, v))
     put_tags(o, t)
@@ -215,5 +215,5 @@ def _write_CreateTopicsResponse_2(o, m):
     o.append(0)
 
 
-CREATE_TOPICS_REQUEST = Layouts(CreateTopicsRequest, 5, {2: _read_CreateTopicsRequest_0, 3: _read_CreateTopicsRequest_0, 4: _read_CreateTopicsRequest_0, 5: _read_CreateTopicsRequest_1, 6: _read_CreateTopicsRequest_1, 7: _read_CreateTopicsRequest_1}, {})
-CREATE_TOPICS_RESPONSE = Layouts(CreateTopicsResponse, 5, {}, {2: _write_CreateTopicsResponse_0, 3: _write_CreateTopicsResponse_0, 4: _write_CreateTopicsResponse_0, 5: _write_CreateTopicsResponse_1, 6: _write_CreateTopicsResponse_1, 7: _write_CreateTopicsResponse_2})
+CREATE_TOPICS_REQUEST = MessageCodec(CreateTopicsRequest, 5, {2: _read_CreateTopicsRequest_0, 3: _read_CreateTopicsRequest_0, 4: _read_CreateTopicsRequest_0, 5: _read_CreateTopicsRequest_1, 6: _read_CreateTopicsRequest_1, 7: _read_CreateTopicsRequest_1}, {})
+CREATE_TOPICS_RESPONSE = MessageCodec(CreateTopicsResponse, 5, {}, {2: _write_CreateTopicsResponse_0, 3: _write_CreateTopicsResponse_0, 4: _write_CreateTopicsResponse_0, 5: _write_CreateTopicsResponse_1, 6: _write_CreateTopicsResponse_1, 7: _write_CreateTopicsResponse_2})

@@ -153,5 +153,5 @@ def _write_DeleteAclsResponse_1(o, m):
     o.append(0)
 
 
-DELETE_ACLS_REQUEST = Layouts(DeleteAclsRequest, 2, {1: _read_DeleteAclsRequest_0, 2: _read_DeleteAclsRequest_1, 3: _read_DeleteAclsRequest_1}, {})
-DELETE_ACLS_RESPONSE = Layouts(DeleteAclsResponse, 2, {}, {1: _write_DeleteAclsResponse_0, 2: _write_DeleteAclsResponse_1, 3: _write_DeleteAclsResponse_1})
+DELETE_ACLS_REQUEST = MessageCodec(DeleteAclsRequest, 2, {1: _read_DeleteAclsRequest_0, 2: _read_DeleteAclsRequest_1, 3: _read_DeleteAclsRequest_1}, {})
+DELETE_ACLS_RESPONSE = MessageCodec(DeleteAclsResponse, 2, {}, {1: _write_DeleteAclsResponse_0, 2: _write_DeleteAclsResponse_1, 3: _write_DeleteAclsResponse_1})

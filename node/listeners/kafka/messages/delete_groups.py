@@ -71,5 +71,5 @@ def _write_DeleteGroupsResponse_1(o, m):
     o.append(0)
 
 
-DELETE_GROUPS_REQUEST = Layouts(DeleteGroupsRequest, 2, {0: _read_DeleteGroupsRequest_0, 1: _read_DeleteGroupsRequest_0, 2: _read_DeleteGroupsRequest_1}, {})
-DELETE_GROUPS_RESPONSE = Layouts(DeleteGroupsResponse, 2, {}, {0: _write_DeleteGroupsResponse_0, 1: _write_DeleteGroupsResponse_0, 2: _write_DeleteGroupsResponse_1})
+DELETE_GROUPS_REQUEST = MessageCodec(DeleteGroupsRequest, 2, {0: _read_DeleteGroupsRequest_0, 1: _read_DeleteGroupsRequest_0, 2: _read_DeleteGroupsRequest_1}, {})
+DELETE_GROUPS_RESPONSE = MessageCodec(DeleteGroupsResponse, 2, {}, {0: _write_DeleteGroupsResponse_0, 1: _write_DeleteGroupsResponse_0, 2: _write_DeleteGroupsResponse_1})

@@ -136,5 +136,5 @@ def _write_DeleteRecordsResponse_1(o, m):
     o.append(0)
 
 
-DELETE_RECORDS_REQUEST = Layouts(DeleteRecordsRequest, 2, {0: _read_DeleteRecordsRequest_0, 1: _read_DeleteRecordsRequest_0, 2: _read_DeleteRecordsRequest_1}, {})
-DELETE_RECORDS_RESPONSE = Layouts(DeleteRecordsResponse, 2, {}, {0: _write_DeleteRecordsResponse_0, 1: _write_DeleteRecordsResponse_0, 2: _write_DeleteRecordsResponse_1})
+DELETE_RECORDS_REQUEST = MessageCodec(DeleteRecordsRequest, 2, {0: _read_DeleteRecordsRequest_0, 1: _read_DeleteRecordsRequest_0, 2: _read_DeleteRecordsRequest_1}, {})
+DELETE_RECORDS_RESPONSE = MessageCodec(DeleteRecordsResponse, 2, {}, {0: _write_DeleteRecordsResponse_0, 1: _write_DeleteRecordsResponse_0, 2: _write_DeleteRecordsResponse_1})

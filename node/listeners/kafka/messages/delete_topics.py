@@ -137,5 +137,5 @@ def _write_DeleteTopicsResponse_3(o, m):
     o.append(0)
 
 
-DELETE_TOPICS_REQUEST = Layouts(DeleteTopicsRequest, 4, {1: _read_DeleteTopicsRequest_0, 2: _read_DeleteTopicsRequest_0, 3: _read_DeleteTopicsRequest_0, 4: _read_DeleteTopicsRequest_1, 5: _read_DeleteTopicsRequest_1, 6: _read_DeleteTopicsRequest_2}, {})
-DELETE_TOPICS_RESPONSE = Layouts(DeleteTopicsResponse, 4, {}, {1: _write_DeleteTopicsResponse_0, 2: _write_DeleteTopicsResponse_0, 3: _write_DeleteTopicsResponse_0, 4: _write_DeleteTopicsResponse_1, 5: _write_DeleteTopicsResponse_2, 6: _write_DeleteTopicsResponse_3})
+DELETE_TOPICS_REQUEST = MessageCodec(DeleteTopicsRequest, 4, {1: _read_DeleteTopicsRequest_0, 2: _read_DeleteTopicsRequest_0, 3: _read_DeleteTopicsRequest_0, 4: _read_DeleteTopicsRequest_1, 5: _read_DeleteTopicsRequest_1, 6: _read_DeleteTopicsRequest_2}, {})
+DELETE_TOPICS_RESPONSE = MessageCodec(DeleteTopicsResponse, 4, {}, {1: _write_DeleteTopicsResponse_0, 2: _write_DeleteTopicsResponse_0, 3: _write_DeleteTopicsResponse_0, 4: _write_DeleteTopicsResponse_1, 5: _write_DeleteTopicsResponse_2, 6: _write_DeleteTopicsResponse_3})

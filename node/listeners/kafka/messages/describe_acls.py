@@ -126,5 +126,5 @@ def _write_DescribeAclsResponse_1(o, m):
     o.append(0)
 
 
-DESCRIBE_ACLS_REQUEST = Layouts(DescribeAclsRequest, 2, {1: _read_DescribeAclsRequest_0, 2: _read_DescribeAclsRequest_1, 3: _read_DescribeAclsRequest_1}, {})
-DESCRIBE_ACLS_RESPONSE = Layouts(DescribeAclsResponse, 2, {}, {1: _write_DescribeAclsResponse_0, 2: _write_DescribeAclsResponse_1, 3: _write_DescribeAclsResponse_1})
+DESCRIBE_ACLS_REQUEST = MessageCodec(DescribeAclsRequest, 2, {1: _read_DescribeAclsRequest_0, 2: _read_DescribeAclsRequest_1, 3: _read_DescribeAclsRequest_1}, {})
+DESCRIBE_ACLS_RESPONSE = MessageCodec(DescribeAclsResponse, 2, {}, {1: _write_DescribeAclsResponse_0, 2: _write_DescribeAclsResponse_1, 3: _write_DescribeAclsResponse_1})

@@ -150,5 +150,5 @@ def _write_DescribeClientQuotasResponse_1(o, m):
     o.append(0)
 
 
-DESCRIBE_CLIENT_QUOTAS_REQUEST = Layouts(DescribeClientQuotasRequest, 1, {0: _read_DescribeClientQuotasRequest_0, 1: _read_DescribeClientQuotasRequest_1}, {})
-DESCRIBE_CLIENT_QUOTAS_RESPONSE = Layouts(DescribeClientQuotasResponse, 1, {}, {0: _write_DescribeClientQuotasResponse_0, 1: _write_DescribeClientQuotasResponse_1})
+DESCRIBE_CLIENT_QUOTAS_REQUEST = MessageCodec(DescribeClientQuotasRequest, 1, {0: _read_DescribeClientQuotasRequest_0, 1: _read_DescribeClientQuotasRequest_1}, {})
+DESCRIBE_CLIENT_QUOTAS_RESPONSE = MessageCodec(DescribeClientQuotasResponse, 1, {}, {0: _write_DescribeClientQuotasResponse_0, 1: _write_DescribeClientQuotasResponse_1})

@@ -125,5 +125,5 @@ def _write_DescribeClusterResponse_2(o, m):
     o.append(0)
 
 
-DESCRIBE_CLUSTER_REQUEST = Layouts(DescribeClusterRequest, 0, {0: _read_DescribeClusterRequest_0, 1: _read_DescribeClusterRequest_1, 2: _read_DescribeClusterRequest_2}, {})
-DESCRIBE_CLUSTER_RESPONSE = Layouts(DescribeClusterResponse, 0, {}, {0: _write_DescribeClusterResponse_0, 1: _write_DescribeClusterResponse_1, 2: _write_DescribeClusterResponse_2})
+DESCRIBE_CLUSTER_REQUEST = MessageCodec(DescribeClusterRequest, 0, {0: _read_DescribeClusterRequest_0, 1: _read_DescribeClusterRequest_1, 2: _read_DescribeClusterRequest_2}, {})
+DESCRIBE_CLUSTER_RESPONSE = MessageCodec(DescribeClusterResponse, 0, {}, {0: _write_DescribeClusterResponse_0, 1: _write_DescribeClusterResponse_1, 2: _write_DescribeClusterResponse_2})

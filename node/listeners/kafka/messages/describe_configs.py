@@ -209,5 +209,5 @@ def _write_DescribeConfigsResponse_2(o, m):
     o.append(0)
 
 
-DESCRIBE_CONFIGS_REQUEST = Layouts(DescribeConfigsRequest, 4, {1: _read_DescribeConfigsRequest_0, 2: _read_DescribeConfigsRequest_0, 3: _read_DescribeConfigsRequest_1, 4: _read_DescribeConfigsRequest_2}, {})
-DESCRIBE_CONFIGS_RESPONSE = Layouts(DescribeConfigsResponse, 4, {}, {1: _write_DescribeConfigsResponse_0, 2: _write_DescribeConfigsResponse_0, 3: _write_DescribeConfigsResponse_1, 4: _write_DescribeConfigsResponse_2})
+DESCRIBE_CONFIGS_REQUEST = MessageCodec(DescribeConfigsRequest, 4, {1: _read_DescribeConfigsRequest_0, 2: _read_DescribeConfigsRequest_0, 3: _read_DescribeConfigsRequest_1, 4: _read_DescribeConfigsRequest_2}, {})
+DESCRIBE_CONFIGS_RESPONSE = MessageCodec(DescribeConfigsResponse, 4, {}, {1: _write_DescribeConfigsResponse_0, 2: _write_DescribeConfigsResponse_0, 3: _write_DescribeConfigsResponse_1, 4: _write_DescribeConfigsResponse_2})

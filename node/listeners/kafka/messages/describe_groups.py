@@ -205,5 +205,5 @@ def _write_DescribeGroupsResponse_5(o, m):
     o.append(0)
 
 
-DESCRIBE_GROUPS_REQUEST = Layouts(DescribeGroupsRequest, 5, {0: _read_DescribeGroupsRequest_0, 1: _read_DescribeGroupsRequest_0, 2: _read_DescribeGroupsRequest_0, 3: _read_DescribeGroupsRequest_1, 4: _read_DescribeGroupsRequest_1, 5: _read_DescribeGroupsRequest_2, 6: _read_DescribeGroupsRequest_2}, {})
-DESCRIBE_GROUPS_RESPONSE = Layouts(DescribeGroupsResponse, 5, {}, {0: _write_DescribeGroupsResponse_0, 1: _write_DescribeGroupsResponse_1, 2: _write_DescribeGroupsResponse_1, 3: _write_DescribeGroupsResponse_2, 4: _write_DescribeGroupsResponse_3, 5: _write_DescribeGroupsResponse_4, 6: _write_DescribeGroupsResponse_5})
+DESCRIBE_GROUPS_REQUEST = MessageCodec(DescribeGroupsRequest, 5, {0: _read_DescribeGroupsRequest_0, 1: _read_DescribeGroupsRequest_0, 2: _read_DescribeGroupsRequest_0, 3: _read_DescribeGroupsRequest_1, 4: _read_DescribeGroupsRequest_1, 5: _read_DescribeGroupsRequest_2, 6: _read_DescribeGroupsRequest_2}, {})
+DESCRIBE_GROUPS_RESPONSE = MessageCodec(DescribeGroupsResponse, 5, {}, {0: _write_DescribeGroupsResponse_0, 1: _write_DescribeGroupsResponse_1, 2: _write_DescribeGroupsResponse_1, 3: _write_DescribeGroupsResponse_2, 4: _write_DescribeGroupsResponse_3, 5: _write_DescribeGroupsResponse_4, 6: _write_DescribeGroupsResponse_5})

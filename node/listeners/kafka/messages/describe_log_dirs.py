@@ -189,5 +189,5 @@ def _write_DescribeLogDirsResponse_4(o, m):
     o.append(0)
 
 
-DESCRIBE_LOG_DIRS_REQUEST = Layouts(DescribeLogDirsRequest, 2, {1: _read_DescribeLogDirsRequest_0, 2: _read_DescribeLogDirsRequest_1, 3: _read_DescribeLogDirsRequest_1, 4: _read_DescribeLogDirsRequest_1, 5: _read_DescribeLogDirsRequest_1}, {})
-DESCRIBE_LOG_DIRS_RESPONSE = Layouts(DescribeLogDirsResponse, 2, {}, {1: _write_DescribeLogDirsResponse_0, 2: _write_DescribeLogDirsResponse_1, 3: _write_DescribeLogDirsResponse_2, 4: _write_DescribeLogDirsResponse_3, 5: _write_DescribeLogDirsResponse_4})
+DESCRIBE_LOG_DIRS_REQUEST = MessageCodec(DescribeLogDirsRequest, 2, {1: _read_DescribeLogDirsRequest_0, 2: _read_DescribeLogDirsRequest_1, 3: _read_DescribeLogDirsRequest_1, 4: _read_DescribeLogDirsRequest_1, 5: _read_DescribeLogDirsRequest_1}, {})
+DESCRIBE_LOG_DIRS_RESPONSE = MessageCodec(DescribeLogDirsResponse, 2, {}, {1: _write_DescribeLogDirsResponse_0, 2: _write_DescribeLogDirsResponse_1, 3: _write_DescribeLogDirsResponse_2, 4: _write_DescribeLogDirsResponse_3, 5: _write_DescribeLogDirsResponse_4})

@@ -135,5 +135,5 @@ def _write_DescribeTopicPartitionsResponse_0(o, m):
     o.append(0)
 
 
-DESCRIBE_TOPIC_PARTITIONS_REQUEST = Layouts(DescribeTopicPartitionsRequest, 0, {0: _read_DescribeTopicPartitionsRequest_0}, {})
-DESCRIBE_TOPIC_PARTITIONS_RESPONSE = Layouts(DescribeTopicPartitionsResponse, 0, {}, {0: _write_DescribeTopicPartitionsResponse_0})
+DESCRIBE_TOPIC_PARTITIONS_REQUEST = MessageCodec(DescribeTopicPartitionsRequest, 0, {0: _read_DescribeTopicPartitionsRequest_0}, {})
+DESCRIBE_TOPIC_PARTITIONS_RESPONSE = MessageCodec(DescribeTopicPartitionsResponse, 0, {}, {0: _write_DescribeTopicPartitionsResponse_0})

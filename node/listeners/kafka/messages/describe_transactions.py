@@ -76,5 +76,5 @@ def _write_DescribeTransactionsResponse_0(o, m):
     o.append(0)
 
 
-DESCRIBE_TRANSACTIONS_REQUEST = Layouts(DescribeTransactionsRequest, 0, {0: _read_DescribeTransactionsRequest_0}, {})
-DESCRIBE_TRANSACTIONS_RESPONSE = Layouts(DescribeTransactionsResponse, 0, {}, {0: _write_DescribeTransactionsResponse_0})
+DESCRIBE_TRANSACTIONS_REQUEST = MessageCodec(DescribeTransactionsRequest, 0, {0: _read_DescribeTransactionsRequest_0}, {})
+DESCRIBE_TRANSACTIONS_RESPONSE = MessageCodec(DescribeTransactionsResponse, 0, {}, {0: _write_DescribeTransactionsResponse_0})

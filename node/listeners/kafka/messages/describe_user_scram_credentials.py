@@ -84,5 +84,5 @@ def _write_DescribeUserScramCredentialsResponse_0(o, m):
     o.append(0)
 
 
-DESCRIBE_USER_SCRAM_CREDENTIALS_REQUEST = Layouts(DescribeUserScramCredentialsRequest, 0, {0: _read_DescribeUserScramCredentialsRequest_0}, {})
-DESCRIBE_USER_SCRAM_CREDENTIALS_RESPONSE = Layouts(DescribeUserScramCredentialsResponse, 0, {}, {0: _write_DescribeUserScramCredentialsResponse_0})
+DESCRIBE_USER_SCRAM_CREDENTIALS_REQUEST = MessageCodec(DescribeUserScramCredentialsRequest, 0, {0: _read_DescribeUserScramCredentialsRequest_0}, {})
+DESCRIBE_USER_SCRAM_CREDENTIALS_RESPONSE = MessageCodec(DescribeUserScramCredentialsResponse, 0, {}, {0: _write_DescribeUserScramCredentialsResponse_0})

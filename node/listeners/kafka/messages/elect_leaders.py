@@ -143,5 +143,5 @@ def _write_ElectLeadersResponse_2(o, m):
     o.append(0)
 
 
-ELECT_LEADERS_REQUEST = Layouts(ElectLeadersRequest, 2, {0: _read_ElectLeadersRequest_0, 1: _read_ElectLeadersRequest_1, 2: _read_ElectLeadersRequest_2}, {})
-ELECT_LEADERS_RESPONSE = Layouts(ElectLeadersResponse, 2, {}, {0: _write_ElectLeadersResponse_0, 1: _write_ElectLeadersResponse_1, 2: _write_ElectLeadersResponse_2})
+ELECT_LEADERS_REQUEST = MessageCodec(ElectLeadersRequest, 2, {0: _read_ElectLeadersRequest_0, 1: _read_ElectLeadersRequest_1, 2: _read_ElectLeadersRequest_2}, {})
+ELECT_LEADERS_RESPONSE = MessageCodec(ElectLeadersResponse, 2, {}, {0: _write_ElectLeadersResponse_0, 1: _write_ElectLeadersResponse_1, 2: _write_ElectLeadersResponse_2})

@@ -63,5 +63,5 @@ def _write_EndTxnResponse_2(o, m):
     o.append(0)
 
 
-END_TXN_REQUEST = Layouts(EndTxnRequest, 3, {0: _read_EndTxnRequest_0, 1: _read_EndTxnRequest_0, 2: _read_EndTxnRequest_0, 3: _read_EndTxnRequest_1, 4: _read_EndTxnRequest_1, 5: _read_EndTxnRequest_1}, {})
-END_TXN_RESPONSE = Layouts(EndTxnResponse, 3, {}, {0: _write_EndTxnResponse_0, 1: _write_EndTxnResponse_0, 2: _write_EndTxnResponse_0, 3: _write_EndTxnResponse_1, 4: _write_EndTxnResponse_1, 5: _write_EndTxnResponse_2})
+END_TXN_REQUEST = MessageCodec(EndTxnRequest, 3, {0: _read_EndTxnRequest_0, 1: _read_EndTxnRequest_0, 2: _read_EndTxnRequest_0, 3: _read_EndTxnRequest_1, 4: _read_EndTxnRequest_1, 5: _read_EndTxnRequest_1}, {})
+END_TXN_RESPONSE = MessageCodec(EndTxnResponse, 3, {}, {0: _write_EndTxnResponse_0, 1: _write_EndTxnResponse_0, 2: _write_EndTxnResponse_0, 3: _write_EndTxnResponse_1, 4: _write_EndTxnResponse_1, 5: _write_EndTxnResponse_2})

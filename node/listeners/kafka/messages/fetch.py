@@ -570,15 +570,15 @@ def _write_PartitionData_3(o, m):
     put_cnrecords(o, records)
     t = []
     if diverging_epoch != _no_EpochEndOffset:
-        v = Out()
+        v = WriteBuffer()
         _write_EpochEndOffset_0(v, diverging_epoch)
         t.append((0, v))
     if current_leader != _no_LeaderIdAndEpoch:
-        v = Out()
+        v = WriteBuffer()
         _write_LeaderIdAndEpoch_0(v, current_leader)
         t.append((1, v))
     if snapshot_id != _no_SnapshotId:
-        v = Out()
+        v = WriteBuffer()
         _write_SnapshotId_0(v, snapshot_id)
         t.append((2, v))
     put_tags(o, t)
@@ -632,12 +632,12 @@ def _write_FetchResponse_6(o, m):
     for i in responses: _write_FetchableTopicResponse_4(o, i)
     t = []
     if node_endpoints:
-        v = Out()
+        v = WriteBuffer()
         put_ccount(v, len(node_endpoints))
         for i in node_endpoints: _write_NodeEndpoint_0(v, i)
         t.append((0, v))
     put_tags(o, t)
 
 
-FETCH_REQUEST = Layouts(FetchRequest, 12, {4: _read_FetchRequest_0, 5: _read_FetchRequest_1, 6: _read_FetchRequest_1, 7: _read_FetchRequest_2, 8: _read_FetchRequest_2, 9: _read_FetchRequest_3, 10: _read_FetchRequest_3, 11: _read_FetchRequest_4, 12: _read_FetchRequest_5, 13: _read_FetchRequest_6, 14: _read_FetchRequest_6, 15: _read_FetchRequest_7, 16: _read_FetchRequest_7, 17: _read_FetchRequest_8, 18: _read_FetchRequest_9}, {})
-FETCH_RESPONSE = Layouts(FetchResponse, 12, {}, {4: _write_FetchResponse_0, 5: _write_FetchResponse_1, 6: _write_FetchResponse_1, 7: _write_FetchResponse_2, 8: _write_FetchResponse_2, 9: _write_FetchResponse_2, 10: _write_FetchResponse_2, 11: _write_FetchResponse_3, 12: _write_FetchResponse_4, 13: _write_FetchResponse_5, 14: _write_FetchResponse_5, 15: _write_FetchResponse_5, 16: _write_FetchResponse_6, 17: _write_FetchResponse_6, 18: _write_FetchResponse_6})
+FETCH_REQUEST = MessageCodec(FetchRequest, 12, {4: _read_FetchRequest_0, 5: _read_FetchRequest_1, 6: _read_FetchRequest_1, 7: _read_FetchRequest_2, 8: _read_FetchRequest_2, 9: _read_FetchRequest_3, 10: _read_FetchRequest_3, 11: _read_FetchRequest_4, 12: _read_FetchRequest_5, 13: _read_FetchRequest_6, 14: _read_FetchRequest_6, 15: _read_FetchRequest_7, 16: _read_FetchRequest_7, 17: _read_FetchRequest_8, 18: _read_FetchRequest_9}, {})
+FETCH_RESPONSE = MessageCodec(FetchResponse, 12, {}, {4: _write_FetchResponse_0, 5: _write_FetchResponse_1, 6: _write_FetchResponse_1, 7: _write_FetchResponse_2, 8: _write_FetchResponse_2, 9: _write_FetchResponse_2, 10: _write_FetchResponse_2, 11: _write_FetchResponse_3, 12: _write_FetchResponse_4, 13: _write_FetchResponse_5, 14: _write_FetchResponse_5, 15: _write_FetchResponse_5, 16: _write_FetchResponse_6, 17: _write_FetchResponse_6, 18: _write_FetchResponse_6})

@@ -117,5 +117,5 @@ def _write_FindCoordinatorResponse_3(o, m):
     o.append(0)
 
 
-FIND_COORDINATOR_REQUEST = Layouts(FindCoordinatorRequest, 3, {0: _read_FindCoordinatorRequest_0, 1: _read_FindCoordinatorRequest_1, 2: _read_FindCoordinatorRequest_1, 3: _read_FindCoordinatorRequest_2, 4: _read_FindCoordinatorRequest_3, 5: _read_FindCoordinatorRequest_3, 6: _read_FindCoordinatorRequest_3}, {})
-FIND_COORDINATOR_RESPONSE = Layouts(FindCoordinatorResponse, 3, {}, {0: _write_FindCoordinatorResponse_0, 1: _write_FindCoordinatorResponse_1, 2: _write_FindCoordinatorResponse_1, 3: _write_FindCoordinatorResponse_2, 4: _write_FindCoordinatorResponse_3, 5: _write_FindCoordinatorResponse_3, 6: _write_FindCoordinatorResponse_3})
+FIND_COORDINATOR_REQUEST = MessageCodec(FindCoordinatorRequest, 3, {0: _read_FindCoordinatorRequest_0, 1: _read_FindCoordinatorRequest_1, 2: _read_FindCoordinatorRequest_1, 3: _read_FindCoordinatorRequest_2, 4: _read_FindCoordinatorRequest_3, 5: _read_FindCoordinatorRequest_3, 6: _read_FindCoordinatorRequest_3}, {})
+FIND_COORDINATOR_RESPONSE = MessageCodec(FindCoordinatorResponse, 3, {}, {0: _write_FindCoordinatorResponse_0, 1: _write_FindCoordinatorResponse_1, 2: _write_FindCoordinatorResponse_1, 3: _write_FindCoordinatorResponse_2, 4: _write_FindCoordinatorResponse_3, 5: _write_FindCoordinatorResponse_3, 6: _write_FindCoordinatorResponse_3})

@@ -72,5 +72,5 @@ def _write_HeartbeatResponse_2(o, m):
     o.append(0)
 
 
-HEARTBEAT_REQUEST = Layouts(HeartbeatRequest, 4, {0: _read_HeartbeatRequest_0, 1: _read_HeartbeatRequest_0, 2: _read_HeartbeatRequest_0, 3: _read_HeartbeatRequest_1, 4: _read_HeartbeatRequest_2}, {})
-HEARTBEAT_RESPONSE = Layouts(HeartbeatResponse, 4, {}, {0: _write_HeartbeatResponse_0, 1: _write_HeartbeatResponse_1, 2: _write_HeartbeatResponse_1, 3: _write_HeartbeatResponse_1, 4: _write_HeartbeatResponse_2})
+HEARTBEAT_REQUEST = MessageCodec(HeartbeatRequest, 4, {0: _read_HeartbeatRequest_0, 1: _read_HeartbeatRequest_0, 2: _read_HeartbeatRequest_0, 3: _read_HeartbeatRequest_1, 4: _read_HeartbeatRequest_2}, {})
+HEARTBEAT_RESPONSE = MessageCodec(HeartbeatResponse, 4, {}, {0: _write_HeartbeatResponse_0, 1: _write_HeartbeatResponse_1, 2: _write_HeartbeatResponse_1, 3: _write_HeartbeatResponse_1, 4: _write_HeartbeatResponse_2})

@@ -134,5 +134,5 @@ def _write_IncrementalAlterConfigsResponse_1(o, m):
     o.append(0)
 
 
-INCREMENTAL_ALTER_CONFIGS_REQUEST = Layouts(IncrementalAlterConfigsRequest, 1, {0: _read_IncrementalAlterConfigsRequest_0, 1: _read_IncrementalAlterConfigsRequest_1}, {})
-INCREMENTAL_ALTER_CONFIGS_RESPONSE = Layouts(IncrementalAlterConfigsResponse, 1, {}, {0: _write_IncrementalAlterConfigsResponse_0, 1: _write_IncrementalAlterConfigsResponse_1})
+INCREMENTAL_ALTER_CONFIGS_REQUEST = MessageCodec(IncrementalAlterConfigsRequest, 1, {0: _read_IncrementalAlterConfigsRequest_0, 1: _read_IncrementalAlterConfigsRequest_1}, {})
+INCREMENTAL_ALTER_CONFIGS_RESPONSE = MessageCodec(IncrementalAlterConfigsResponse, 1, {}, {0: _write_IncrementalAlterConfigsResponse_0, 1: _write_IncrementalAlterConfigsResponse_1})

@@ -87,5 +87,5 @@ def _write_InitProducerIdResponse_2(o, m):
     o.append(0)
 
 
-INIT_PRODUCER_ID_REQUEST = Layouts(InitProducerIdRequest, 2, {0: _read_InitProducerIdRequest_0, 1: _read_InitProducerIdRequest_0, 2: _read_InitProducerIdRequest_1, 3: _read_InitProducerIdRequest_2, 4: _read_InitProducerIdRequest_2, 5: _read_InitProducerIdRequest_2, 6: _read_InitProducerIdRequest_3}, {})
-INIT_PRODUCER_ID_RESPONSE = Layouts(InitProducerIdResponse, 2, {}, {0: _write_InitProducerIdResponse_0, 1: _write_InitProducerIdResponse_0, 2: _write_InitProducerIdResponse_1, 3: _write_InitProducerIdResponse_1, 4: _write_InitProducerIdResponse_1, 5: _write_InitProducerIdResponse_1, 6: _write_InitProducerIdResponse_2})
+INIT_PRODUCER_ID_REQUEST = MessageCodec(InitProducerIdRequest, 2, {0: _read_InitProducerIdRequest_0, 1: _read_InitProducerIdRequest_0, 2: _read_InitProducerIdRequest_1, 3: _read_InitProducerIdRequest_2, 4: _read_InitProducerIdRequest_2, 5: _read_InitProducerIdRequest_2, 6: _read_InitProducerIdRequest_3}, {})
+INIT_PRODUCER_ID_RESPONSE = MessageCodec(InitProducerIdResponse, 2, {}, {0: _write_InitProducerIdResponse_0, 1: _write_InitProducerIdResponse_0, 2: _write_InitProducerIdResponse_1, 3: _write_InitProducerIdResponse_1, 4: _write_InitProducerIdResponse_1, 5: _write_InitProducerIdResponse_1, 6: _write_InitProducerIdResponse_2})

@@ -216,5 +216,5 @@ def _write_JoinGroupResponse_5(o, m):
     o.append(0)
 
 
-JOIN_GROUP_REQUEST = Layouts(JoinGroupRequest, 6, {0: _read_JoinGroupRequest_0, 1: _read_JoinGroupRequest_1, 2: _read_JoinGroupRequest_1, 3: _read_JoinGroupRequest_1, 4: _read_JoinGroupRequest_1, 5: _read_JoinGroupRequest_2, 6: _read_JoinGroupRequest_3, 7: _read_JoinGroupRequest_3, 8: _read_JoinGroupRequest_4, 9: _read_JoinGroupRequest_4}, {})
-JOIN_GROUP_RESPONSE = Layouts(JoinGroupResponse, 6, {}, {0: _write_JoinGroupResponse_0, 1: _write_JoinGroupResponse_0, 2: _write_JoinGroupResponse_1, 3: _write_JoinGroupResponse_1, 4: _write_JoinGroupResponse_1, 5: _write_JoinGroupResponse_2, 6: _write_JoinGroupResponse_3, 7: _write_JoinGroupResponse_4, 8: _write_JoinGroupResponse_4, 9: _write_JoinGroupResponse_5})
+JOIN_GROUP_REQUEST = MessageCodec(JoinGroupRequest, 6, {0: _read_JoinGroupRequest_0, 1: _read_JoinGroupRequest_1, 2: _read_JoinGroupRequest_1, 3: _read_JoinGroupRequest_1, 4: _read_JoinGroupRequest_1, 5: _read_JoinGroupRequest_2, 6: _read_JoinGroupRequest_3, 7: _read_JoinGroupRequest_3, 8: _read_JoinGroupRequest_4, 9: _read_JoinGroupRequest_4}, {})
+JOIN_GROUP_RESPONSE = MessageCodec(JoinGroupResponse, 6, {}, {0: _write_JoinGroupResponse_0, 1: _write_JoinGroupResponse_0, 2: _write_JoinGroupResponse_1, 3: _write_JoinGroupResponse_1, 4: _write_JoinGroupResponse_1, 5: _write_JoinGroupResponse_2, 6: _write_JoinGroupResponse_3, 7: _write_JoinGroupResponse_4, 8: _write_JoinGroupResponse_4, 9: _write_JoinGroupResponse_5})

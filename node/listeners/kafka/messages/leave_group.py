@@ -133,5 +133,5 @@ def _write_LeaveGroupResponse_3(o, m):
     o.append(0)
 
 
-LEAVE_GROUP_REQUEST = Layouts(LeaveGroupRequest, 4, {0: _read_LeaveGroupRequest_0, 1: _read_LeaveGroupRequest_0, 2: _read_LeaveGroupRequest_0, 3: _read_LeaveGroupRequest_1, 4: _read_LeaveGroupRequest_2, 5: _read_LeaveGroupRequest_3}, {})
-LEAVE_GROUP_RESPONSE = Layouts(LeaveGroupResponse, 4, {}, {0: _write_LeaveGroupResponse_0, 1: _write_LeaveGroupResponse_1, 2: _write_LeaveGroupResponse_1, 3: _write_LeaveGroupResponse_2, 4: _write_LeaveGroupResponse_3, 5: _write_LeaveGroupResponse_3})
+LEAVE_GROUP_REQUEST = MessageCodec(LeaveGroupRequest, 4, {0: _read_LeaveGroupRequest_0, 1: _read_LeaveGroupRequest_0, 2: _read_LeaveGroupRequest_0, 3: _read_LeaveGroupRequest_1, 4: _read_LeaveGroupRequest_2, 5: _read_LeaveGroupRequest_3}, {})
+LEAVE_GROUP_RESPONSE = MessageCodec(LeaveGroupResponse, 4, {}, {0: _write_LeaveGroupResponse_0, 1: _write_LeaveGroupResponse_1, 2: _write_LeaveGroupResponse_1, 3: _write_LeaveGroupResponse_2, 4: _write_LeaveGroupResponse_3, 5: _write_LeaveGroupResponse_3})

@@ -129,5 +129,5 @@ def _write_ListGroupsResponse_4(o, m):
     o.append(0)
 
 
-LIST_GROUPS_REQUEST = Layouts(ListGroupsRequest, 3, {0: _read_ListGroupsRequest_0, 1: _read_ListGroupsRequest_0, 2: _read_ListGroupsRequest_0, 3: _read_ListGroupsRequest_1, 4: _read_ListGroupsRequest_2, 5: _read_ListGroupsRequest_3}, {})
-LIST_GROUPS_RESPONSE = Layouts(ListGroupsResponse, 3, {}, {0: _write_ListGroupsResponse_0, 1: _write_ListGroupsResponse_1, 2: _write_ListGroupsResponse_1, 3: _write_ListGroupsResponse_2, 4: _write_ListGroupsResponse_3, 5: _write_ListGroupsResponse_4})
+LIST_GROUPS_REQUEST = MessageCodec(ListGroupsRequest, 3, {0: _read_ListGroupsRequest_0, 1: _read_ListGroupsRequest_0, 2: _read_ListGroupsRequest_0, 3: _read_ListGroupsRequest_1, 4: _read_ListGroupsRequest_2, 5: _read_ListGroupsRequest_3}, {})
+LIST_GROUPS_RESPONSE = MessageCodec(ListGroupsResponse, 3, {}, {0: _write_ListGroupsResponse_0, 1: _write_ListGroupsResponse_1, 2: _write_ListGroupsResponse_1, 3: _write_ListGroupsResponse_2, 4: _write_ListGroupsResponse_3, 5: _write_ListGroupsResponse_4})

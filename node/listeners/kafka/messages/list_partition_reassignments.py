@@ -93,5 +93,5 @@ def _write_ListPartitionReassignmentsResponse_0(o, m):
     o.append(0)
 
 
-LIST_PARTITION_REASSIGNMENTS_REQUEST = Layouts(ListPartitionReassignmentsRequest, 0, {0: _read_ListPartitionReassignmentsRequest_0}, {})
-LIST_PARTITION_REASSIGNMENTS_RESPONSE = Layouts(ListPartitionReassignmentsResponse, 0, {}, {0: _write_ListPartitionReassignmentsResponse_0})
+LIST_PARTITION_REASSIGNMENTS_REQUEST = MessageCodec(ListPartitionReassignmentsRequest, 0, {0: _read_ListPartitionReassignmentsRequest_0}, {})
+LIST_PARTITION_REASSIGNMENTS_RESPONSE = MessageCodec(ListPartitionReassignmentsResponse, 0, {}, {0: _write_ListPartitionReassignmentsResponse_0})

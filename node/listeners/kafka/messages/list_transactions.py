@@ -88,5 +88,5 @@ def _write_ListTransactionsResponse_0(o, m):
     o.append(0)
 
 
-LIST_TRANSACTIONS_REQUEST = Layouts(ListTransactionsRequest, 0, {0: _read_ListTransactionsRequest_0, 1: _read_ListTransactionsRequest_1, 2: _read_ListTransactionsRequest_2}, {})
-LIST_TRANSACTIONS_RESPONSE = Layouts(ListTransactionsResponse, 0, {}, {0: _write_ListTransactionsResponse_0, 1: _write_ListTransactionsResponse_0, 2: _write_ListTransactionsResponse_0})
+LIST_TRANSACTIONS_REQUEST = MessageCodec(ListTransactionsRequest, 0, {0: _read_ListTransactionsRequest_0, 1: _read_ListTransactionsRequest_1, 2: _read_ListTransactionsRequest_2}, {})
+LIST_TRANSACTIONS_RESPONSE = MessageCodec(ListTransactionsResponse, 0, {}, {0: _write_ListTransactionsResponse_0, 1: _write_ListTransactionsResponse_0, 2: _write_ListTransactionsResponse_0})

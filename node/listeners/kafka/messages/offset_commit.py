@@ -245,5 +245,5 @@ def _write_OffsetCommitResponse_3(o, m):
     o.append(0)
 
 
-OFFSET_COMMIT_REQUEST = Layouts(OffsetCommitRequest, 8, {2: _read_OffsetCommitRequest_0, 3: _read_OffsetCommitRequest_0, 4: _read_OffsetCommitRequest_0, 5: _read_OffsetCommitRequest_1, 6: _read_OffsetCommitRequest_2, 7: _read_OffsetCommitRequest_3, 8: _read_OffsetCommitRequest_4, 9: _read_OffsetCommitRequest_4, 10: _read_OffsetCommitRequest_5}, {})
-OFFSET_COMMIT_RESPONSE = Layouts(OffsetCommitResponse, 8, {}, {2: _write_OffsetCommitResponse_0, 3: _write_OffsetCommitResponse_1, 4: _write_OffsetCommitResponse_1, 5: _write_OffsetCommitResponse_1, 6: _write_OffsetCommitResponse_1, 7: _write_OffsetCommitResponse_1, 8: _write_OffsetCommitResponse_2, 9: _write_OffsetCommitResponse_2, 10: _write_OffsetCommitResponse_3})
+OFFSET_COMMIT_REQUEST = MessageCodec(OffsetCommitRequest, 8, {2: _read_OffsetCommitRequest_0, 3: _read_OffsetCommitRequest_0, 4: _read_OffsetCommitRequest_0, 5: _read_OffsetCommitRequest_1, 6: _read_OffsetCommitRequest_2, 7: _read_OffsetCommitRequest_3, 8: _read_OffsetCommitRequest_4, 9: _read_OffsetCommitRequest_4, 10: _read_OffsetCommitRequest_5}, {})
+OFFSET_COMMIT_RESPONSE = MessageCodec(OffsetCommitResponse, 8, {}, {2: _write_OffsetCommitResponse_0, 3: _write_OffsetCommitResponse_1, 4: _write_OffsetCommitResponse_1, 5: _write_OffsetCommitResponse_1, 6: _write_OffsetCommitResponse_1, 7: _write_OffsetCommitResponse_1, 8: _write_OffsetCommitResponse_2, 9: _write_OffsetCommitResponse_2, 10: _write_OffsetCommitResponse_3})

@@ -85,5 +85,5 @@ def _write_OffsetDeleteResponse_0(o, m):
     for i in topics: _write_OffsetDeleteResponseTopic_0(o, i)
 
 
-OFFSET_DELETE_REQUEST = Layouts(OffsetDeleteRequest, 32767, {0: _read_OffsetDeleteRequest_0}, {})
-OFFSET_DELETE_RESPONSE = Layouts(OffsetDeleteResponse, 32767, {}, {0: _write_OffsetDeleteResponse_0})
+OFFSET_DELETE_REQUEST = MessageCodec(OffsetDeleteRequest, 32767, {0: _read_OffsetDeleteRequest_0}, {})
+OFFSET_DELETE_RESPONSE = MessageCodec(OffsetDeleteResponse, 32767, {}, {0: _write_OffsetDeleteResponse_0})

@@ -144,5 +144,5 @@ def _write_OffsetForLeaderEpochResponse_1(o, m):
     o.append(0)
 
 
-OFFSET_FOR_LEADER_EPOCH_REQUEST = Layouts(OffsetForLeaderEpochRequest, 4, {2: _read_OffsetForLeaderEpochRequest_0, 3: _read_OffsetForLeaderEpochRequest_1, 4: _read_OffsetForLeaderEpochRequest_2}, {})
-OFFSET_FOR_LEADER_EPOCH_RESPONSE = Layouts(OffsetForLeaderEpochResponse, 4, {}, {2: _write_OffsetForLeaderEpochResponse_0, 3: _write_OffsetForLeaderEpochResponse_0, 4: _write_OffsetForLeaderEpochResponse_1})
+OFFSET_FOR_LEADER_EPOCH_REQUEST = MessageCodec(OffsetForLeaderEpochRequest, 4, {2: _read_OffsetForLeaderEpochRequest_0, 3: _read_OffsetForLeaderEpochRequest_1, 4: _read_OffsetForLeaderEpochRequest_2}, {})
+OFFSET_FOR_LEADER_EPOCH_RESPONSE = MessageCodec(OffsetForLeaderEpochResponse, 4, {}, {2: _write_OffsetForLeaderEpochResponse_0, 3: _write_OffsetForLeaderEpochResponse_0, 4: _write_OffsetForLeaderEpochResponse_1})

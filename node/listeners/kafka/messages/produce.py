@@ -265,7 +265,7 @@ def _write_PartitionProduceResponse_4(o, m):
     put_cnstring(o, error_message)
     t = []
     if current_leader != _no_LeaderIdAndEpoch:
-        v = Out()
+        v = WriteBuffer()
         _write_LeaderIdAndEpoch_0(v, current_leader)
         t.append((0, v))
     put_tags(o, t)
@@ -295,7 +295,7 @@ def _write_ProduceResponse_4(o, m):
     o += _pack_i(throttle_time_ms)
     t = []
     if node_endpoints:
-        v = Out()
+        v = WriteBuffer()
         put_ccount(v, len(node_endpoints))
         for i in node_endpoints: _write_NodeEndpoint_0(v, i)
         t.append((0, v))
@@ -317,12 +317,12 @@ def _write_ProduceResponse_5(o, m):
     o += _pack_i(throttle_time_ms)
     t = []
     if node_endpoints:
-        v = Out()
+        v = WriteBuffer()
         put_ccount(v, len(node_endpoints))
         for i in node_endpoints: _write_NodeEndpoint_0(v, i)
         t.append((0, v))
     put_tags(o, t)
 
 
-PRODUCE_REQUEST = Layouts(ProduceRequest, 9, {3: _read_ProduceRequest_0, 4: _read_ProduceRequest_0, 5: _read_ProduceRequest_0, 6: _read_ProduceRequest_0, 7: _read_ProduceRequest_0, 8: _read_ProduceRequest_0, 9: _read_ProduceRequest_1, 10: _read_ProduceRequest_1, 11: _read_ProduceRequest_1, 12: _read_ProduceRequest_1, 13: _read_ProduceRequest_2}, {})
-PRODUCE_RESPONSE = Layouts(ProduceResponse, 9, {}, {3: _write_ProduceResponse_0, 4: _write_ProduceResponse_0, 5: _write_ProduceResponse_1, 6: _write_ProduceResponse_1, 7: _write_ProduceResponse_1, 8: _write_ProduceResponse_2, 9: _write_ProduceResponse_3, 10: _write_ProduceResponse_4, 11: _write_ProduceResponse_4, 12: _write_ProduceResponse_4, 13: _write_ProduceResponse_5})
+PRODUCE_REQUEST = MessageCodec(ProduceRequest, 9, {3: _read_ProduceRequest_0, 4: _read_ProduceRequest_0, 5: _read_ProduceRequest_0, 6: _read_ProduceRequest_0, 7: _read_ProduceRequest_0, 8: _read_ProduceRequest_0, 9: _read_ProduceRequest_1, 10: _read_ProduceRequest_1, 11: _read_ProduceRequest_1, 12: _read_ProduceRequest_1, 13: _read_ProduceRequest_2}, {})
+PRODUCE_RESPONSE = MessageCodec(ProduceResponse, 9, {}, {3: _write_ProduceResponse_0, 4: _write_ProduceResponse_0, 5: _write_ProduceResponse_1, 6: _write_ProduceResponse_1, 7: _write_ProduceResponse_1, 8: _write_ProduceResponse_2, 9: _write_ProduceResponse_3, 10: _write_ProduceResponse_4, 11: _write_ProduceResponse_4, 12: _write_ProduceResponse_4, 13: _write_ProduceResponse_5})

@@ -62,5 +62,5 @@ def _write_SaslAuthenticateResponse_2(o, m):
     o.append(0)
 
 
-SASL_AUTHENTICATE_REQUEST = Layouts(SaslAuthenticateRequest, 2, {0: _read_SaslAuthenticateRequest_0, 1: _read_SaslAuthenticateRequest_0, 2: _read_SaslAuthenticateRequest_1}, {})
-SASL_AUTHENTICATE_RESPONSE = Layouts(SaslAuthenticateResponse, 2, {}, {0: _write_SaslAuthenticateResponse_0, 1: _write_SaslAuthenticateResponse_1, 2: _write_SaslAuthenticateResponse_2})
+SASL_AUTHENTICATE_REQUEST = MessageCodec(SaslAuthenticateRequest, 2, {0: _read_SaslAuthenticateRequest_0, 1: _read_SaslAuthenticateRequest_0, 2: _read_SaslAuthenticateRequest_1}, {})
+SASL_AUTHENTICATE_RESPONSE = MessageCodec(SaslAuthenticateResponse, 2, {}, {0: _write_SaslAuthenticateResponse_0, 1: _write_SaslAuthenticateResponse_1, 2: _write_SaslAuthenticateResponse_2})

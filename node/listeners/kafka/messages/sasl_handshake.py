@@ -35,5 +35,5 @@ def _write_SaslHandshakeResponse_0(o, m):
     for i in mechanisms: put_string(o, i)
 
 
-SASL_HANDSHAKE_REQUEST = Layouts(SaslHandshakeRequest, 32767, {0: _read_SaslHandshakeRequest_0, 1: _read_SaslHandshakeRequest_0}, {})
-SASL_HANDSHAKE_RESPONSE = Layouts(SaslHandshakeResponse, 32767, {}, {0: _write_SaslHandshakeResponse_0, 1: _write_SaslHandshakeResponse_0})
+SASL_HANDSHAKE_REQUEST = MessageCodec(SaslHandshakeRequest, 32767, {0: _read_SaslHandshakeRequest_0, 1: _read_SaslHandshakeRequest_0}, {})
+SASL_HANDSHAKE_RESPONSE = MessageCodec(SaslHandshakeResponse, 32767, {}, {0: _write_SaslHandshakeResponse_0, 1: _write_SaslHandshakeResponse_0})

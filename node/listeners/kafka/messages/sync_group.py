@@ -130,5 +130,5 @@ def _write_SyncGroupResponse_3(o, m):
     o.append(0)
 
 
-SYNC_GROUP_REQUEST = Layouts(SyncGroupRequest, 4, {0: _read_SyncGroupRequest_0, 1: _read_SyncGroupRequest_0, 2: _read_SyncGroupRequest_0, 3: _read_SyncGroupRequest_1, 4: _read_SyncGroupRequest_2, 5: _read_SyncGroupRequest_3}, {})
-SYNC_GROUP_RESPONSE = Layouts(SyncGroupResponse, 4, {}, {0: _write_SyncGroupResponse_0, 1: _write_SyncGroupResponse_1, 2: _write_SyncGroupResponse_1, 3: _write_SyncGroupResponse_1, 4: _write_SyncGroupResponse_2, 5: _write_SyncGroupResponse_3})
+SYNC_GROUP_REQUEST = MessageCodec(SyncGroupRequest, 4, {0: _read_SyncGroupRequest_0, 1: _read_SyncGroupRequest_0, 2: _read_SyncGroupRequest_0, 3: _read_SyncGroupRequest_1, 4: _read_SyncGroupRequest_2, 5: _read_SyncGroupRequest_3}, {})
+SYNC_GROUP_RESPONSE = MessageCodec(SyncGroupResponse, 4, {}, {0: _write_SyncGroupResponse_0, 1: _write_SyncGroupResponse_1, 2: _write_SyncGroupResponse_1, 3: _write_SyncGroupResponse_1, 4: _write_SyncGroupResponse_2, 5: _write_SyncGroupResponse_3})

@@ -178,5 +178,5 @@ def _write_TxnOffsetCommitResponse_1(o, m):
     o.append(0)
 
 
-TXN_OFFSET_COMMIT_REQUEST = Layouts(TxnOffsetCommitRequest, 3, {0: _read_TxnOffsetCommitRequest_0, 1: _read_TxnOffsetCommitRequest_0, 2: _read_TxnOffsetCommitRequest_1, 3: _read_TxnOffsetCommitRequest_2, 4: _read_TxnOffsetCommitRequest_2, 5: _read_TxnOffsetCommitRequest_2}, {})
-TXN_OFFSET_COMMIT_RESPONSE = Layouts(TxnOffsetCommitResponse, 3, {}, {0: _write_TxnOffsetCommitResponse_0, 1: _write_TxnOffsetCommitResponse_0, 2: _write_TxnOffsetCommitResponse_0, 3: _write_TxnOffsetCommitResponse_1, 4: _write_TxnOffsetCommitResponse_1, 5: _write_TxnOffsetCommitResponse_1})
+TXN_OFFSET_COMMIT_REQUEST = MessageCodec(TxnOffsetCommitRequest, 3, {0: _read_TxnOffsetCommitRequest_0, 1: _read_TxnOffsetCommitRequest_0, 2: _read_TxnOffsetCommitRequest_1, 3: _read_TxnOffsetCommitRequest_2, 4: _read_TxnOffsetCommitRequest_2, 5: _read_TxnOffsetCommitRequest_2}, {})
+TXN_OFFSET_COMMIT_RESPONSE = MessageCodec(TxnOffsetCommitResponse, 3, {}, {0: _write_TxnOffsetCommitResponse_0, 1: _write_TxnOffsetCommitResponse_0, 2: _write_TxnOffsetCommitResponse_0, 3: _write_TxnOffsetCommitResponse_1, 4: _write_TxnOffsetCommitResponse_1, 5: _write_TxnOffsetCommitResponse_1})

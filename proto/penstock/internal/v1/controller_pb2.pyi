@@ -194,10 +194,13 @@ class RegisterRequest(_message.Message):
 
     REGISTRATION_FIELD_NUMBER: _builtins.int
     PREVIOUS_NODE_EPOCH_FIELD_NUMBER: _builtins.int
+    WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     previous_node_epoch: _builtins.int
     """The node's latest registration that it knows of, 0: none. If it is not the present one, the request may be late: it
     has no effect. Absent: a version that does not say this.
     """
+    wall_time_ms: _builtins.int
+    """as in HeartbeatRequest"""
     @_builtins.property
     def registration(self) -> _metadata_pb2.Registration: ...
     def __init__(
@@ -205,10 +208,11 @@ class RegisterRequest(_message.Message):
         *,
         registration: _metadata_pb2.Registration | None = ...,
         previous_node_epoch: _builtins.int | None = ...,
+        wall_time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_previous_node_epoch", b"_previous_node_epoch", "previous_node_epoch", b"previous_node_epoch", "registration", b"registration"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous_node_epoch", b"_previous_node_epoch", "previous_node_epoch", b"previous_node_epoch", "registration", b"registration"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous_node_epoch", b"_previous_node_epoch", "previous_node_epoch", b"previous_node_epoch", "registration", b"registration", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__previous_node_epoch: _TypeAlias = _typing.Literal["previous_node_epoch"]  # noqa: Y015
     _WhichOneofArgType__previous_node_epoch: _TypeAlias = _typing.Literal["_previous_node_epoch", b"_previous_node_epoch"]  # noqa: Y015
@@ -223,22 +227,37 @@ class RegisterResponse(_message.Message):
     NODE_EPOCH_FIELD_NUMBER: _builtins.int
     KEPT_PLACES_FIELD_NUMBER: _builtins.int
     PRESENT_NODE_EPOCH_FIELD_NUMBER: _builtins.int
+    WALL_TIME_MS_FIELD_NUMBER: _builtins.int
+    CLOCKS_DISAGREE_FIELD_NUMBER: _builtins.int
+    CLOCKS_PENDING_FIELD_NUMBER: _builtins.int
+    MEDIAN_HIGH_MS_FIELD_NUMBER: _builtins.int
     node_epoch: _builtins.int
     kept_places: _builtins.bool
     present_node_epoch: _builtins.int
     """Set: the node was not registered, because this is its present registration (0: none) and the request named another.
     It may register again and name this one.
     """
+    wall_time_ms: _builtins.int
+    """As in HeartbeatResponse."""
+    clocks_disagree: _builtins.bool
+    clocks_pending: _builtins.bool
+    """The time is not known yet, although the cluster has other nodes: they may tell it at any moment."""
+    median_high_ms: _builtins.int
+    """as in HeartbeatResponse"""
     def __init__(
         self,
         *,
         node_epoch: _builtins.int = ...,
         kept_places: _builtins.bool = ...,
         present_node_epoch: _builtins.int | None = ...,
+        wall_time_ms: _builtins.int = ...,
+        clocks_disagree: _builtins.bool = ...,
+        clocks_pending: _builtins.bool = ...,
+        median_high_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_present_node_epoch", b"_present_node_epoch", "present_node_epoch", b"present_node_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_present_node_epoch", b"_present_node_epoch", "kept_places", b"kept_places", "node_epoch", b"node_epoch", "present_node_epoch", b"present_node_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_present_node_epoch", b"_present_node_epoch", "clocks_disagree", b"clocks_disagree", "clocks_pending", b"clocks_pending", "kept_places", b"kept_places", "median_high_ms", b"median_high_ms", "node_epoch", b"node_epoch", "present_node_epoch", b"present_node_epoch", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__present_node_epoch: _TypeAlias = _typing.Literal["present_node_epoch"]  # noqa: Y015
     _WhichOneofArgType__present_node_epoch: _TypeAlias = _typing.Literal["_present_node_epoch", b"_present_node_epoch"]  # noqa: Y015
@@ -289,6 +308,7 @@ class HeartbeatResponse(_message.Message):
     LEADERSHIPS_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     CLOCKS_DISAGREE_FIELD_NUMBER: _builtins.int
+    MEDIAN_HIGH_MS_FIELD_NUMBER: _builtins.int
     status: Global___HeartbeatStatus.ValueType
     metadata_version: _builtins.int
     """of the controller"""
@@ -298,6 +318,8 @@ class HeartbeatResponse(_message.Message):
     """what most nodes' clocks say: their median; 0: not known"""
     clocks_disagree: _builtins.bool
     """no majority of them is near that median: it does not tell whose clock is off"""
+    median_high_ms: _builtins.int
+    """The later of two clocks in the middle, to stamp with. Older versions would take it for agreed in wall_time_ms."""
     def __init__(
         self,
         *,
@@ -306,10 +328,11 @@ class HeartbeatResponse(_message.Message):
         leaderships: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
         clocks_disagree: _builtins.bool = ...,
+        median_high_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clocks_disagree", b"clocks_disagree", "leaderships", b"leaderships", "metadata_version", b"metadata_version", "status", b"status", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clocks_disagree", b"clocks_disagree", "leaderships", b"leaderships", "median_high_ms", b"median_high_ms", "metadata_version", b"metadata_version", "status", b"status", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -375,6 +375,7 @@ class Registration(_message.Message):
     MAY_VOTE_FIELD_NUMBER: _builtins.int
     KAFKA_ADDRESS_FIELD_NUMBER: _builtins.int
     OPEN_LISTENERS_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     cluster_id: _builtins.str
     store_id: _builtins.bytes
@@ -391,6 +392,8 @@ class Registration(_message.Message):
     """Every start since the last answered registration ended with all its appends durable (rule 9)."""
     may_vote: _builtins.bool
     """Its journal was founding, or admitted since: it casts votes when the node is a voter (rule 27)."""
+    machine: _builtins.str
+    """empty: it names none. Ignored below feature level 12"""
     @_builtins.property
     def start_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """All start ids since the last answered registration, that one's included, the present one last (rule 27)."""
@@ -425,10 +428,11 @@ class Registration(_message.Message):
         may_vote: _builtins.bool = ...,
         kafka_address: Global___NodeAddress | None = ...,
         open_listeners: _abc.Iterable[_builtins.str] | None = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "kafka_address", b"kafka_address", "peer_address", b"peer_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clean", b"clean", "client_address", b"client_address", "cluster_id", b"cluster_id", "durability", b"durability", "journal_id", b"journal_id", "kafka_address", b"kafka_address", "may_vote", b"may_vote", "node_id", b"node_id", "open_listeners", b"open_listeners", "peer_address", b"peer_address", "rack", b"rack", "start_ids", b"start_ids", "store_id", b"store_id", "supported_level", b"supported_level", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clean", b"clean", "client_address", b"client_address", "cluster_id", b"cluster_id", "durability", b"durability", "journal_id", b"journal_id", "kafka_address", b"kafka_address", "machine", b"machine", "may_vote", b"may_vote", "node_id", b"node_id", "open_listeners", b"open_listeners", "peer_address", b"peer_address", "rack", b"rack", "start_ids", b"start_ids", "store_id", b"store_id", "supported_level", b"supported_level", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2393,6 +2397,7 @@ class NodeRecord(_message.Message):
     STORE_STATE_FIELD_NUMBER: _builtins.int
     KAFKA_ADDRESS_FIELD_NUMBER: _builtins.int
     OPEN_LISTENERS_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     node_epoch: _builtins.int
     store_id: _builtins.bytes
@@ -2408,6 +2413,8 @@ class NodeRecord(_message.Message):
     may_vote: _builtins.bool
     store_state: _builtins.int
     """penstock.v1.StoreState; 0: not noted"""
+    machine: _builtins.str
+    """feature level 12"""
     @_builtins.property
     def client_address(self) -> Global___NodeAddress: ...
     @_builtins.property
@@ -2441,10 +2448,11 @@ class NodeRecord(_message.Message):
         store_state: _builtins.int = ...,
         kafka_address: Global___NodeAddress | None = ...,
         open_listeners: _abc.Iterable[_builtins.str] | None = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "kafka_address", b"kafka_address", "peer_address", b"peer_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "journal_id", b"journal_id", "kafka_address", b"kafka_address", "may_vote", b"may_vote", "node_epoch", b"node_epoch", "node_id", b"node_id", "open_listeners", b"open_listeners", "peer_address", b"peer_address", "rack", b"rack", "start_id", b"start_id", "store_id", b"store_id", "store_state", b"store_state", "supported_level", b"supported_level", "version", b"version", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "journal_id", b"journal_id", "kafka_address", b"kafka_address", "machine", b"machine", "may_vote", b"may_vote", "node_epoch", b"node_epoch", "node_id", b"node_id", "open_listeners", b"open_listeners", "peer_address", b"peer_address", "rack", b"rack", "start_id", b"start_id", "store_id", b"store_id", "store_state", b"store_state", "supported_level", b"supported_level", "version", b"version", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2501,6 +2509,7 @@ class PartitionRecord(_message.Message):
     LEADER_NODE_EPOCH_FIELD_NUMBER: _builtins.int
     ADDING_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    COLOCATED_FIELD_NUMBER: _builtins.int
     leader: _builtins.int
     """-1: none"""
     leader_epoch: _builtins.int
@@ -2520,6 +2529,10 @@ class PartitionRecord(_message.Message):
     def target(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """what the replicas will be; empty: no reassignment"""
 
+    @_builtins.property
+    def colocated(self) -> _containers.RepeatedCompositeFieldContainer[Global___ColocatedReplica]:
+        """feature level 12"""
+
     def __init__(
         self,
         *,
@@ -2532,14 +2545,39 @@ class PartitionRecord(_message.Message):
         leader_node_epoch: _builtins.int = ...,
         adding: _abc.Iterable[_builtins.int] | None = ...,
         target: _abc.Iterable[_builtins.int] | None = ...,
+        colocated: _abc.Iterable[Global___ColocatedReplica] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adding", b"adding", "elr", b"elr", "isr", b"isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_node_epoch", b"leader_node_epoch", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adding", b"adding", "colocated", b"colocated", "elr", b"elr", "isr", b"isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_node_epoch", b"leader_node_epoch", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PartitionRecord: _TypeAlias = PartitionRecord  # noqa: Y015
+
+@_typing.final
+class ColocatedReplica(_message.Message):
+    """A replica that a reassignment adds on the machine of another one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    COUNTS_AS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
+    counts_as: _builtins.int
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.int = ...,
+        counts_as: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_as", b"counts_as", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ColocatedReplica: _TypeAlias = ColocatedReplica  # noqa: Y015
 
 @_typing.final
 class RequestRecord(_message.Message):

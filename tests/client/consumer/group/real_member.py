@@ -3,8 +3,7 @@
 from itertools import count
 from typing import Any
 
-from penstock.client.consumer.group.holds import HoldState
-from penstock.client.consumer.group.member import MemberCore, Phase
+from penstock.client.consumer.group.member import GroupMemberCore, MembershipPhase, PartitionOwnershipState
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.node.coordinators.group.membership.join_request import MembershipRequest
 from penstock.node.coordinators.group.membership.outputs import MemberAssignment
@@ -18,9 +17,9 @@ UNWATCHED_MS = 86_400_000
 
 
 class RealMember(Client):
-    """What the world asks of a member, answered by MemberCore. Times are the world's."""
+    """What the world asks of a member, answered by GroupMemberCore. Times are the world's."""
 
-    core_type: type[MemberCore] = MemberCore
+    core_type: type[GroupMemberCore] = GroupMemberCore
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -39,12 +38,12 @@ class RealMember(Client):
         return [
             GroupPartition(*hold.key)
             for hold in self.core.holds
-            if hold.state is HoldState.READ or now_ms < hold.deadline_ms
+            if hold.state is PartitionOwnershipState.READ or now_ms < hold.deadline_ms
         ]
 
     def membership_request(self) -> MembershipRequest:
         """A stream begins."""
-        if self.core.phase is Phase.RESTING:
+        if self.core.phase is MembershipPhase.RESTING:
             self.core.asked(self.now_ms)
         self.generation = self.core.open(self.now_ms).start.generation
         return super().membership_request()
@@ -107,7 +106,7 @@ class RealMember(Client):
     def on_end(self, error: PenstockError | None, now_ms: int) -> None:
         self.now_ms = max(self.now_ms, now_ms)
         self.core.ended(error, self.now_ms)
-        if self.core.phase is Phase.ENDED:  # the application is told, and starts again
+        if self.core.phase is MembershipPhase.ENDED:  # the application is told, and starts again
             self.begin_anew()
         self.stream, self.is_joined, self.must_rejoin = None, False, False
         self.retry_ms = now_ms + 200
@@ -120,7 +119,7 @@ class RealMember(Client):
         self.must_rejoin = self.core.wants_new_stream or not self.core.wants_stream
 
     def release(self) -> dict[GroupPartition, int]:
-        self.core.release(hold for hold in self.core.holds if hold.state is HoldState.REVOKED)
+        self.core.release(hold for hold in self.core.holds if hold.state is PartitionOwnershipState.REVOKED)
         self._look()
         owed, self.owed = self.owed, {}
         return owed

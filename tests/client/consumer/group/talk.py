@@ -3,7 +3,7 @@
 from itertools import count
 from typing import Any
 
-from penstock.client.consumer.group.member import MemberCore
+from penstock.client.consumer.group.member import GroupMemberCore
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.records import TopicPartition
 from penstock.v1 import group_service_pb2 as pb
@@ -53,7 +53,7 @@ class Member:
             "rebalance_timeout_ms": REBALANCE_MS,
             "max_poll_interval_ms": POLL_MS,
         }
-        self.core = MemberCore(GroupConfig(**(settings | config)), lambda: f"m{next(ids)}", now_ms)
+        self.core = GroupMemberCore(GroupConfig(**(settings | config)), lambda: f"m{next(ids)}", now_ms)
         self.changes: list[tuple[str, tuple[int, ...]]] = []
 
     def join(self, now_ms: int = 0, generation: int = 1, read: dict[int, int] | None = None) -> "Member":

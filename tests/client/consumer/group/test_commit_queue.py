@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.consumer.group import commit_queue
-from penstock.client.consumer.group.commit_queue import CommitQueue
+from penstock.client.consumer.group.commit_queue import OffsetCommitQueue
 from penstock.client.errors import BufferFullError
-from penstock.client.producer.identity import ProducerIdentity
+from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -19,7 +19,7 @@ WHY = PenstockError(Reason.PARTITION_NOT_OWNED, "gone")
 
 class Queue:
     def __init__(self) -> None:
-        self.queue = CommitQueue()
+        self.queue = OffsetCommitQueue()
         self.settled: list[tuple[str, set[TopicPartition]]] = []
 
     def add(self, name: str, **offsets: int) -> None:
@@ -110,7 +110,7 @@ def test_every_commit_is_settled_once_and_in_order(steps: list[str]) -> None:
 
 
 def test_a_request_has_offsets_of_one_transaction_only() -> None:
-    queue, seven, eight = CommitQueue(), ProducerIdentity(1, 7), ProducerIdentity(1, 8)
+    queue, seven, eight = OffsetCommitQueue(), ProducerIdAndEpoch(1, 7), ProducerIdAndEpoch(1, 8)
     for transaction in (None, None, seven, seven, eight, None):
         queue.add_commit({P0: CommitPoint(1)}, lambda errors: None, transaction)
     sent = []

@@ -2,9 +2,8 @@
 
 import pytest
 
-from penstock.client.consumer.group.holds import HoldState
-from penstock.client.consumer.group.member import JOIN_TIMEOUT_MS, Phase
-from penstock.client.consumer.group.options import Subscribed
+from penstock.client.consumer.group.member import JOIN_TIMEOUT_MS, MembershipPhase, PartitionOwnershipState
+from penstock.client.consumer.group.options import TopicSubscription
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 from tests.client.consumer.group.talk import POLL_MS, REBALANCE_MS, SESSION_MS, TOPIC, Member, ack, assignment, joined
@@ -61,7 +60,7 @@ def test_nothing_is_due_where_only_news_can_change_something() -> None:
     member.core.waiting = True
     member.core.ended(None, 1_000)
     member.tick(SESSION_MS)
-    assert (member.held, member.core.phase) == (set(), Phase.AWAY)
+    assert (member.held, member.core.phase) == (set(), MembershipPhase.AWAY)
     assert member.core.due_ms() is None
     member.core.leave("closed", returning=False)
     assert member.core.due_ms() is None
@@ -106,7 +105,7 @@ def test_a_broken_stream_costs_nothing() -> None:
 def test_a_coordinator_that_goes_away_costs_nothing(reason: Reason) -> None:
     member = Member().join(0, read={0: 1})
     member.core.ended(make_error(reason, "gone"), 1_000)
-    assert (member.held, member.core.phase, member.core.take_error()) == ({0}, Phase.AWAY, None)
+    assert (member.held, member.core.phase, member.core.take_error()) == ({0}, MembershipPhase.AWAY, None)
     assert member.core.open(1_000).start.generation == 1
 
 
@@ -206,8 +205,8 @@ def test_what_is_granted_of_a_topic_made_anew_ends_the_hold_of_the_deleted_one()
     member.hear(anew, 200)
     assert member.changes[2:] == [("lost", (0,)), ("assigned", (0,))]
     assert [(hold.key, hold.state) for hold in member.core.holds] == [
-        ((TOPIC, 1), HoldState.REVOKED),
-        ((b"n" * 16, 0), HoldState.READ),
+        ((TOPIC, 1), PartitionOwnershipState.REVOKED),
+        ((b"n" * 16, 0), PartitionOwnershipState.READ),
     ]
     ((kind, release),) = member.said()
     assert (kind, [(p.topic_id, p.partition) for p in release.partitions]) == ("release", [(TOPIC, 0)])
@@ -218,7 +217,7 @@ def test_what_stays_is_not_touched_by_a_rebalance() -> None:
     (stays, _) = list(member.core.holds)
     member.hear(assignment(2, {0: 1, 2: 2}, revoked=(1,)), 100)
     assert member.core.holds.has(stays)
-    assert stays.state is HoldState.READ
+    assert stays.state is PartitionOwnershipState.READ
     assert member.changes[1:] == [("revoked", (1,)), ("assigned", (2,))]
 
 
@@ -287,7 +286,7 @@ def test_a_revocation_that_is_being_settled_is_not_taken_back() -> None:
     member = Member().join(0, read={0: 1})
     member.hear(assignment(2, {}, revoked=(0,)), 100)
     (hold,) = member.core.holds
-    hold.state = HoldState.SETTLING
+    hold.state = PartitionOwnershipState.SETTLING
     member.hear(assignment(3, {0: 1}), 200)
     assert member.changes[-1] == ("revoked", (0,))
     assert member.core.release([hold])
@@ -356,7 +355,7 @@ def test_a_stream_without_acknowledgements_is_given_up_before_the_session_is_ove
 
 def test_subscribing_asks_at_once_and_after_a_break_again() -> None:
     member = Member().join(0)
-    member.core.subscribe(Subscribed(("other",)))
+    member.core.subscribe(TopicSubscription(("other",)))
     ((kind, said),) = member.said()
     assert (kind, list(said.topics)) == ("subscribe", ["other"])
     member.core.ended(None, 10)
@@ -366,7 +365,7 @@ def test_subscribing_asks_at_once_and_after_a_break_again() -> None:
 def test_without_a_subscription_there_is_no_stream() -> None:
     member = Member(topics=())
     assert not member.core.wants_stream
-    member.core.subscribe(Subscribed(("orders",)))
+    member.core.subscribe(TopicSubscription(("orders",)))
     assert member.core.wants_stream
 
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.consumer.group.positions import Positions
+from penstock.client.consumer.group.positions import ConsumerPositions
 from penstock.client.records import CommitPoint
 from tests.client.consumer.group.talk import partition
 
@@ -11,7 +11,7 @@ P0, P1 = partition(0), partition(1)
 
 
 def test_what_is_handed_out_is_committed_by_itself_only_once_it_is_asked_past() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 10)
     assert positions.asked_past() == {}
     positions.hand_out(P0, 15, 3)
@@ -26,7 +26,7 @@ def test_what_is_handed_out_is_committed_by_itself_only_once_it_is_asked_past() 
 
 
 def test_a_beginning_that_is_not_settled_is_to_be_committed() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 10, is_settled=False)
     assert positions.asked_past() == positions.unsettled([P0]) == {P0: CommitPoint(10)}
     positions.committed(P0, 10)
@@ -35,7 +35,7 @@ def test_a_beginning_that_is_not_settled_is_to_be_committed() -> None:
 
 def test_of_a_beginning_that_is_not_settled_no_more_than_that_is_committed_without_a_word() -> None:
     """Who commits for himself may have asked past what he is not done with."""
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 10, is_settled=False)
     positions.hand_out(P0, 15, 1)
     positions.ask()
@@ -45,7 +45,7 @@ def test_of_a_beginning_that_is_not_settled_no_more_than_that_is_committed_witho
 
 
 def test_an_older_acknowledgement_settles_nothing_newer() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.hand_out(P0, 5, 1)
     positions.ask()
@@ -56,7 +56,7 @@ def test_an_older_acknowledgement_settles_nothing_newer() -> None:
 
 
 def test_what_the_application_committed_is_not_taken_back_by_itself() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.hand_out(P0, 30, 1)
     positions.committed(P0, 30)  # commit() of what is in hand; nothing was asked past
@@ -73,7 +73,7 @@ def test_what_the_application_committed_is_not_taken_back_by_itself() -> None:
 
 
 def test_a_commit_of_the_applications_own_stands_while_it_is_under_way() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.hand_out(P0, 3, 1)
     positions.ask()
@@ -89,7 +89,7 @@ def test_a_commit_of_the_applications_own_stands_while_it_is_under_way() -> None
 
 
 def test_a_lost_partition_leaves_nothing_behind() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.hand_out(P0, 5, 1)
     positions.remove(P0)
@@ -102,7 +102,7 @@ def test_a_lost_partition_leaves_nothing_behind() -> None:
 
 
 def test_what_did_not_reach_the_application_is_as_if_it_was_not_handed_out() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.add_partition(P1, 0)
     positions.hand_out(P0, 5, 1)
@@ -114,7 +114,7 @@ def test_what_did_not_reach_the_application_is_as_if_it_was_not_handed_out() -> 
 
 
 def test_of_what_is_withheld_only_what_is_committed_counts() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.hand_out(P0, 100, 1)
     positions.withhold(P0)
@@ -127,7 +127,7 @@ def test_of_what_is_withheld_only_what_is_committed_counts() -> None:
 
 def test_of_what_is_withheld_and_not_committed_the_position_is_where_it_began() -> None:
     """Whoever writes it down would skip what no handler has done."""
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 40, is_settled=False)
     positions.hand_out(P0, 100, 1)
     positions.withhold(P0)
@@ -135,7 +135,7 @@ def test_of_what_is_withheld_and_not_committed_the_position_is_where_it_began() 
 
 
 def test_a_seek_moves_both() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.hand_out(P0, 5, 1)
     positions.seek(P0, 2)
@@ -144,7 +144,7 @@ def test_a_seek_moves_both() -> None:
 
 
 def test_what_is_on_its_way_to_another_thread_is_in_hand() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     positions.add_partition(P1, 0)
     positions.send_ahead([P0])
@@ -158,7 +158,7 @@ def test_what_is_on_its_way_to_another_thread_is_in_hand() -> None:
 def test_committed_by_itself_is_never_beyond_what_was_given_before_the_last_asking(
     steps: list[tuple[str, int]],
 ) -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 0)
     given_out = asked = 0
     for what, count in steps:
@@ -177,7 +177,7 @@ def test_committed_by_itself_is_never_beyond_what_was_given_before_the_last_aski
 
 
 def test_after_an_abort_reading_goes_on_at_the_committed_offsets() -> None:
-    positions = Positions()
+    positions = ConsumerPositions()
     positions.add_partition(P0, 10)
     positions.add_partition(P1, 20, is_settled=False)
     for at in (12, 15):

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from penstock.client.consumer.fetcher import Fetcher
+from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.options import GroupConfig
-from penstock.client.consumer.group.reader import GroupReader
-from penstock.client.consumer.group.starting import Begin
+from penstock.client.consumer.group.reader import ConsumerGroupReader
+from penstock.client.consumer.group.rebalances import StartPosition
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.errors import BufferFullError, CommitFailedError, InvalidRequestError, make_error
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.heartbeat_thread import Beat
+from penstock.client.network.heartbeat_thread import HeartbeatSnapshot
 from penstock.client.network.session import ClientSession
-from penstock.client.producer.identity import ProducerIdentity
+from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import CommitPoint
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -32,9 +32,9 @@ class Told:
 
     def __init__(self, *_: object) -> None:
         self.acknowledged_ms = 0
-        self.beats: list[Beat] = []
+        self.beats: list[HeartbeatSnapshot] = []
 
-    def alive(self, beat: Beat) -> None:
+    def alive(self, beat: HeartbeatSnapshot) -> None:
         self.beats.append(beat)
 
     def close(self) -> None: ...
@@ -64,18 +64,18 @@ class Silent:
 
 
 @pytest.fixture
-async def reader(cluster: Cluster) -> AsyncIterator[GroupReader]:
+async def reader(cluster: Cluster) -> AsyncIterator[ConsumerGroupReader]:
     dependencies = replace(ClientDependencies(), watchdog=Told)  # type: ignore[arg-type]  # what is asked of one
     session = ClientSession(parse_bootstrap(cluster.bootstrap()), None, dependencies)
     client = ConsumerConfig()
-    fetcher = Fetcher(client, session, deletions_are_normal=True)
-    yield GroupReader(GroupConfig(group="g", topics="orders"), client, dependencies, session, fetcher)
+    fetcher = ConsumerFetcher(client, session, deletions_are_normal=True)
+    yield ConsumerGroupReader(GroupConfig(group="g", topics="orders"), client, dependencies, session, fetcher)
     await fetcher.close()
     await session.close()
 
 
 async def test_the_threads_heartbeats_go_where_the_stream_leads_whatever_other_calls_came_to(
-    reader: GroupReader,
+    reader: ConsumerGroupReader,
 ) -> None:
     """A commit that fails has the coordinator looked for again, and a handler may block the loop meanwhile."""
     core, stream, coordinator = reader._core, reader._stream, reader._coordinator
@@ -92,9 +92,9 @@ async def test_the_threads_heartbeats_go_where_the_stream_leads_whatever_other_c
 
 
 async def test_who_asks_again_at_once_does_not_wait_for_ever_on_the_stream_on_which_it_has_left(
-    reader: GroupReader, monkeypatch: pytest.MonkeyPatch
+    reader: ConsumerGroupReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.consumer.group.stream.END_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("penstock.client.consumer.group.coordinator.END_TIMEOUT_S", 0.01)
     core, call = reader._core, Silent()
     serving = asyncio.create_task(reader._stream._serve(call))
     await until(lambda: call.written == ["start"])
@@ -106,7 +106,7 @@ async def test_who_asks_again_at_once_does_not_wait_for_ever_on_the_stream_on_wh
     assert call.written == ["start", "leave"]
 
 
-async def test_who_was_fenced_is_told_whenever_it_asks(reader: GroupReader) -> None:
+async def test_who_was_fenced_is_told_whenever_it_asks(reader: ConsumerGroupReader) -> None:
     core, errors = reader._core, reader._fetcher.errors
     core.open(reader.now_ms())
     core.ended(make_error(Reason.INSTANCE_FENCED, "another process has joined"), reader.now_ms())
@@ -118,7 +118,7 @@ async def test_who_was_fenced_is_told_whenever_it_asks(reader: GroupReader) -> N
 
 
 @pytest.mark.parametrize("at", [-1, 1 << 63, None, 1.5, "7", CommitPoint(1, 1 << 31), CommitPoint(1, None, "\ud800")])
-async def test_what_no_commit_can_carry_is_refused_at_once(reader: GroupReader, at: Any) -> None:
+async def test_what_no_commit_can_carry_is_refused_at_once(reader: ConsumerGroupReader, at: Any) -> None:
     """In the task that commits it would end the membership."""
     with pytest.raises(InvalidRequestError):
         await reader.commit({partition(0): at})
@@ -127,7 +127,7 @@ async def test_what_no_commit_can_carry_is_refused_at_once(reader: GroupReader, 
 
 
 async def test_a_commit_that_finds_no_room_changes_nothing_and_those_of_a_rebalance_find_some(
-    reader: GroupReader, monkeypatch: pytest.MonkeyPatch
+    reader: ConsumerGroupReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("penstock.client.consumer.group.commit_queue.MAX_WAITING", 1)
     positions, place = reader.positions, partition(0)
@@ -145,7 +145,9 @@ async def test_a_commit_that_finds_no_room_changes_nothing_and_those_of_a_rebala
     releasing.cancel()
 
 
-async def test_where_the_log_was_cut_what_is_committed_goes_back_too(reader: GroupReader, cluster: Cluster) -> None:
+async def test_where_the_log_was_cut_what_is_committed_goes_back_too(
+    reader: ConsumerGroupReader, cluster: Cluster
+) -> None:
     """Else whoever has the partition next would skip what was written there since."""
     cluster.create("orders")
     await reader._session.metadata.topic("orders", 30_000)
@@ -158,7 +160,7 @@ async def test_where_the_log_was_cut_what_is_committed_goes_back_too(reader: Gro
     assert reader.positions.asked_past() == {orders: CommitPoint(40)}
 
 
-async def granted(reader: GroupReader, cluster: Cluster, *partitions: int) -> None:
+async def granted(reader: ConsumerGroupReader, cluster: Cluster, *partitions: int) -> None:
     """Let the reader be a member that has these partitions, at offset 10, and does not commit by itself."""
     cluster.create("orders", 3)
     await reader._session.metadata.topic("orders", 30_000)
@@ -167,11 +169,11 @@ async def granted(reader: GroupReader, cluster: Cluster, *partitions: int) -> No
     reader._core.received(joined(), reader.now_ms())
     reader._core.received(assignment(1, dict.fromkeys(partitions, 1)), reader.now_ms())
     reader._core.take_changes()
-    reader.rebalances._begin({hold: Begin(10) for hold in reader._core.holds})
+    reader.rebalances._begin({hold: StartPosition(10) for hold in reader._core.holds})
 
 
 async def test_records_of_a_partition_that_was_lost_are_in_no_transaction_that_commits(
-    reader: GroupReader, cluster: Cluster
+    reader: ConsumerGroupReader, cluster: Cluster
 ) -> None:
     """Another member reads them again. After the abort all others come again, too."""
     await granted(reader, cluster, 0, 1)
@@ -190,7 +192,7 @@ async def test_records_of_a_partition_that_was_lost_are_in_no_transaction_that_c
 
 
 async def test_an_abort_never_goes_back_behind_what_another_member_has_committed_meanwhile(
-    reader: GroupReader, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    reader: ConsumerGroupReader, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The answer to a commit comes after the partition was lost, read on by another member, and given back."""
 
@@ -201,12 +203,12 @@ async def test_an_abort_never_goes_back_behind_what_another_member_has_committed
     await granted(reader, cluster, 0)
     staged = reader.staged_offsets
     reader.positions.hand_out(partition(0), 12, 1)
-    await staged.stage(staged.to_stage(None), ProducerIdentity(7, 0))
+    await staged.stage(staged.to_stage(None), ProducerIdAndEpoch(7, 0))
     reader._core.received(assignment(2, {}), reader.now_ms())
     reader.changed()
     reader._core.received(assignment(3, {0: 3}), reader.now_ms())
     reader._core.take_changes()
-    reader.rebalances._begin({hold: Begin(15) for hold in reader._core.holds})
+    reader.rebalances._begin({hold: StartPosition(15) for hold in reader._core.holds})
     staged.committed()
     reader.positions.hand_out(partition(0), 17, 1)
     staged.go_back()
@@ -214,7 +216,7 @@ async def test_an_abort_never_goes_back_behind_what_another_member_has_committed
 
 
 async def test_a_partition_that_is_given_up_is_not_read_again_after_an_abort(
-    reader: GroupReader, cluster: Cluster
+    reader: ConsumerGroupReader, cluster: Cluster
 ) -> None:
     await granted(reader, cluster, 0, 1)
     reader.positions.hand_out(partition(1), 12, 1)
@@ -225,13 +227,13 @@ async def test_a_partition_that_is_given_up_is_not_read_again_after_an_abort(
     assert reader.positions.position(partition(1)) == 10
 
 
-async def test_who_commits_by_itself_is_in_no_transaction(reader: GroupReader) -> None:
+async def test_who_commits_by_itself_is_in_no_transaction(reader: ConsumerGroupReader) -> None:
     with pytest.raises(InvalidRequestError, match="auto_commit=False"):
         reader.staged_offsets.check()
 
 
 async def test_an_offset_of_a_deleted_topic_is_not_committed_in_the_one_that_has_its_name_now(
-    reader: GroupReader, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    reader: ConsumerGroupReader, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The application commits what it has done whenever it likes, and hears nothing of the new topic until then."""
     made: list[object] = []
@@ -248,7 +250,7 @@ async def test_an_offset_of_a_deleted_topic_is_not_committed_in_the_one_that_has
     anew.assignment.partitions[0].topic_id = b"n" * 16
     reader._core.received(anew, reader.now_ms())
     reader.changed()
-    reader.rebalances._begin({hold: Begin(0) for hold in reader._core.holds})
+    reader.rebalances._begin({hold: StartPosition(0) for hold in reader._core.holds})
     for _ in range(2):
         with pytest.raises(CommitFailedError, match="orders-0"):
             await reader.commit({orders: 15})
@@ -260,13 +262,13 @@ async def test_an_offset_of_a_deleted_topic_is_not_committed_in_the_one_that_has
 
 
 async def test_what_was_done_before_a_partition_was_lost_is_not_committed_when_it_comes_back(
-    reader: GroupReader, cluster: Cluster
+    reader: ConsumerGroupReader, cluster: Cluster
 ) -> None:
     """Another member may have read on meanwhile."""
     await granted(reader, cluster, 0)
     reader.positions.hand_out(partition(0), 15, 1)
     reader._core.received(assignment(3, {0: 3}), reader.now_ms())
     reader.changed()
-    reader.rebalances._begin({hold: Begin(20) for hold in reader._core.holds})
+    reader.rebalances._begin({hold: StartPosition(20) for hold in reader._core.holds})
     with pytest.raises(CommitFailedError, match="orders-0"):
         await reader.commit({partition(0): 15})

@@ -5,13 +5,16 @@ from collections.abc import AsyncIterator, Mapping
 
 import pytest
 
-from penstock.client.consumer.fetcher import Fetcher
-from penstock.client.consumer.group import starting as starting_module
+from penstock.client.consumer.fetcher import ConsumerFetcher
+from penstock.client.consumer.group import rebalances
 from penstock.client.consumer.group.commit_queue import Offsets, OnSettled
-from penstock.client.consumer.group.member import MemberCore
+from penstock.client.consumer.group.member import GroupMemberCore
 from penstock.client.consumer.group.options import GroupConfig
-from penstock.client.consumer.group.rebalances import Rebalances, RebalancesDependencies
-from penstock.client.consumer.group.starting import Starting
+from penstock.client.consumer.group.rebalances import (
+    RebalanceHandler,
+    RebalanceHandlerDependencies,
+    StartPositionResolver,
+)
 from penstock.client.consumer.listener import RebalanceListener
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.network.connection import parse_bootstrap
@@ -75,12 +78,12 @@ class Bench:
         self.topic_id = cluster.create("orders", 3).topic_id
         self.session = ClientSession(parse_bootstrap(cluster.bootstrap()), None, ClientDependencies())
         config, client = GroupConfig(group="g", topics="orders"), ConsumerConfig()
-        self.core = MemberCore(config, lambda: "m", 0)
-        self.fetcher = Fetcher(client, self.session, deletions_are_normal=True)
+        self.core = GroupMemberCore(config, lambda: "m", 0)
+        self.fetcher = ConsumerFetcher(client, self.session, deletions_are_normal=True)
         self.commits = Noted()
-        starting = Starting(config, client, self.session)
-        self.dependencies = RebalancesDependencies(self.core, self.fetcher, self.commits, starting)  # type: ignore[arg-type]  # what it needs
-        self.rebalances = Rebalances(self.dependencies, self.session, self, auto_commit=True)
+        starting = StartPositionResolver(config, client, self.session)
+        self.dependencies = RebalanceHandlerDependencies(self.core, self.fetcher, self.commits, starting)  # type: ignore[arg-type]  # what it needs
+        self.rebalances = RebalanceHandler(self.dependencies, self.session, self, auto_commit=True)
         self.core.open(0)
         self.core.received(joined(), 0)
 
@@ -235,7 +238,7 @@ async def test_rule_31_what_is_being_committed_is_read_from_where_the_commit_end
         ]
         return pb.FetchOffsetsResponse(offsets=offsets)
 
-    monkeypatch.setattr(starting_module, "fetch_offsets", fetch)
+    monkeypatch.setattr(rebalances, "fetch_offsets", fetch)
     response = assignment(1, {0: 1, 1: 1})
     for assigned in response.assignment.partitions:
         assigned.topic_id, assigned.committed.offset = cluster.topics["orders"].topic_id, 300

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from penstock.client.consumer.group.stream import JoinStream
+from penstock.client.consumer.group.coordinator import GroupJoinStream
 from penstock.v1 import group_service_pb2 as pb
 from tests.client.consumer.group.talk import Member
 
@@ -21,5 +21,5 @@ async def test_a_member_that_leaves_during_a_write_still_says_so() -> None:
         written.append("end")
 
     call = SimpleNamespace(write=write, done_writing=done_writing)
-    await JoinStream(core, None, None, None)._write(call, pb.JoinRequest(start=pb.JoinStart()))
+    await GroupJoinStream(core, None, None, None)._write(call, pb.JoinRequest(start=pb.JoinStart()))
     assert written == ["start", "heartbeat", "leave", "end"]

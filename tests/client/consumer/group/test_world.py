@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.consumer.group.member import MemberCore
+from penstock.client.consumer.group.member import GroupMemberCore
 from tests.client.consumer.group.mutants import BelievesFromTheAnswer, KeepsWhatIsNotNamed, world_of
 from tests.client.consumer.group.real_member import RealWorld
 from tests.node.coordinators.group.membership.schedule import run
@@ -14,7 +14,7 @@ def test_members_and_coordinators_keep_the_rules_together(seed: int) -> None:
     run(RealWorld(), seed)
 
 
-def run_all(core: type[MemberCore], seeds: range) -> None:
+def run_all(core: type[GroupMemberCore], seeds: range) -> None:
     for seed in seeds:
         run(world_of(core), seed)
 

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.client import DeadLetter, Deduplicator, HandlerError, InvalidRequestError, Record, Skip, TopicPartition
 from penstock.client.blocking import Consumer, Producer
-from penstock.client.consumer.processing.face import ProcessingFace
+from penstock.client.consumer.consumer import Consumer as AsyncConsumer
 from tests.client.conftest import ServedCluster
 
 P0 = TopicPartition("orders", 0)
@@ -23,10 +23,9 @@ def publish(served: ServedCluster, count: int) -> None:
 
 
 def test_the_names_and_arguments_are_the_same() -> None:
-    for name, method in vars(ProcessingFace).items():
-        if inspect.isfunction(method):
-            there, here = inspect.signature(method), inspect.signature(getattr(Consumer, name))
-            assert list(there.parameters) == list(here.parameters)
+    for name in ("process", "stop", "statistics", "topic_id"):
+        there, here = (inspect.signature(getattr(kind, name)) for kind in (AsyncConsumer, Consumer))
+        assert list(there.parameters) == list(here.parameters)
 
 
 def test_plain_handlers_run_side_by_side_and_the_caller_waits(served: ServedCluster) -> None:

@@ -10,20 +10,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from penstock.client import InvalidRequestError, Record, TopicPartition
-from penstock.client.consumer.processing.core import STALL_MS, Limits, ProcessingCore
-from penstock.client.consumer.processing.letters import MAX_MESSAGE_BYTES, MAX_STACK_BYTES, PREFIX, headers_of
+from penstock.client.consumer.processing.core import STALL_MS, InFlightRecord, ProcessingLimits, RecordScheduler
 from penstock.client.consumer.processing.options import ProcessConfig
 from penstock.client.consumer.processing.policies import (
-    Again,
+    MAX_MESSAGE_BYTES,
+    MAX_STACK_BYTES,
+    PREFIX,
     DeadLetter,
     Failure,
     HandlerError,
     Retry,
+    RetryDecision,
     Skip,
     Stop,
     decide,
+    headers_of,
 )
-from penstock.client.consumer.processing.progress import Work
 
 P0, P1 = TopicPartition("orders", 0), TopicPartition("orders", 1)
 
@@ -32,15 +34,15 @@ def record(offset: int, key: bytes | None = None, partition: int = 0) -> Record:
     return Record("orders", partition, offset, 1000 + offset, key, b"v", (), 3)
 
 
-def core(max_in_flight: int = 1000, *, any_order: bool = False) -> ProcessingCore:
-    return ProcessingCore(Limits(max_in_flight, "any" if any_order else "partition"))
+def core(max_in_flight: int = 1000, *, any_order: bool = False) -> RecordScheduler:
+    return RecordScheduler(ProcessingLimits(max_in_flight, "any" if any_order else "partition"))
 
 
-def begin_all(made: ProcessingCore, now_ms: int = 0) -> list[Work]:
+def begin_all(made: RecordScheduler, now_ms: int = 0) -> list[InFlightRecord]:
     return list(iter(lambda: made.next(now_ms), None))
 
 
-def offsets(works: Iterable[Work]) -> list[int]:
+def offsets(works: Iterable[InFlightRecord]) -> list[int]:
     return [work.record.offset for work in works]
 
 
@@ -51,7 +53,7 @@ class Model:
         self.rng = random.Random(seed)
         self.core = core(self.rng.choice([1, 3, 1000]), any_order=self.rng.random() < 0.5)
         self.any_order = self.core._limits.keyless == "any"
-        self.running: list[Work] = []
+        self.running: list[InFlightRecord] = []
         self.ended: dict[TopicPartition, set[int]] = defaultdict(set)
         self.taken: dict[TopicPartition, int] = {}
         self.last_of_key: dict[tuple[int, bytes | None], int] = {}
@@ -263,8 +265,12 @@ def failure(attempts: int, stage: str = "handle", error: BaseException | None = 
 @pytest.mark.parametrize("end", [Stop(), Skip(), DeadLetter("dead")])
 def test_retries_double_up_to_the_bound_and_then_the_end_comes(end: Stop | Skip | DeadLetter) -> None:
     policy = Retry(4, backoff_ms=100, max_backoff_ms=250, then=end)
-    assert [decide(policy, failure(n), 0.0) for n in (1, 2, 3)] == [Again(50), Again(100), Again(125)]
-    assert decide(policy, failure(1), 0.999) == Again(100)
+    assert [decide(policy, failure(n), 0.0) for n in (1, 2, 3)] == [
+        RetryDecision(50),
+        RetryDecision(100),
+        RetryDecision(125),
+    ]
+    assert decide(policy, failure(1), 0.999) == RetryDecision(100)
     assert decide(policy, failure(4), 0.5) is end
     assert decide(policy, failure(0, "parse"), 0.5) is end
     assert decide(end, failure(1), 0.5) is end

@@ -23,7 +23,7 @@ from penstock.client import (
     TopicPartition,
     UnknownTopicError,
 )
-from penstock.client.consumer.processing.letters import PREFIX
+from penstock.client.consumer.processing.policies import PREFIX
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.reasons import Reason
 from tests.client.conftest import until
@@ -439,7 +439,7 @@ async def test_the_topics_id_outlives_the_topic_for_records_in_hand(cluster: Clu
     topic_id = cluster.topics["orders"].topic_id
     assert consumer.topic_id("orders") == topic_id
     cluster.drop("orders")
-    await until(lambda: "orders" not in consumer._reading.session.metadata.catalog.topics)
+    await until(lambda: "orders" not in consumer._runtime.session.metadata.catalog.topics)
     assert consumer.topic_id("orders") == topic_id
     with pytest.raises(UnknownTopicError, match="not known to the consumer"):
         consumer.topic_id("missing")

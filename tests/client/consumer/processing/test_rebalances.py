@@ -10,9 +10,9 @@ from itertools import pairwise
 import pytest
 
 from penstock.client import CommitFailedError, HandlerError, Record, RequestTimeoutError, Retry, TopicPartition
-from penstock.client.consumer.listener import Drainer
+from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.processing.options import Handler, ProcessConfig
-from penstock.client.consumer.processing.processor import Processor, ProcessorDependencies
+from penstock.client.consumer.processing.processor import RecordProcessor, RecordProcessorDependencies
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.producer import Producer
 from penstock.client.records import CommitPoint
@@ -40,7 +40,7 @@ class ListSource:
         self.commits: list[dict[TopicPartition, int]] = []
         self.commit_error: Exception | None = None
         self.moves: dict[TopicPartition, int] = {}
-        self.drainer: Drainer | None = None
+        self.drainer: RevocationDrainer | None = None
         self.assigned: list[TopicPartition] = [P0, P1]
 
     def put(self, *records: Record) -> None:
@@ -74,7 +74,7 @@ class ListSource:
 
     def resume(self, partition: TopicPartition) -> None: ...
 
-    def drive(self, drainer: Drainer | None) -> None:
+    def drive(self, drainer: RevocationDrainer | None) -> None:
         self.drainer = drainer
 
 
@@ -100,13 +100,13 @@ class Run:
         def no_producer() -> Producer:
             raise AssertionError
 
-        self.processor = Processor(
-            source, ProcessorDependencies(lambda: ClientDependencies(clock=clock), no_producer, check, str.encode)
+        self.processor = RecordProcessor(
+            source, RecordProcessorDependencies(lambda: ClientDependencies(clock=clock), no_producer, check, str.encode)
         )
         self.task: asyncio.Task[object]
 
     @asynccontextmanager
-    async def running(self, handler: Handler, config: ProcessConfig | None = None) -> AsyncIterator[Drainer]:
+    async def running(self, handler: Handler, config: ProcessConfig | None = None) -> AsyncIterator[RevocationDrainer]:
         self.task = asyncio.create_task(self.processor.run(handler, config or ProcessConfig()))
         await until(lambda: self.source.drainer is not None)
         assert self.source.drainer is not None

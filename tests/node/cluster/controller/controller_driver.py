@@ -9,10 +9,10 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller import Controller
-from penstock.node.settings.config import Limits
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL, encode
-from penstock.raft.metadata.view import View
+from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.fake_consensus import FakeConsensus
@@ -25,13 +25,13 @@ class ControllerDriver:
     """Its clock does not move by itself."""
 
     def __init__(self, preferred_leader_delay_ms: int = 10_000, **limited: int) -> None:
-        self.view = View()
+        self.view = MetadataCache()
         self.raft = FakeConsensus(self.view)
         self.now_ms = 0
         self.refusing: set[int] = set()
         self.supported_level = SUPPORTED_LEVEL
         times = {"session_timeout_ms": 1_500, "preferred_leader_delay_ms": preferred_leader_delay_ms}
-        limits = Limits(**times | limited)
+        limits = NodeLimits(**times | limited)
         self.controller = Controller(
             self.raft, self.view, limits, self.refuses, random.Random(7), clock=lambda: self.now_ms
         )

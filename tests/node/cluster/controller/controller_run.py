@@ -2,12 +2,12 @@
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.core import ControllerCore, Timing
+from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.raft.metadata.command import encode
 from tests.raft.metadata.metadata_world import CLUSTER, UUID, World
 
 SESSION_MS, HEARTBEAT_MS, PREFERRED_MS = 1_500, 300, 10_000
-TIMING = Timing(SESSION_MS, HEARTBEAT_MS, PREFERRED_MS)
+TIMING = ControllerTimeouts(SESSION_MS, HEARTBEAT_MS, PREFERRED_MS)
 STEP_MS = 50
 WALL_MS = 1_700_000_000_000
 """The controller's wall clock at virtual time 0."""

@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, get_type_hints
 
 import grpc
 import pytest
@@ -11,8 +11,9 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import controller_pb2_grpc as services
 from penstock.internal.v1 import metadata_pb2
-from penstock.node.cluster.controller import ControllerClient, ControllerService
-from penstock.node.services.server import new_server
+from penstock.node.cluster.controller import Controller, ControllerClient, controller_service
+from penstock.node.cluster.controller.calls import RPCS
+from penstock.node.services.rpc.server import new_server
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2 as v1
@@ -76,7 +77,7 @@ class Cluster:
     async def start(self) -> None:
         for node_id in (2, 3):
             server = new_server()
-            services.add_ControllerServiceServicer_to_server(ControllerService(self.answers[node_id]), server)
+            services.add_ControllerServiceServicer_to_server(controller_service(self.answers[node_id]), server)
             port = server.add_insecure_port("127.0.0.1:0")
             await server.start()
             self.servers[node_id] = server
@@ -281,3 +282,11 @@ async def test_a_channel_that_is_closed_under_a_call_does_not_cancel_the_caller(
     await cluster.answers[2].arrived.wait()
     await cluster.channels.pop(2).close()
     assert await reason(call) is Reason.OUTCOME_UNKNOWN
+
+
+def test_the_table_has_one_row_for_each_rpc_with_its_types() -> None:
+    methods = pb.DESCRIPTOR.services_by_name["ControllerService"].methods_by_name
+    assert sorted(rpc.grpc_name for rpc in RPCS) == sorted(methods)
+    for rpc in RPCS:
+        hints, method = get_type_hints(getattr(Controller, rpc.name)), methods[rpc.grpc_name]
+        assert (method.input_type, method.output_type) == (hints["request"].DESCRIPTOR, hints["return"].DESCRIPTOR)

@@ -6,10 +6,16 @@ import pytest
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.group_changes import commands_for
 from penstock.protocol.reasons import Outcome, Reason
-from penstock.raft.core import MAX_COMMAND_BYTES
-from penstock.raft.metadata.command import GROUP_LEVEL, KAFKA_LEVEL, SUPPORTED_LEVEL, TRANSACTION_LEVEL, encode
+from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata.command import (
+    GROUP_LEVEL,
+    KAFKA_LEVEL,
+    SUPPORTED_LEVEL,
+    TRANSACTION_LEVEL,
+    encode,
+    group_commands,
+)
 from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicInfo
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
@@ -180,11 +186,11 @@ async def test_many_changes_go_in_several_commands(driver: ControllerDriver) -> 
 
 def test_commands_are_below_the_limit_and_whole() -> None:
     changes = [metadata.GroupChange(group_id=f"{number}", cause="x" * number) for number in range(300)]
-    commands = list(commands_for(changes, 4096))
+    commands = list(group_commands(changes, 4096))
     assert [change for command in commands for change in command.changes] == changes
     assert max(command.ByteSize() for command in commands) < 4096
     assert len(commands) < 50
-    assert list(commands_for([], 4096)) == []
+    assert list(group_commands([], 4096)) == []
 
 
 async def test_a_change_that_is_too_large_is_refused_and_the_others_are_not(driver: ControllerDriver) -> None:

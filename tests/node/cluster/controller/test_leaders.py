@@ -1,10 +1,10 @@
 """Preferred leaders: they get their partitions back some time after they are in sync, and only a few at a time."""
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.leaders import (
+from penstock.node.cluster.controller.election import (
     PREFERRED_AT_ONCE,
     PREFERRED_PAUSE_MS,
-    LeaderWatch,
+    PendingElectionTracker,
     preferred_election,
 )
 from penstock.v1 import common_pb2 as common
@@ -31,7 +31,7 @@ def back_in_sync() -> World:
 
 
 def test_leaderships_return_after_a_while_a_few_at_a_time() -> None:
-    world, watch = back_in_sync(), LeaderWatch(DELAY_MS)
+    world, watch = back_in_sync(), PendingElectionTracker(DELAY_MS)
     watch.update(world.image, 0)
     assert watch.due(DELAY_MS - 1) == []
     first = watch.due(DELAY_MS)
@@ -43,7 +43,7 @@ def test_leaderships_return_after_a_while_a_few_at_a_time() -> None:
 
 
 def test_a_node_that_stops_gives_up_all_leaderships_at_once() -> None:
-    world, watch = back_in_sync(), LeaderWatch(DELAY_MS)
+    world, watch = back_in_sync(), PendingElectionTracker(DELAY_MS)
     world.do(drain_node=pb.DrainNode(node_id=2, node_epoch=world.image.nodes[2].node_epoch))
     watch.update(world.image, 0)
     assert len(watch.due(0)) == COUNT

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from penstock.node.cluster.controller.placement import LoadMemo, TooFewNodesError, candidates, place
+from penstock.node.cluster.controller.placement import ReplicaCountCache, TooFewNodesError, candidates, place
 from penstock.raft.metadata.image import EMPTY_IMAGE, Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 
@@ -64,7 +64,7 @@ def test_many_small_topics_balance_over_the_cluster() -> None:
     image = image_of({1: "", 2: "", 3: ""})
     for number in range(30):
         image = with_topic(image, place(image, 1, 3, seed=number * 7919), f"t{number}")
-    assert Counter(LoadMemo().load_of(image.topics).leaders) == {1: 10, 2: 10, 3: 10}
+    assert Counter(ReplicaCountCache().load_of(image.topics).leaders) == {1: 10, 2: 10, 3: 10}
 
 
 def test_added_partitions_go_on_where_the_topic_stands() -> None:
@@ -139,7 +139,7 @@ def test_placing_a_topic_does_not_count_the_partitions_of_all_others_again() -> 
     for number in range(5):
         image = with_topic(image, place(image, 2, 3, number), f"t{number}")
     assert Counted.times == 0
-    known = LoadMemo()
+    known = ReplicaCountCache()
     known.load_of(image.topics)
     del (less := dict(image.topics))[b"t1"]
-    assert known.load_of(less) == LoadMemo().load_of(less), "as if it had been counted from the beginning"
+    assert known.load_of(less) == ReplicaCountCache().load_of(less), "as if it had been counted from the beginning"

@@ -114,6 +114,17 @@ def test_the_answer_has_the_median_of_the_live_nodes_clocks() -> None:
     assert rule.heartbeat(1, wall_ms=here + 11_000).wall_time_ms == 0  # nor is the last one that is left
 
 
+def test_a_registration_counts_with_its_clock_and_leaves_the_state_of_the_store() -> None:
+    rule = ruled()
+    here = WALL_MS + rule.now_ms
+    rule.heartbeat(3, store_state=FULL, wall_ms=here)
+    rule.settle()
+    rule.core.on_registered(rule.world.image, 1, rule.now_ms, here - 7_200_000)
+    assert rule.core.cluster_time(rule.world.image, rule.now_ms) == (here - 3_600_000, True, here)
+    rule.core.on_registered(rule.world.image, 3, rule.now_ms, here)
+    assert not rule.core.has_store_changes(rule.world.image)
+
+
 def test_a_jump_of_one_clock_does_not_move_those_of_the_others() -> None:
     rule = ruled()
     here = WALL_MS + rule.now_ms
@@ -166,3 +177,12 @@ def test_rule_9_a_new_partition_has_somebody_else_to_lead_it_where_only_one_stor
     assert (info.leader, info.isr) == (2, (2,))
     assert info.elr
     assert rule.run(5 * HEARTBEAT_MS) == []
+
+
+def test_the_later_of_two_clocks_is_told_while_most_nodes_are_silent() -> None:
+    rule = ruled()
+    rule.world.register(4)
+    here = WALL_MS + rule.now_ms
+    assert rule.heartbeat(1, wall_ms=here).median_high_ms == 0
+    answer = rule.heartbeat(2, wall_ms=here - 7_200_000)
+    assert (answer.wall_time_ms, answer.median_high_ms) == (0, here)

@@ -8,7 +8,7 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller import shell
-from penstock.node.cluster.controller.core import PROBE_PAUSE_MS, Decision
+from penstock.node.cluster.controller.core import PROBE_PAUSE_MS, ControllerDecision
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.reasons import Reason
@@ -535,7 +535,7 @@ async def test_a_controller_that_stood_still_reads_the_waiting_heartbeats_before
     assert term is not None
     decide, decided = core.decide, 0
 
-    def counting(image: MetadataImage, now_ms: int) -> Decision:
+    def counting(image: MetadataImage, now_ms: int) -> ControllerDecision:
         nonlocal decided
         decided += 1
         return decide(image, now_ms)

@@ -6,13 +6,14 @@ from dataclasses import replace
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.topics import Plan, plan_add, plan_alter, plan_create, plan_delete
+from penstock.node.cluster.controller.topics import TopicChangePlan, plan_add, plan_alter, plan_create, plan_delete
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import EXPLICIT_LEVEL, encode, level_of
+from penstock.raft.metadata.command import EXPLICIT_LEVEL, NO_CLEANUP_LEVEL, encode, level_of
 from penstock.raft.metadata.image import TopicConfig, TopicInfo
 from penstock.v1 import topic_service_pb2 as v1
+from penstock.v1.common_pb2 import CLEANUP_POLICY_NONE
 from tests.raft.metadata.metadata_world import World, id16
 
 NEW_ID = id16("new")
@@ -27,13 +28,13 @@ def world() -> World:
     return world
 
 
-def create(world: World, **fields: object) -> Plan:
+def create(world: World, **fields: object) -> TopicChangePlan:
     """Plan the creation of a topic, named "new" by default."""
     request = v1.CreateTopicRequest(**{"name": "new", **fields})  # type: ignore[arg-type]
     return plan_create(world.image, request, NEW_ID, 7)
 
 
-def done(world: World, plan: Plan) -> TopicInfo:
+def done(world: World, plan: TopicChangePlan) -> TopicInfo:
     """Apply a plan. Return the new topic."""
     assert plan.command is not None
     result = world.apply(encode(plan.command))
@@ -41,7 +42,7 @@ def done(world: World, plan: Plan) -> TopicInfo:
     return world.image.topics[plan.topic.topic_id]
 
 
-def refused(call: Callable[[], Plan]) -> PenstockError:
+def refused(call: Callable[[], TopicChangePlan]) -> PenstockError:
     """Return the error of a plan that must fail."""
     with pytest.raises(PenstockError) as caught:
         call()
@@ -103,6 +104,22 @@ def test_a_cluster_of_a_lower_level_forgets_which_settings_were_set_to_their_def
     assert plan.command is not None
     assert level_of(plan.command) == 1
     assert plan_alter(image, v1.AlterTopicRequest(name="t", config=asked)).command is None
+
+
+def test_added_partitions_are_placed_as_assigned(world: World) -> None:
+    assignments = [v1.ReplicaAssignment(replicas=replicas) for replicas in ((3, 1, 2), (2, 3, 1))]
+    count = len(world.image.topics[id16("topic-t")].partitions) + 2
+    plan = plan_add(world.image, v1.AddPartitionsRequest(name="t", partitions=count, assignments=assignments), 3)
+    assert [(info.replicas, info.leader) for info in done(world, plan).partitions[-2:]] == [
+        ((3, 1, 2), 3),
+        ((2, 3, 1), 2),
+    ]
+
+
+def test_a_topic_without_cleanup_needs_its_feature_level(world: World) -> None:
+    command = create(world, config=v1.TopicConfig(cleanup_policy=CLEANUP_POLICY_NONE)).command
+    assert command is not None
+    assert level_of(command) == NO_CLEANUP_LEVEL
 
 
 def test_partitions_are_added(world: World) -> None:

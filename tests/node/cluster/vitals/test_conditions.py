@@ -6,13 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.cluster.clock_trust import SETTLE_MS, ClockTrust
+from penstock.node.cluster.clock_trust import SETTLE_MS, ClockSkewDetector
 from penstock.node.cluster.vitals.conditions import of_certificates, of_clock
-from penstock.node.cluster.vitals.pace import LoopPace
-from penstock.node.cluster.vitals.shell import FILES_INTERVAL_MS, Vitals, VitalsDependencies
-from penstock.node.network.tls.files import InUse, Validity
+from penstock.node.cluster.vitals.shell import FILES_INTERVAL_MS, HealthMonitorDependencies, NodeHealthMonitor
+from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
+from penstock.node.network.tls.credentials import CertificateStatus, CertificateValidity
 from penstock.node.process.usage import open_files
-from penstock.storage.durations import SlowCommits
+from penstock.protocol.count_limits import Count, CountLimit
+from penstock.storage.durations import SlowCommitStats
 
 NOW = dt.datetime(2030, 5, 1, tzinfo=dt.UTC)
 WALL_MS, HOUR_MS = 1_900_000_000_000, 3_600_000
@@ -32,21 +33,21 @@ WALL_MS, HOUR_MS = 1_900_000_000_000, 3_600_000
 )
 def test_a_certificate_is_warned_of_in_time(life_days: float, left_days: float, reason: str | None) -> None:
     ends = NOW + dt.timedelta(days=left_days)
-    used = InUse({Path("node.pem"): Validity(ends - dt.timedelta(days=life_days), ends)}, "")
+    used = CertificateStatus({Path("node.pem"): CertificateValidity(ends - dt.timedelta(days=life_days), ends)}, "")
     found = list(of_certificates(2, [used], NOW))
     assert [one.reason for one in found] == ([reason] if reason else [])
     assert all(one.is_problem == (left_days == 0) for one in found)
 
 
 def test_a_clock_that_nobody_has_compared_yet_is_not_off() -> None:
-    trust = ClockTrust()
+    trust = ClockSkewDetector()
     trust.observe(WALL_MS, 0)
     assert not trust.trusted
     assert not list(of_clock(2, trust))
 
 
 def test_a_wrong_clock_is_named_until_it_is_trusted_again() -> None:
-    trust = ClockTrust()
+    trust = ClockSkewDetector()
     trust.on_cluster_time(WALL_MS, 0)
 
     def said(wall_ms: int, now_ms: int) -> list[str]:
@@ -63,8 +64,8 @@ def test_a_wrong_clock_is_named_until_it_is_trusted_again() -> None:
 def test_the_log_has_the_beginning_and_the_end_of_a_condition(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     files = [799, 1_000]
-    parts = VitalsDependencies(2, ClockTrust(), SlowCommits, (), lambda: (files[0], files[1]))
-    vitals = Vitals(parts, LoopPace(FILES_INTERVAL_MS, 100))
+    parts = HealthMonitorDependencies(2, ClockSkewDetector(), SlowCommitStats, (), lambda: (files[0], files[1]))
+    vitals = NodeHealthMonitor(parts, EventLoopLagDetector(FILES_INTERVAL_MS, 100))
     for step, files[0] in enumerate((799, 800, 900)):
         vitals.tick(step * FILES_INTERVAL_MS)
     (lasting,) = vitals.present(25_000)
@@ -84,3 +85,20 @@ def test_open_files_are_counted(tmp_path: Path) -> None:
     for file in files:
         file.close()
     assert limit >= opened >= 200
+
+
+def test_a_count_warns_from_80_percent_on_and_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    counts: list[Count] = []
+    parts = HealthMonitorDependencies(2, ClockSkewDetector(), SlowCommitStats, (), lambda: (0, 0), lambda: counts)
+    vitals = NodeHealthMonitor(parts, EventLoopLagDetector(FILES_INTERVAL_MS, 100))
+    near, reached = [("LIMIT_NEAR", False)] * 2, [("LIMIT_REACHED", True), ("LIMIT_NEAR", False)]
+    for used, expected in [(79, []), (80, near), (75, near), (99, near), (100, reached), (98, reached), (74, [])]:
+        counts[:] = Count(CountLimit.GROUPS, used, 100), Count(CountLimit.USERS, used, 100)
+        assert [(one.condition.reason, one.condition.is_problem) for one in vitals.present(0)] == expected, used
+    assert [
+        record.getMessage().partition(": delete")[0] for record in caplog.records if record.levelname != "INFO"
+    ] == [
+        "LIMIT_NEAR: the cluster has 80 of at most 100 groups",
+        "LIMIT_NEAR: the cluster has 80 of at most 100 users",
+        "LIMIT_REACHED: the cluster has 100 of at most 100 groups",
+    ]

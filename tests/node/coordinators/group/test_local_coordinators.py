@@ -11,27 +11,40 @@ from typing import cast
 import pytest
 
 from penstock.internal.v1 import metadata_pb2
-from penstock.node.coordinators.group.coordinator import Coordinator, CoordinatorDependencies
-from penstock.node.coordinators.group.local_coordinators import LocalCoordinators
+from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
+from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.coordinators.group.membership.dependencies import MembershipDependencies
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
-from penstock.node.coordinators.group.membership.shell import MembershipShell
-from penstock.node.coordinators.group.offsets.loading import records_of
-from penstock.node.coordinators.group.offsets.log_ends import Found, KnownLogEnds
+from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
+from penstock.node.coordinators.group.offsets.committer import Found, LogEndOffsetCache
+from penstock.node.coordinators.group.offsets.offsets_log import records_of
 from penstock.node.coordinators.group.offsets.records import (
-    Commit,
-    CommitRecord,
+    OffsetCommitRecord,
+    OffsetCommitValue,
     OffsetsRecord,
     RebalanceRecord,
     encode,
 )
-from penstock.node.coordinators.internal_log import faults
-from penstock.node.coordinators.internal_log.local_coordinators import Host, State
-from penstock.node.partitions import AppendRequest, AppendResult, Done, FoundOffset, Partition, ReadRequest
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.transaction_ports import Participant, Registrar, Standing, Transaction
-from penstock.node.services.group_reset import reset
-from penstock.node.services.leader_offsets import LeaderOffsets
+from penstock.node.coordinators.internal_log import coordinator as life_cycle
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode
+from penstock.node.partitions import (
+    AppendRequest,
+    AppendResult,
+    Done,
+    Partition,
+    PartitionReadRequest,
+    TimestampAndOffset,
+)
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionKey,
+    TransactionRegistrar,
+    TransactionRegistrationStatus,
+)
+from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
+from penstock.node.services.coordination.group_service import reset_offsets
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
@@ -39,7 +52,7 @@ from penstock.raft.metadata.image import (
     NO_LEADER,
     OFFSETS_TOPIC,
     Address,
-    GroupInfo,
+    ConsumerGroupMetadata,
     GroupPartition,
     MetadataImage,
     NodeInfo,
@@ -72,7 +85,7 @@ def image_of(leader: int = 1, epoch: int = 7, groups: Sequence[str] = ("g",)) ->
         nodes=NODES,
         topics=topics,
         topic_ids={topic.name: topic_id for topic_id, topic in topics.items()},
-        groups={group_id: GroupInfo(group_id, group_epoch=1, emptied_ms=WALL_MS) for group_id in groups},
+        groups={group_id: ConsumerGroupMetadata(group_id, group_epoch=1, emptied_ms=WALL_MS) for group_id in groups},
     )
 
 
@@ -108,14 +121,14 @@ class PlayedPartition:
         for callback in list(self.watchers):
             callback()
 
-    def latest(self, leader_epoch: int | None, isolation: int) -> FoundOffset:
+    def latest(self, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
         del isolation
         self._check(leader_epoch)
         if not self.end_is_known:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "not known yet")
-        return FoundOffset(self.high_watermark, None, self.leader_epoch)
+        return TimestampAndOffset(self.high_watermark, None, self.leader_epoch)
 
-    async def read(self, request: ReadRequest) -> list[LogBatch]:
+    async def read(self, request: PartitionReadRequest) -> list[LogBatch]:
         self._check(request.leader_epoch)
         await asyncio.sleep(0)
         return [batch for batch in self.batches if batch.last_offset >= request.offset][:1]
@@ -146,14 +159,19 @@ class PlayedPartition:
         return [record for batch in self.batches for _, record in records_of(batch)]
 
 
-class Registers(Registrar):
+class Registers(TransactionRegistrar):
     """A coordinator of transactions that registers whoever asks."""
 
-    def ask(self, transaction: Transaction, participant: Participant, answered: Callable[[Standing], None]) -> None:
+    def ask(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        answered: Callable[[TransactionRegistrationStatus], None],
+    ) -> None:
         del transaction, participant
-        asyncio.get_running_loop().call_soon(answered, Standing.REGISTERED)
+        asyncio.get_running_loop().call_soon(answered, TransactionRegistrationStatus.REGISTERED)
 
-    def abort(self, transaction: Transaction, participant: Participant, cause: str) -> None:
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
         raise AssertionError((transaction, participant, cause))
 
 
@@ -169,18 +187,18 @@ class Node:
         self.proposed: list[metadata_pb2.GroupChange] = []
         self.answering = asyncio.Event()
         """The controller answers."""
-        dependencies = CoordinatorDependencies(
+        dependencies = GroupCoordinatorDependencies(
             image=lambda: self.image,
-            ends=KnownLogEnds(lambda _: 1_000, self._find),
-            wall=WallClock(lambda: self.now_ms, lambda: self.trusted),
+            ends=LogEndOffsetCache(lambda _: 1_000, self._find),
+            wall=RetentionClock(lambda: self.now_ms, lambda: self.trusted),
             new_membership=self._new_membership,
             commit_timeout_ms=30_000,
             retention_ms=5_000,
             registrar=Registers(),
             producer_expiry_ms=5_000,
         )
-        host = Host(1, dependencies.image, self, self._check_serving, self._ensure)
-        self.coordinators = LocalCoordinators(host, dependencies)
+        host = CoordinatorHostNode(1, dependencies.image, self, self._check_serving, self._ensure)
+        self.coordinators = LocalGroupCoordinators(host, dependencies)
 
     def find(self, key: PartitionKey) -> Partition | None:
         return cast("Partition", self.partition) if key == KEY else None
@@ -197,7 +215,7 @@ class Node:
         assert name == OFFSETS_TOPIC
         self.show(image_of())
 
-    def _new_membership(self, coordinator: Coordinator) -> MembershipShell:
+    def _new_membership(self, coordinator: GroupCoordinator) -> GroupMembershipManager:
         dependencies = MembershipDependencies(
             1,
             coordinator.index,
@@ -206,7 +224,7 @@ class Node:
             self._propose,
             serving=lambda: self.serving,
         )
-        return MembershipShell(dependencies, coordinator, GroupLimits())
+        return GroupMembershipManager(dependencies, coordinator, GroupLimits())
 
     async def _propose(self, changes: Sequence[metadata_pb2.GroupChange]) -> list[metadata_pb2.ChangeResult]:
         self.proposed += changes
@@ -226,7 +244,7 @@ class Node:
             self.coordinators.find(group_id)
         return caught.value
 
-    async def serves(self) -> Coordinator:
+    async def serves(self) -> GroupCoordinator:
         """Wait until the coordinator serves, and return it."""
         async with asyncio.timeout(10):
             while True:
@@ -245,7 +263,7 @@ async def node() -> AsyncIterator[Node]:
     node.coordinators.close()
 
 
-async def leading(node: Node, image: MetadataImage) -> Coordinator:
+async def leading(node: Node, image: MetadataImage) -> GroupCoordinator:
     node.show(image)
     node.lead()
     return await node.serves()
@@ -282,7 +300,7 @@ async def test_the_topic_is_made_by_those_who_may_make_a_group(node: Node) -> No
 async def test_rule_12_nothing_is_answered_before_the_end_that_stood_at_the_election_is_committed_and_read(
     node: Node,
 ) -> None:
-    node.partition.holds(*(CommitRecord("g", PARTITION, Commit(offset)) for offset in range(5)))
+    node.partition.holds(*(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(offset)) for offset in range(5)))
     node.partition.end_is_known = False
     node.show(image_of())
     node.lead()
@@ -302,7 +320,7 @@ async def test_what_one_coordinator_committed_the_next_one_knows(node: Node) -> 
     assert not result.HasField("error")
     node.show(image_of(epoch=8))
     node.lead(epoch=8)
-    assert coordinator.state is State.CLOSED
+    assert coordinator.state is CoordinatorState.CLOSED
     later = await node.serves()
     assert later is not coordinator
     assert later.offsets("g")[PARTITION].offset == 9
@@ -344,22 +362,22 @@ async def test_a_leadership_that_ends_refuses_what_waits_and_says_where_to_go(
 async def test_what_belongs_to_no_group_or_topic_of_the_metadata_is_deleted_by_the_next_coordinator(node: Node) -> None:
     gone = GroupPartition(bytes(16), 0)
     node.partition.holds(
-        CommitRecord("g", PARTITION, Commit(4)),
-        CommitRecord("g", gone, Commit(5)),
-        CommitRecord("deleted", PARTITION, Commit(6)),
+        OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4)),
+        OffsetCommitRecord("g", gone, OffsetCommitValue(5)),
+        OffsetCommitRecord("deleted", PARTITION, OffsetCommitValue(6)),
     )
     coordinator = await leading(node, image_of())
     for _ in range(10):
         await asyncio.sleep(0)
     assert set(node.partition.written()[3:]) == {
-        CommitRecord("g", gone, None),
-        CommitRecord("deleted", PARTITION, None),
+        OffsetCommitRecord("g", gone, None),
+        OffsetCommitRecord("deleted", PARTITION, None),
     }
     assert list(coordinator.offsets("g")) == [PARTITION]
 
 
 async def test_what_a_former_coordinator_could_not_delete_is_not_shown_to_a_group_that_is_made_anew(node: Node) -> None:
-    node.partition.holds(CommitRecord("deleted", PARTITION, Commit(6)))
+    node.partition.holds(OffsetCommitRecord("deleted", PARTITION, OffsetCommitValue(6)))
     node.partition.refuses = PenstockError(Reason.NOT_ENOUGH_REPLICAS, "no")
     coordinator = await leading(node, image_of())
     node.show(image_of(groups=("g", "deleted")))
@@ -368,7 +386,7 @@ async def test_what_a_former_coordinator_could_not_delete_is_not_shown_to_a_grou
     assert coordinator.offsets("deleted") == {}
     node.partition.refuses = None
     node.coordinators.tick(0)
-    assert node.partition.written()[1:] == [CommitRecord("deleted", PARTITION, None)]
+    assert node.partition.written()[1:] == [OffsetCommitRecord("deleted", PARTITION, None)]
 
 
 async def test_a_generation_that_a_former_coordinator_did_not_note_is_noted(node: Node) -> None:
@@ -385,7 +403,7 @@ async def test_a_generation_that_a_former_coordinator_did_not_note_is_noted(node
 
 
 async def test_rule_30_nothing_expires_while_the_clock_is_not_trusted(node: Node) -> None:
-    node.partition.holds(CommitRecord("g", PARTITION, Commit(4, commit_time_ms=WALL_MS)))
+    node.partition.holds(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4, commit_time_ms=WALL_MS)))
     coordinator = await leading(node, image_of())
     node.now_ms, node.trusted = WALL_MS + 5_000, False
     node.coordinators.tick(0)
@@ -396,7 +414,7 @@ async def test_rule_30_nothing_expires_while_the_clock_is_not_trusted(node: Node
     for _ in range(10):
         await asyncio.sleep(0)
     assert coordinator.offsets("g") == {}
-    assert node.partition.written()[-1] == CommitRecord("g", PARTITION, None)
+    assert node.partition.written()[-1] == OffsetCommitRecord("g", PARTITION, None)
 
 
 async def test_a_group_whose_time_is_over_stays_where_something_is_being_committed(
@@ -432,7 +450,7 @@ async def test_a_group_whose_time_is_over_is_deleted(node: Node) -> None:
 async def test_a_node_that_stops_coordinates_no_more_whatever_it_is_told(node: Node) -> None:
     coordinator = await leading(node, image_of())
     node.coordinators.close()
-    assert coordinator.state is State.CLOSED
+    assert coordinator.state is CoordinatorState.CLOSED
     node.show(image_of(groups=("g", "h")))
     node.partition.tell()
     assert node.refusal().reason is Reason.LEADER_NOT_AVAILABLE
@@ -440,7 +458,7 @@ async def test_a_node_that_stops_coordinates_no_more_whatever_it_is_told(node: N
 
 # ---- transactions
 
-STAGED = Transaction(16, 3)
+STAGED = TransactionKey(16, 3)
 
 
 def staging(offset: int, group_id: str = "g", **fields: int) -> pb.StageOffsetsRequest:
@@ -449,7 +467,7 @@ def staging(offset: int, group_id: str = "g", **fields: int) -> pb.StageOffsetsR
     return pb.StageOffsetsRequest(group_id=group_id, offsets=offsets, **stamp)
 
 
-async def staged(node: Node, offset: int) -> Coordinator:
+async def staged(node: Node, offset: int) -> GroupCoordinator:
     """Return a coordinator whose group takes part in an open transaction."""
     coordinator = await leading(node, image_of())
     (result,) = (await coordinator.stage(staging(offset))).results
@@ -494,13 +512,13 @@ async def test_a_group_with_staged_offsets_is_neither_deleted_nor_reset_nor_expi
     coordinator = await staged(node, 9)
     commit = pb.CommitOffsetsRequest(group_id="g", offsets=[pb.OffsetCommit(topic_id=TOPIC, offset=1)])
     request = pb.ResetOffsetsRequest(group_id="g", earliest=EarliestOffset())
-    leaders = cast("LeaderOffsets", None)  # nothing is asked
+    leaders = cast("LeaderOffsetFetcher", None)  # nothing is asked
     for act in (
         lambda: coordinator.delete("g", validate_only=False),
         lambda: coordinator.delete("g", validate_only=True),
         lambda: coordinator.settled("g", None, 0.0),
         lambda: coordinator.commit_outside_stream(commit),
-        lambda: reset(request, coordinator, node.image, leaders, 1.0),
+        lambda: reset_offsets(request, coordinator, node.image, leaders, 1.0),
     ):
         with pytest.raises(PenstockError) as caught:
             await act()
@@ -550,7 +568,7 @@ async def test_a_coordinator_that_fails_gives_up_its_leadership(
     node: Node, place: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It served nobody, and kept the groups, until their partition got another leader for another reason."""
-    monkeypatch.setattr(faults, "PAUSE_S", 0.0)
+    monkeypatch.setattr(life_cycle, "PAUSE_S", 0.0)
     coordinator = await leading(node, image_of())
     if place == "task":
         coordinator._spawn(asyncio.to_thread(_fail))
@@ -566,7 +584,33 @@ async def test_a_coordinator_that_fails_gives_up_its_leadership(
     async with asyncio.timeout(60):
         assert await node.partition.given_up == 7
     assert node.partition.faults == [7]
-    assert coordinator.state is State.CLOSED
+    assert coordinator.state is CoordinatorState.CLOSED
     assert "ZeroDivisionError" in caplog.text
     node.lead(epoch=8)
     assert await node.serves() is not coordinator
+
+
+@pytest.mark.parametrize(
+    ("most", "idle_ms", "deleted"), [(2, 4_000, ["idle"]), (2, 999, []), (3, 4_000, [])], ids=["full", "recent", "room"]
+)
+async def test_groups_without_members_and_offsets_make_room(
+    node: Node, monkeypatch: pytest.MonkeyPatch, most: int, idle_ms: int, deleted: list[str]
+) -> None:
+    monkeypatch.setattr("penstock.node.coordinators.group.coordinator.MAX_GROUPS", most)
+    monkeypatch.setattr("penstock.node.coordinators.group.coordinator.CROWDED_RETENTION_MS", 1_000)
+    node.partition.holds(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4, commit_time_ms=WALL_MS)))
+    coordinator = await leading(node, image_of(groups=("g", "idle")))
+    node.now_ms = WALL_MS + idle_ms
+    node.coordinators.tick(0)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert [change.group_id for change in node.proposed if change.delete] == deleted
+    assert list(coordinator.offsets("g")) == [PARTITION]
+
+
+async def test_the_producers_of_a_group_are_counted(node: Node) -> None:
+    coordinator = await staged(node, 9)
+    await node.coordinators.end_transaction("g", STAGED, committed=True)
+    assert [(count.limit.label, count.used, count.holder) for count in coordinator.counts() if count.used] == [
+        ("group_producers", 1, "group 'g'")
+    ]

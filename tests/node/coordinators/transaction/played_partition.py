@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from penstock.node.partitions import AppendRequest, AppendResult, Done, FoundOffset, ReadRequest
+from penstock.node.partitions import AppendRequest, AppendResult, Done, PartitionReadRequest, TimestampAndOffset
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import LogBatch, PartitionKey
@@ -30,12 +30,12 @@ class PlayedPartition:
     def end(self) -> int:
         return self.batches[-1].last_offset + 1 if self.batches else 0
 
-    def latest(self, leader_epoch: int | None, isolation: int) -> FoundOffset:
+    def latest(self, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
         del isolation
         self._check(leader_epoch)
-        return FoundOffset(self.end, None, self.leader_epoch)
+        return TimestampAndOffset(self.end, None, self.leader_epoch)
 
-    async def read(self, request: ReadRequest) -> list[LogBatch]:
+    async def read(self, request: PartitionReadRequest) -> list[LogBatch]:
         self._check(request.leader_epoch)
         await asyncio.sleep(0)
         return [batch for batch in self.batches if batch.last_offset >= request.offset][:1]

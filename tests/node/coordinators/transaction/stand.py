@@ -3,28 +3,45 @@
 from collections.abc import Sequence
 from itertools import count
 
-from penstock.node.coordinators.transaction.core import Action, DrawProducerId, Reply, TransactionCore, Write
-from penstock.node.coordinators.transaction.records import TransactionRecord, decode, encode
-from penstock.node.coordinators.transaction.states import Abort, Ask, Finish, Init, Request, TransactionState
-from penstock.node.coordinators.transaction.table import TransactionTable
-from penstock.node.coordinators.transaction.telling import Tell
-from penstock.node.coordinators.transaction.transitions import Answer, Transitions
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Standing, Transaction
+from penstock.node.coordinators.transaction.core import (
+    Action,
+    AllocateProducerId,
+    SendTransactionMarker,
+    SendTransactionReply,
+    TransactionCoordinatorCore,
+    WriteTransactionState,
+)
+from penstock.node.coordinators.transaction.records import TransactionStateRecord, TransactionStateTable, decode, encode
+from penstock.node.coordinators.transaction.states import (
+    AddParticipantEvent,
+    EndTransactionEvent,
+    ForceAbortEvent,
+    InitProducerEvent,
+    Request,
+    TransactionMetadata,
+)
+from penstock.node.coordinators.transaction.transitions import Answer, TransactionStateTransitions
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrationStatus,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage.types import PartitionKey
 
 ID = "billing-1"
-P, Q, GROUP = PartitionKey(b"o" * 16, 0), PartitionKey(b"o" * 16, 1), GroupParticipant("billing")
+P, Q, GROUP = PartitionKey(b"o" * 16, 0), PartitionKey(b"o" * 16, 1), TransactionGroupParticipant("billing")
 TIMEOUT_MS = 60_000
 LAST_EPOCH = 3
 """Epochs run out soon, so every test meets a new producer id sooner or later."""
-OTHER = Transaction(77, 0)
+OTHER = TransactionKey(77, 0)
 
 
-def after(transaction: Transaction) -> Transaction:
+def after(transaction: TransactionKey) -> TransactionKey:
     """Return the next transaction of a program."""
-    return Transaction(transaction.producer_id, transaction.producer_epoch + 1)
+    return TransactionKey(transaction.producer_id, transaction.producer_epoch + 1)
 
 
 class Stand:
@@ -32,14 +49,14 @@ class Stand:
 
     def __init__(self, most_participants: int = 3, most_ids: int = 10) -> None:
         self.now_ms = 0
-        self.log: list[TransactionRecord] = []
+        self.log: list[TransactionStateRecord] = []
         """What is committed."""
         self.deleted: set[bytes] = set()
         self.commits = True
         """Records are committed as soon as they are written, and producer ids come at once."""
         self.writing: list[str] = []
         self.drawing: list[str] = []
-        self.told: list[Tell] = []
+        self.told: list[SendTransactionMarker] = []
         self.answers: dict[object, Answer] = {}
         self.producer_ids = count(100)
         self._tickets = count()
@@ -49,13 +66,13 @@ class Stand:
 
     def start(self) -> None:
         """Another coordinator reads the log. What was under way is lost, also the questions and their answers."""
-        self.table = TransactionTable()
+        self.table = TransactionStateTable()
         for record in self.log:
             loaded = decode(*encode(record))
             assert loaded == record
             self.table.apply(loaded)
-        transitions = Transitions(lambda one: not self.is_deleted(one), *self._limits)
-        self.core = TransactionCore(self.table, transitions, self.is_deleted, self._most_ids)
+        transitions = TransactionStateTransitions(lambda one: not self.is_deleted(one), *self._limits)
+        self.core = TransactionCoordinatorCore(self.table, transitions, self.is_deleted, self._most_ids)
         self.writing, self.drawing, self.told = [], [], []
         self.act(self.core.begin(self.now_ms))
 
@@ -64,15 +81,15 @@ class Stand:
 
     def act(self, actions: Sequence[Action]) -> None:
         for action in actions:
-            if isinstance(action, Reply):
+            if isinstance(action, SendTransactionReply):
                 assert action.ticket not in self.answers
                 self.answers[action.ticket] = action.answer
-            elif isinstance(action, Tell):
+            elif isinstance(action, SendTransactionMarker):
                 self.told.append(action)
-            elif isinstance(action, Write):
+            elif isinstance(action, WriteTransactionState):
                 assert action.transactional_id not in self.writing
                 self.writing.append(action.transactional_id)
-            elif isinstance(action, DrawProducerId):
+            elif isinstance(action, AllocateProducerId):
                 self.drawing.append(action.transactional_id)
         while self.commits and (self.writing or self.drawing):
             self.settle()
@@ -118,31 +135,31 @@ class Stand:
         *,
         keeps_epoch: bool = False,
     ) -> int:
-        return self.request(Init(instance_id, TIMEOUT_MS, takeover, keeps_epoch), transactional_id)
+        return self.request(InitProducerEvent(instance_id, TIMEOUT_MS, takeover, keeps_epoch), transactional_id)
 
-    def finish(self, transaction: Transaction, *named: Participant, committed: bool = True) -> int:
-        return self.request(Finish(transaction, committed, frozenset(named)))
+    def finish(self, transaction: TransactionKey, *named: Participant, committed: bool = True) -> int:
+        return self.request(EndTransactionEvent(transaction, committed, frozenset(named)))
 
-    def abort(self, transaction: Transaction) -> int:
-        return self.request(Abort(transaction, "an operator aborted it"))
+    def abort(self, transaction: TransactionKey) -> int:
+        return self.request(ForceAbortEvent(transaction, "an operator aborted it"))
 
-    def ask(self, transaction: Transaction, participant: Participant = P, abort_cause: str = "") -> int:
+    def ask(self, transaction: TransactionKey, participant: Participant = P, abort_cause: str = "") -> int:
         ticket = next(self._tickets)
-        self.act(self.core.ask(Ask(transaction, participant, abort_cause), ticket, self.now_ms))
+        self.act(self.core.ask(AddParticipantEvent(transaction, participant, abort_cause), ticket, self.now_ms))
         return ticket
 
     # ---- what is asked of it, and answered at once
 
-    def begun(self, instance_id: str = "a", takeover: int | None = None) -> Transaction:
+    def begun(self, instance_id: str = "a", takeover: int | None = None) -> TransactionKey:
         transaction = self.answers[self.init(instance_id, takeover)]
-        assert isinstance(transaction, Transaction)
+        assert isinstance(transaction, TransactionKey)
         return transaction
 
-    def opened(self, *participants: Participant) -> Transaction:
+    def opened(self, *participants: Participant) -> TransactionKey:
         """Begin a transaction in these participants."""
         transaction = self.state.transaction if self.table.get(ID) else self.begun()
         for participant in participants:
-            assert self.answers[self.ask(transaction, participant)] is Standing.REGISTERED
+            assert self.answers[self.ask(transaction, participant)] is TransactionRegistrationStatus.REGISTERED
         return transaction
 
     def refusal(self, ticket: int) -> tuple[Reason, dict[str, str]]:
@@ -151,7 +168,7 @@ class Stand:
         return error.reason, error.metadata
 
     @property
-    def state(self) -> TransactionState:
+    def state(self) -> TransactionMetadata:
         state = self.table.get(ID)
         assert state is not None
         return state

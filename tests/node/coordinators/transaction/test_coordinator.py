@@ -4,17 +4,24 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
-from typing import cast
+from typing import Any, cast
 
 import pytest
 
-from penstock.node.coordinators.internal_log.local_coordinators import State
-from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.transaction.coordinator import (
+    TransactionCoordinator,
+    TransactionCoordinatorDependencies,
+)
 from penstock.node.coordinators.transaction.core import EXPIRED_AT_ONCE
-from penstock.node.coordinators.transaction.dependencies import TransactionDependencies
 from penstock.node.partitions import Partition
-from penstock.node.partitions.cleanup.cleaner import WallClock
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Standing, Transaction
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrationStatus,
+)
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -26,7 +33,7 @@ from tests.node.coordinators.transaction.played_partition import PlayedPartition
 
 TRANSACTIONS, ORDERS = bytes(15) + b"x", bytes(15) + b"o"
 KEY = PartitionKey(TRANSACTIONS, 3)
-P0, P1, GROUP = PartitionKey(ORDERS, 0), PartitionKey(ORDERS, 1), GroupParticipant("billing")
+P0, P1, GROUP = PartitionKey(ORDERS, 0), PartitionKey(ORDERS, 1), TransactionGroupParticipant("billing")
 COMMIT, ABORT = pb.TRANSACTION_OUTCOME_COMMIT, pb.TRANSACTION_OUTCOME_ABORT
 
 
@@ -50,22 +57,23 @@ class Node:
             topics={one.topic_id: one for one in topics}, topic_ids={one.name: one.topic_id for one in topics}
         )
         self.partition = PlayedPartition(KEY)
-        self.told: list[tuple[Transaction, Participant, bool]] = []
+        self.told: list[tuple[TransactionKey, Participant, bool]] = []
         self.refuses: dict[Participant, PenstockError] = {}
         self.producer_ids = iter(range(1_003, 10_000, 16))
         self.wall_ms = 1_000_000
         self.is_trusted = True
         self.coordinator = self.lead()
 
-    def lead(self, last_epoch: int = 32_766) -> TransactionCoordinator:
-        dependencies = TransactionDependencies(
+    def lead(self, last_epoch: int = 32_766, **settings: Any) -> TransactionCoordinator:
+        dependencies = TransactionCoordinatorDependencies(
             1,
             lambda: self.image,
             self._send_end,
             self._new_producer_id,
-            WallClock(lambda: self.wall_ms, lambda: self.is_trusted),
+            RetentionClock(lambda: self.wall_ms, lambda: self.is_trusted),
             expiry_ms=1_000,
             last_epoch=last_epoch,
+            **settings,
         )
         self.coordinator = TransactionCoordinator(
             cast("Partition", self.partition), self.partition.leader_epoch, dependencies
@@ -78,7 +86,7 @@ class Node:
 
     def _send_end(
         self,
-        transaction: Transaction,
+        transaction: TransactionKey,
         participant: Participant,
         committed: bool,
         done: Callable[[PenstockError | None], None],
@@ -87,15 +95,15 @@ class Node:
         asyncio.get_running_loop().call_soon(done, self.refuses.get(participant))
 
     async def active(self) -> "Node":
-        await until(lambda: self.coordinator.state is State.ACTIVE)
+        await until(lambda: self.coordinator.state is CoordinatorState.ACTIVE)
         return self
 
-    async def init(self, instance_id: str = "a", takeover: int | None = None) -> Transaction:
+    async def init(self, instance_id: str = "a", takeover: int | None = None) -> TransactionKey:
         request = pb.InitTransactionsRequest(transactional_id="billing-1", instance_id=instance_id, takeover=takeover)
         response = await self.coordinator.init(request)
-        return Transaction(response.producer_id, response.producer_epoch)
+        return TransactionKey(response.producer_id, response.producer_epoch)
 
-    async def end(self, transaction: Transaction, outcome: pb.TransactionOutcome = COMMIT) -> Transaction:
+    async def end(self, transaction: TransactionKey, outcome: pb.TransactionOutcome = COMMIT) -> TransactionKey:
         response = await self.coordinator.end(
             pb.EndTransactionRequest(
                 transactional_id="billing-1",
@@ -104,7 +112,7 @@ class Node:
                 outcome=outcome,
             )
         )
-        return Transaction(response.producer_id, response.producer_epoch)
+        return TransactionKey(response.producer_id, response.producer_epoch)
 
 
 async def test_a_transaction_is_committed_in_all_its_participants() -> None:
@@ -112,9 +120,9 @@ async def test_a_transaction_is_committed_in_all_its_participants() -> None:
     first = await node.init()
     assert first.producer_id % 16 == KEY.partition
     standings = await asyncio.gather(*(node.coordinator.ask(first, one) for one in (P0, P1, GROUP)))
-    assert standings == [Standing.REGISTERED] * 3
+    assert standings == [TransactionRegistrationStatus.REGISTERED] * 3
     following = await node.end(first)
-    assert following == Transaction(first.producer_id, first.producer_epoch + 1)
+    assert following == TransactionKey(first.producer_id, first.producer_epoch + 1)
     assert node.told == [(first, one, True) for one in (P0, P1, GROUP)]
 
 
@@ -123,7 +131,7 @@ async def test_nothing_is_answered_before_the_log_is_read() -> None:
     with pytest.raises(PenstockError) as refused:
         await node.init()
     assert refused.value.reason is Reason.COORDINATOR_LOADING
-    assert await node.coordinator.ask(Transaction(3, 0), P0) is Standing.UNKNOWN
+    assert await node.coordinator.ask(TransactionKey(3, 0), P0) is TransactionRegistrationStatus.UNKNOWN
 
 
 async def test_another_coordinator_goes_on_with_the_log() -> None:
@@ -134,11 +142,11 @@ async def test_another_coordinator_goes_on_with_the_log() -> None:
     ending = asyncio.ensure_future(node.end(first))
     await until(lambda: bool(node.told))
     node.coordinator.close(PenstockError(Reason.NOT_COORDINATOR, "moved"))
-    assert await ending == Transaction(first.producer_id, 1)  # the decision is final
+    assert await ending == TransactionKey(first.producer_id, 1)  # the decision is final
     node.refuses.clear()
     node.lead()
     await node.active()
-    assert await node.end(first) == Transaction(first.producer_id, 1)
+    assert await node.end(first) == TransactionKey(first.producer_id, 1)
     assert node.told == [(first, P0, True)] * 2
 
 
@@ -154,8 +162,8 @@ async def test_a_record_of_unknown_outcome_ends_the_coordinators_service() -> No
     with pytest.raises(PenstockError) as unknown:
         await ending
     assert unknown.value.reason is Reason.OUTCOME_UNKNOWN
-    assert await waiting is Standing.UNKNOWN
-    assert node.coordinator.state is State.CLOSED
+    assert await waiting is TransactionRegistrationStatus.UNKNOWN
+    assert node.coordinator.state is CoordinatorState.CLOSED
     assert not node.told
     with pytest.raises(PenstockError) as closed:
         await node.end(first)
@@ -176,7 +184,7 @@ async def test_a_coordinator_that_closes_while_it_writes_does_not_know_the_outco
     node.partition.commits_at_once = True
     node.lead()
     await node.active()
-    assert await node.end(first) == Transaction(first.producer_id, 1)
+    assert await node.end(first) == TransactionKey(first.producer_id, 1)
 
 
 async def test_a_call_that_is_cancelled_can_be_repeated() -> None:
@@ -190,14 +198,19 @@ async def test_a_call_that_is_cancelled_can_be_repeated() -> None:
     with pytest.raises(asyncio.CancelledError):
         await ending
     node.partition.commit()  # it was under way already
-    assert await node.end(first) == Transaction(first.producer_id, 1)
+    assert await node.end(first) == TransactionKey(first.producer_id, 1)
     assert node.told == [(first, P0, True)]
 
 
 async def test_a_question_for_another_coordinator_is_not_answered() -> None:
     node = await Node().active()
-    assert await node.coordinator.ask(Transaction(16 + KEY.partition, 0), P0) is Standing.ABORTED
-    assert await node.coordinator.ask(Transaction(16 + KEY.partition + 1, 0), P0) is Standing.UNKNOWN
+    assert (
+        await node.coordinator.ask(TransactionKey(16 + KEY.partition, 0), P0) is TransactionRegistrationStatus.ABORTED
+    )
+    assert (
+        await node.coordinator.ask(TransactionKey(16 + KEY.partition + 1, 0), P0)
+        is TransactionRegistrationStatus.UNKNOWN
+    )
 
 
 async def test_a_transaction_whose_topic_is_deleted_ends() -> None:
@@ -210,7 +223,7 @@ async def test_a_transaction_whose_topic_is_deleted_ends() -> None:
     old = node.image
     node.image = replace(old, topics={TRANSACTIONS: old.topics[TRANSACTIONS]})
     node.coordinator.on_image(old, node.image)
-    assert await ending == Transaction(first.producer_id, 1)
+    assert await ending == TransactionKey(first.producer_id, 1)
 
 
 async def test_operators_see_who_does_not_show_a_decision() -> None:
@@ -297,3 +310,19 @@ async def test_an_end_must_say_how() -> None:
     with pytest.raises(PenstockError) as refused:
         await node.end(first, pb.TRANSACTION_OUTCOME_UNSPECIFIED)
     assert refused.value.reason is Reason.INVALID_ARGUMENT
+
+
+async def test_a_transaction_stays_open_for_as_long_as_the_node_allows() -> None:
+    node = await Node().active()
+    request = pb.InitTransactionsRequest(transactional_id="billing-1", instance_id="a", timeout={"seconds": 7_200})
+    with pytest.raises(PenstockError, match=r"above the 900000 ms .* raise limits\.transaction_max_timeout_ms"):
+        await node.coordinator.init(request)
+    node.lead(max_timeout_ms=7_200_000)
+    await node.active()
+    begun = await node.coordinator.init(request)
+    transaction = TransactionKey(begun.producer_id, begun.producer_epoch)
+    await node.coordinator.ask(transaction, P0)
+    node.wall_ms += 7_000_000  # far beyond the expiry of ids
+    node.coordinator.tick(node.coordinator.began_ms + 7_000_000)
+    await node.end(transaction)
+    assert node.told == [(transaction, P0, True)]

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.node.coordinators.transaction.states import State
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.coordinators.transaction.states import TransactionPhase
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.stand import GROUP, OTHER, P, Q, Stand, after
 
@@ -13,7 +13,7 @@ def test_participants_are_registered_and_remembered() -> None:
     first = stand.opened(P, Q, GROUP)
     assert stand.state.participants == {P, Q, GROUP}
     written = len(stand.log)
-    assert stand.answers[stand.ask(first, P)] is Standing.REGISTERED
+    assert stand.answers[stand.ask(first, P)] is TransactionRegistrationStatus.REGISTERED
     assert len(stand.log) == written
 
 
@@ -25,7 +25,7 @@ def test_registrations_that_wait_are_written_together() -> None:
     assert not set(asked) & stand.answers.keys()
     written = len(stand.log)
     stand.settle()
-    assert [stand.answers[one] for one in asked] == [Standing.REGISTERED] * 3
+    assert [stand.answers[one] for one in asked] == [TransactionRegistrationStatus.REGISTERED] * 3
     assert len(stand.log) == written + 1
 
 
@@ -34,23 +34,25 @@ def test_participants_are_told_the_decision(*, committed: bool) -> None:
     stand = Stand()
     first = stand.opened(P)
     stand.finish(first, committed=committed)
-    assert stand.answers[stand.ask(first, P)] is (Standing.COMMITTED if committed else Standing.ABORTED)
-    assert stand.answers[stand.ask(first, Q)] is Standing.ABORTED
+    assert stand.answers[stand.ask(first, P)] is (
+        TransactionRegistrationStatus.COMMITTED if committed else TransactionRegistrationStatus.ABORTED
+    )
+    assert stand.answers[stand.ask(first, Q)] is TransactionRegistrationStatus.ABORTED
 
 
 def test_a_transaction_that_is_over_is_aborted_for_who_asks_late() -> None:
     stand = Stand()
     first = stand.begun()
     stand.finish(first)
-    assert stand.answers[stand.ask(first, P)] is Standing.ABORTED
-    assert stand.answers[stand.ask(OTHER, P)] is Standing.ABORTED
+    assert stand.answers[stand.ask(first, P)] is TransactionRegistrationStatus.ABORTED
+    assert stand.answers[stand.ask(OTHER, P)] is TransactionRegistrationStatus.ABORTED
 
 
 def test_a_later_transaction_is_asked_about_again() -> None:
     stand = Stand()
     first = stand.opened(P)
     stand.finish(first)
-    assert stand.answers[stand.ask(after(first), Q)] is Standing.UNKNOWN
+    assert stand.answers[stand.ask(after(first), Q)] is TransactionRegistrationStatus.UNKNOWN
 
 
 def test_rule_34_what_a_successor_may_know_better_is_answered_after_a_write() -> None:
@@ -60,17 +62,17 @@ def test_rule_34_what_a_successor_may_know_better_is_answered_after_a_write() ->
     asked = [stand.ask(OTHER, P), stand.finish(OTHER)]
     assert not stand.answers
     stand.fail(Reason.NOT_LEADER)
-    assert stand.answers[asked[0]] is Standing.UNKNOWN
+    assert stand.answers[asked[0]] is TransactionRegistrationStatus.UNKNOWN
     assert stand.refusal(asked[1])[0] is Reason.NOT_LEADER
     asked = [stand.ask(OTHER, P), stand.finish(OTHER)]
     stand.settle()
-    assert stand.answers[asked[0]] is Standing.ABORTED
+    assert stand.answers[asked[0]] is TransactionRegistrationStatus.ABORTED
     assert stand.refusal(asked[1])[0] is Reason.UNKNOWN_TRANSACTIONAL_ID
     assert not len(stand.table)
 
 
-@pytest.mark.parametrize("later", [Transaction(100, 1), Transaction(101, 0)])
-def test_rule_34_an_identity_that_a_successor_may_have_given_out_is_not_refused_at_once(later: Transaction) -> None:
+@pytest.mark.parametrize("later", [TransactionKey(100, 1), TransactionKey(101, 0)])
+def test_rule_34_an_identity_that_a_successor_may_have_given_out_is_not_refused_at_once(later: TransactionKey) -> None:
     stand = Stand()
     stand.begun()
     stand.commits = False
@@ -90,21 +92,21 @@ def test_rule_34_a_record_that_was_under_way_proves_nothing_for_a_later_question
     stand.act(stand.core.on_written("", None, stand.now_ms))
     assert late not in stand.answers
     stand.settle()
-    assert stand.answers[late] is Standing.ABORTED
+    assert stand.answers[late] is TransactionRegistrationStatus.ABORTED
 
 
 def test_a_partition_that_is_not_known_here_is_not_registered() -> None:
     stand = Stand()
     first = stand.begun()
     stand.deleted = {P.topic_id}
-    assert stand.answers[stand.ask(first, P)] is Standing.UNKNOWN
-    assert stand.state.state is State.EMPTY
+    assert stand.answers[stand.ask(first, P)] is TransactionRegistrationStatus.UNKNOWN
+    assert stand.state.state is TransactionPhase.EMPTY
 
 
 def test_a_transaction_with_too_many_participants_is_aborted() -> None:
     stand = Stand(most_participants=2)
     first = stand.opened(P, Q)
-    assert stand.answers[stand.ask(first, GROUP)] is Standing.ABORTED
+    assert stand.answers[stand.ask(first, GROUP)] is TransactionRegistrationStatus.ABORTED
     stand.end()
     reason, metadata = stand.refusal(stand.finish(first))
     assert reason is Reason.TRANSACTION_ABORTED
@@ -115,7 +117,10 @@ def test_a_transaction_with_too_many_participants_is_aborted() -> None:
 def test_a_group_can_abort_the_transaction_of_a_member(*, is_registered: bool) -> None:
     stand = Stand()
     first = stand.opened(*([P, GROUP] if is_registered else []))
-    assert stand.answers[stand.ask(first, GROUP, abort_cause="member m was removed")] is Standing.ABORTED
+    assert (
+        stand.answers[stand.ask(first, GROUP, abort_cause="member m was removed")]
+        is TransactionRegistrationStatus.ABORTED
+    )
     assert {(one.participant, one.committed) for one in stand.told} >= {(GROUP, False)}
     stand.end()
     assert stand.refusal(stand.finish(first))[1]["cause"] == "member m was removed"
@@ -125,4 +130,7 @@ def test_a_group_that_comes_after_the_commit_is_told_so() -> None:
     stand = Stand()
     first = stand.opened(GROUP)
     stand.finish(first)
-    assert stand.answers[stand.ask(first, GROUP, abort_cause="member m was removed")] is Standing.COMMITTED
+    assert (
+        stand.answers[stand.ask(first, GROUP, abort_cause="member m was removed")]
+        is TransactionRegistrationStatus.COMMITTED
+    )

@@ -2,10 +2,10 @@
 
 import pytest
 
-from penstock.node.coordinators.transaction.answers import Ended
 from penstock.node.coordinators.transaction.core import INIT_WAIT_MS
-from penstock.node.coordinators.transaction.states import Notice
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.coordinators.transaction.states import AcknowledgeAbortEvent
+from penstock.node.coordinators.transaction.transitions import EndTransactionResult
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.stand import GROUP, TIMEOUT_MS, P, Q, Stand, after
@@ -13,7 +13,7 @@ from tests.node.coordinators.transaction.stand import GROUP, TIMEOUT_MS, P, Q, S
 
 def test_the_first_program_gets_a_new_producer_id() -> None:
     stand = Stand()
-    assert stand.begun() == Transaction(100, 0)
+    assert stand.begun() == TransactionKey(100, 0)
     assert (stand.state.instance_id, stand.state.takeovers, stand.state.timeout_ms) == ("a", 1, TIMEOUT_MS)
 
 
@@ -118,17 +118,17 @@ def test_what_a_producer_calls_its_transactions_that_keeps_its_epoch() -> None:
 def test_a_program_that_notices_an_abort_names_the_next_transaction() -> None:
     stand = Stand()
     told = stand.answers[stand.init(keeps_epoch=True)]
-    assert isinstance(told, Transaction)
+    assert isinstance(told, TransactionKey)
     aborted = stand.opened(P)
     stand.abort(aborted)
-    noticed = stand.request(Notice(told))
+    noticed = stand.request(AcknowledgeAbortEvent(told))
     assert noticed not in stand.answers, "it waits for the end"
     stand.end()
-    for ticket in (noticed, stand.request(Notice(told))):
-        assert stand.answers[ticket] == Ended(after(aborted), visible=True)
+    for ticket in (noticed, stand.request(AcknowledgeAbortEvent(told))):
+        assert stand.answers[ticket] == EndTransactionResult(after(aborted), visible=True)
     assert (stand.state.kept, stand.state.unnoticed) == (told, None)
     stand.begun("b", takeover=1)
-    assert stand.refusal(stand.request(Notice(told)))[0] is Reason.PRODUCER_FENCED
+    assert stand.refusal(stand.request(AcknowledgeAbortEvent(told)))[0] is Reason.PRODUCER_FENCED
 
 
 def test_whoever_goes_on_in_the_next_epoch_has_noticed_the_abort() -> None:

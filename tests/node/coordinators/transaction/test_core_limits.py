@@ -3,10 +3,14 @@
 import gc
 import tracemalloc
 
-from penstock.node.coordinators.transaction.answers import Ended
-from penstock.node.coordinators.transaction.core import END_WAIT_MS, WRITE_END_MS
-from penstock.node.coordinators.transaction.states import State
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+import pytest
+
+from penstock.node.coordinators.transaction.core import END_WAIT_MS, EXPIRED_AT_ONCE, WRITE_END_MS
+from penstock.node.coordinators.transaction.records import encode
+from penstock.node.coordinators.transaction.states import TransactionPhase
+from penstock.node.coordinators.transaction.transactions_log import build_table
+from penstock.node.coordinators.transaction.transitions import EndTransactionResult
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.stand import GROUP, ID, LAST_EPOCH, TIMEOUT_MS, P, Q, Stand
@@ -19,11 +23,11 @@ def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
         ending = stand.finish(stand.opened(*([P] if len(seen) % 2 else [])))
         stand.end()
         end = stand.answers[ending]
-        assert isinstance(end, Ended)
+        assert isinstance(end, EndTransactionResult)
         assert stand.answers[stand.finish(seen[-1])] == end
-        assert stand.answers[stand.ask(seen[-1], Q)] is Standing.ABORTED
+        assert stand.answers[stand.ask(seen[-1], Q)] is TransactionRegistrationStatus.ABORTED
         seen.append(end.following)
-    assert seen == [Transaction(100 + n // (LAST_EPOCH + 1), n % (LAST_EPOCH + 1)) for n in range(len(seen))]
+    assert seen == [TransactionKey(100 + n // (LAST_EPOCH + 1), n % (LAST_EPOCH + 1)) for n in range(len(seen))]
 
 
 def test_the_next_producer_id_is_known_with_the_decision() -> None:
@@ -34,12 +38,12 @@ def test_the_next_producer_id_is_known_with_the_decision() -> None:
     last = stand.opened(P)
     ending = stand.finish(last)
     stand.tick(END_WAIT_MS)
-    assert stand.answers[ending] == Ended(Transaction(101, 0), visible=False)
-    assert stand.answers[stand.ask(Transaction(101, 0), Q)] is Standing.UNKNOWN
+    assert stand.answers[ending] == EndTransactionResult(TransactionKey(101, 0), visible=False)
+    assert stand.answers[stand.ask(TransactionKey(101, 0), Q)] is TransactionRegistrationStatus.UNKNOWN
     stand.start()
-    assert stand.answers[stand.ask(Transaction(101, 0), Q)] is Standing.UNKNOWN
+    assert stand.answers[stand.ask(TransactionKey(101, 0), Q)] is TransactionRegistrationStatus.UNKNOWN
     stand.end()
-    assert stand.answers[stand.ask(Transaction(101, 0), Q)] is Standing.REGISTERED
+    assert stand.answers[stand.ask(TransactionKey(101, 0), Q)] is TransactionRegistrationStatus.REGISTERED
 
 
 def test_without_a_new_producer_id_an_end_is_refused_and_can_be_repeated() -> None:
@@ -55,7 +59,7 @@ def test_without_a_new_producer_id_an_end_is_refused_and_can_be_repeated() -> No
     stand.commits = True
     again = stand.finish(last)
     stand.end()
-    assert stand.answers[again] == Ended(Transaction(101, 0), visible=True)
+    assert stand.answers[again] == EndTransactionResult(TransactionKey(101, 0), visible=True)
 
 
 def test_a_record_that_is_refused_changes_nothing() -> None:
@@ -65,8 +69,8 @@ def test_a_record_that_is_refused_changes_nothing() -> None:
     ending, asked = stand.finish(first), stand.ask(first, Q)
     stand.fail(Reason.NOT_ENOUGH_REPLICAS)
     assert stand.refusal(ending)[0] is Reason.NOT_ENOUGH_REPLICAS
-    assert stand.answers[asked] is Standing.UNKNOWN
-    assert stand.state.state is State.OPEN
+    assert stand.answers[asked] is TransactionRegistrationStatus.UNKNOWN
+    assert stand.state.state is TransactionPhase.OPEN
     stand.tick(TIMEOUT_MS)
     stand.fail(Reason.NOT_ENOUGH_REPLICAS)
     stand.tick()
@@ -90,7 +94,92 @@ def test_there_is_a_limit_of_transactional_ids() -> None:
     stand = Stand(most_ids=2)
     tickets = [stand.init(transactional_id=name) for name in ("x", "y", "z")]
     assert stand.refusal(tickets[2])[0] is Reason.OVERLOADED
+    assert "has 2 of at most 2 transactional ids: reuse ids" in str(stand.answers[tickets[2]])
     assert stand.answers[stand.init(transactional_id="x")] == stand.answers[tickets[0]]
+
+
+def crowded(ids: int, most_ids: int = 10) -> Stand:
+    """Return a coordinator with ID and further ids, "1", "2" and so on. They have begun a second apart, from 0 on."""
+    stand = Stand(most_ids=most_ids)
+    stand.begun()
+    for number in range(1, ids):
+        stand.now_ms = 1_000 * number
+        stand.init(transactional_id=str(number))
+    return stand
+
+
+def make_room(stand: Stand, keep_ms: int = 0) -> set[str]:
+    """Return the ids that are forgotten."""
+    before = {name for name, _ in stand.table}
+    stand.act(stand.core.make_room(stand.now_ms, keep_ms, stand.now_ms))
+    return before - {name for name, _ in stand.table}
+
+
+def test_the_ids_that_were_unused_longest_make_room_but_not_recent_ones() -> None:
+    assert make_room(crowded(7)) == set()
+    stand = crowded(10)
+    stand.finish(stand.state.transaction)
+    assert make_room(stand, keep_ms=8_001) == set()
+    assert make_room(stand, keep_ms=8_000) == {"1"}
+    assert make_room(stand) == {"2", "3"}
+    assert isinstance(stand.answers[stand.init(transactional_id="new")], TransactionKey)
+
+
+def test_the_next_coordinator_gives_up_ids_in_the_same_order() -> None:
+    stand = crowded(9)
+    stand.finish(stand.state.transaction)
+    table = build_table(dict(map(encode, stand.log)))
+    assert [name for name, _ in table.dispensable()][:7] == list("1234567")
+
+
+def test_an_id_with_an_unfinished_transaction_makes_no_room() -> None:
+    stand = Stand(most_ids=1)
+    stand.begun()
+    first = stand.opened(P)
+    assert make_room(stand) == set()
+    stand.finish(first)
+    assert make_room(stand) == set()
+    stand.end()
+    stand.tick(WRITE_END_MS)
+    assert make_room(stand) == {ID}
+
+
+def test_rule_40_an_id_that_was_taken_over_makes_no_room() -> None:
+    stand = Stand(most_ids=1)
+    replaced = stand.begun("a")
+    stand.begun("b", takeover=1)
+    assert make_room(stand) == set()
+    assert stand.refusal(stand.finish(replaced))[0] is Reason.PRODUCER_FENCED
+    assert stand.refusal(stand.init("a"))[0] is Reason.TRANSACTIONAL_ID_TAKEN
+
+
+def test_nothing_is_committed_under_an_id_that_has_made_room() -> None:
+    stand = Stand(most_ids=1)
+    former = stand.begun("a")
+    assert make_room(stand) == {ID}
+    assert stand.answers[stand.ask(former, P)] is TransactionRegistrationStatus.ABORTED
+    assert stand.refusal(stand.finish(former))[0] is Reason.UNKNOWN_TRANSACTIONAL_ID
+    assert stand.begun("b").producer_id != former.producer_id
+    assert stand.answers[stand.ask(former, P)] is TransactionRegistrationStatus.ABORTED
+    assert stand.refusal(stand.finish(former))[0] is Reason.PRODUCER_FENCED
+
+
+def test_an_id_from_a_clock_that_was_ahead_does_not_hold_up_the_others() -> None:
+    stand = Stand(most_ids=2)
+    stand.now_ms = 10**9
+    stand.begun()
+    stand.now_ms = 0
+    stand.init(transactional_id="x")
+    assert make_room(stand) == {"x"}
+
+
+def test_making_room_looks_only_at_the_ids_that_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    stand = crowded(1_000, most_ids=1_000)
+    left = stand.table.dispensable
+    seen: list[object] = []
+    monkeypatch.setattr(stand.table, "dispensable", lambda: (seen.append(one) or one for one in left()))
+    assert (make_room(stand, keep_ms=10**9), len(seen)) == (set(), 1)
+    assert (len(make_room(stand)), len(seen)) == (EXPIRED_AT_ONCE, 1 + EXPIRED_AT_ONCE)
 
 
 def test_an_id_that_is_not_used_is_forgotten() -> None:
@@ -99,7 +188,7 @@ def test_an_id_that_is_not_used_is_forgotten() -> None:
     stand.now_ms = 1_000
     stand.opened(P)
     stand.act(stand.core.expire(stand.now_ms, stand.now_ms))
-    assert stand.state.state is State.OPEN
+    assert stand.state.state is TransactionPhase.OPEN
     stand.finish(first)
     stand.end()
     stand.tick(WRITE_END_MS)
@@ -109,7 +198,7 @@ def test_an_id_that_is_not_used_is_forgotten() -> None:
     assert stand.table.get(ID) is None
     stand.start()
     assert len(stand.table) == 0
-    assert stand.begun("b") == Transaction(101, 0)
+    assert stand.begun("b") == TransactionKey(101, 0)
 
 
 def test_an_id_that_is_used_again_is_not_forgotten() -> None:
@@ -119,7 +208,7 @@ def test_an_id_that_is_used_again_is_not_forgotten() -> None:
     stand.act(stand.core.expire(stand.now_ms, stand.now_ms))
     asked = stand.ask(first, P)
     stand.settle()
-    assert stand.answers[asked] is Standing.REGISTERED
+    assert stand.answers[asked] is TransactionRegistrationStatus.REGISTERED
 
 
 def test_memory_does_not_grow_with_ended_transactions() -> None:

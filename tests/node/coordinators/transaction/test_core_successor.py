@@ -2,11 +2,10 @@
 
 import pytest
 
-from penstock.node.coordinators.transaction.answers import Ended
-from penstock.node.coordinators.transaction.core import WRITE_END_MS
-from penstock.node.coordinators.transaction.states import End, State
-from penstock.node.coordinators.transaction.telling import FIRST_PAUSE_MS
-from penstock.node.partitions.transaction_ports import Standing
+from penstock.node.coordinators.transaction.core import FIRST_PAUSE_MS, WRITE_END_MS
+from penstock.node.coordinators.transaction.states import PreviousTransactionOutcome, TransactionPhase
+from penstock.node.coordinators.transaction.transitions import EndTransactionResult
+from penstock.node.partitions.transaction_ports import TransactionRegistrationStatus
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.stand import GROUP, ID, TIMEOUT_MS, P, Q, Stand, after
@@ -46,7 +45,7 @@ def test_rule_41_nobody_waits_for_a_deleted_topic() -> None:
     assert ending not in stand.answers
     stand.deleted = {P.topic_id}
     stand.tick()
-    assert stand.answers[ending] == Ended(after(first), visible=True)
+    assert stand.answers[ending] == EndTransactionResult(after(first), visible=True)
     assert stand.opened(GROUP) == after(first)
 
 
@@ -54,7 +53,7 @@ def test_rule_41_a_topic_that_was_deleted_before_the_decision_is_not_told() -> N
     stand = Stand()
     first = stand.opened(P)
     stand.deleted = {P.topic_id}
-    assert stand.answers[stand.finish(first)] == Ended(after(first), visible=True)
+    assert stand.answers[stand.finish(first)] == EndTransactionResult(after(first), visible=True)
     assert not stand.told
 
 
@@ -65,9 +64,9 @@ def test_a_registration_that_was_not_committed_is_asked_for_again() -> None:
     lost = stand.ask(first, P)
     stand.start()
     assert lost not in stand.answers
-    assert stand.state.state is State.EMPTY
+    assert stand.state.state is TransactionPhase.EMPTY
     stand.commits = True
-    assert stand.answers[stand.ask(first, P)] is Standing.REGISTERED
+    assert stand.answers[stand.ask(first, P)] is TransactionRegistrationStatus.REGISTERED
 
 
 def test_a_decision_that_was_not_committed_is_asked_for_again() -> None:
@@ -80,7 +79,7 @@ def test_a_decision_that_was_not_committed_is_asked_for_again() -> None:
     stand.commits = True
     ending = stand.finish(first, committed=False)
     stand.end()
-    assert stand.answers[ending] == Ended(after(first), visible=True)
+    assert stand.answers[ending] == EndTransactionResult(after(first), visible=True)
 
 
 @pytest.mark.parametrize("ended", [[], [P], [P, Q]])
@@ -94,7 +93,7 @@ def test_after_a_decision_the_next_coordinator_tells_all_participants(ended: lis
     assert [(one.participant, one.committed) for one in stand.told] == [(P, True), (Q, True)]
     again = stand.finish(first)
     stand.end()
-    assert stand.answers[again] == Ended(after(first), visible=True)
+    assert stand.answers[again] == EndTransactionResult(after(first), visible=True)
 
 
 def test_after_a_second_the_end_is_written_and_not_repeated() -> None:
@@ -104,12 +103,12 @@ def test_after_a_second_the_end_is_written_and_not_repeated() -> None:
     stand.end()
     stand.tick(WRITE_END_MS - 1)
     assert stand.log[-1].state is not None
-    assert stand.log[-1].state.state is State.COMMITTING
+    assert stand.log[-1].state.state is TransactionPhase.COMMITTING
     stand.tick(1)
     stand.start()
     assert not stand.told
-    assert (stand.state.state, stand.state.last) == (State.EMPTY, End.COMMITTED)
-    assert stand.answers[stand.finish(first)] == Ended(after(first), visible=True)
+    assert (stand.state.state, stand.state.last) == (TransactionPhase.EMPTY, PreviousTransactionOutcome.COMMITTED)
+    assert stand.answers[stand.finish(first)] == EndTransactionResult(after(first), visible=True)
 
 
 def test_during_an_init_the_program_repeats_it() -> None:
@@ -138,5 +137,5 @@ def test_a_coordinator_that_is_replaced_tells_what_is_decided() -> None:
     first = stand.opened(P)
     ending, waiting = stand.finish(first), stand.init()
     stand.act(stand.core.close(PenstockError(Reason.LEADER_NOT_AVAILABLE, "moved")))
-    assert stand.answers[ending] == Ended(after(first), visible=False)
+    assert stand.answers[ending] == EndTransactionResult(after(first), visible=False)
     assert stand.refusal(waiting)[0] is Reason.LEADER_NOT_AVAILABLE

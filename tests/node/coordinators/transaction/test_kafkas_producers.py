@@ -5,8 +5,8 @@ import secrets
 
 import pytest
 
-from penstock.node.coordinators.transaction.states import Init
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.coordinators.transaction.states import InitProducerEvent
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -16,12 +16,14 @@ from tests.node.coordinators.transaction.test_coordinator import P0, Node, until
 ID = "billing-1"
 
 
-async def begin(node: Node, present: Transaction | None = None) -> Transaction:
+async def begin(node: Node, present: TransactionKey | None = None) -> TransactionKey:
     """As InitProducerId does."""
-    return await node.coordinator.take_over(ID, Init(secrets.token_hex(8), 60_000, keeps_epoch=True), present)
+    return await node.coordinator.take_over(
+        ID, InitProducerEvent(secrets.token_hex(8), 60_000, keeps_epoch=True), present
+    )
 
 
-async def reason(node: Node, present: Transaction) -> Reason:
+async def reason(node: Node, present: TransactionKey) -> Reason:
     with pytest.raises(PenstockError) as refused:
         await begin(node, present)
     return refused.value.reason
@@ -69,9 +71,9 @@ async def test_rule_40_a_producer_that_was_replaced_cannot_renew_its_epoch() -> 
     assert node.coordinator.present(ID, successor) == successor
 
 
-async def time_out(node: Node, transaction: Transaction) -> None:
+async def time_out(node: Node, transaction: TransactionKey) -> None:
     """The transaction is open for too long."""
-    assert await node.coordinator.ask(transaction, P0) is Standing.REGISTERED
+    assert await node.coordinator.ask(transaction, P0) is TransactionRegistrationStatus.REGISTERED
     node.coordinator.tick(monotonic_ms() + 60_000)
     await until(lambda: node.coordinator.summaries()[0].state == pb.TRANSACTION_STATE_EMPTY)
 
@@ -203,8 +205,10 @@ async def test_the_end_of_a_producers_transaction_is_not_taken_for_that_of_its_p
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "there is no leader")
     node.lead()
     await node.active()
+    # As a task, so that the participant's refusal arrives first: since Python 3.12, wait_for makes none.
+    finishing = asyncio.create_task(node.coordinator.finish(ID, kept, committed=False, is_kept=True))
     with pytest.raises(PenstockError) as refused:
-        await asyncio.wait_for(node.coordinator.finish(ID, kept, committed=False, is_kept=True), 10)
+        await asyncio.wait_for(finishing, 10)
     assert refused.value.reason is Reason.TRANSACTION_ENDING
     node.refuses.clear()
     node.told.clear()
@@ -222,7 +226,7 @@ async def test_rule_34_a_replaced_coordinator_refuses_nobody_for_good() -> None:
     kept = await begin(node)
     assert (await replaced.find_present(ID, kept)).transaction == kept
     node.partition.commits_at_once = False
-    asking = asyncio.create_task(replaced.find_present(ID, Transaction(kept.producer_id, 9)))
+    asking = asyncio.create_task(replaced.find_present(ID, TransactionKey(kept.producer_id, 9)))
     await until(lambda: bool(node.partition.under_way))
     node.partition.lose()
     with pytest.raises(PenstockError) as refused:
@@ -234,5 +238,5 @@ async def test_rule_34_the_present_coordinator_refuses_who_was_replaced() -> Non
     node = await Node().active()
     kept = await begin(node)
     with pytest.raises(PenstockError) as refused:
-        await node.coordinator.find_present(ID, Transaction(kept.producer_id, 9))
+        await node.coordinator.find_present(ID, TransactionKey(kept.producer_id, 9))
     assert refused.value.reason is Reason.PRODUCER_FENCED

@@ -9,16 +9,16 @@ from penstock.node.coordinators.transaction.owners import (
     NOBODY,
     NOBODY_S,
     NOBODY_YET_S,
-    ProducerOwners,
-    UnknownOwnerError,
+    ProducerIdOwnerCache,
+    UnknownProducerIdOwnerError,
 )
 from penstock.node.guard.access.audit import NoAuditLog
-from penstock.node.guard.access.authorizer import EVERYTHING, Authorizer, Rights
-from penstock.node.guard.access.identity import Identity
+from penstock.node.guard.access.authorizer import EVERYTHING, Authorizer, CallerPermissions
+from penstock.node.guard.access.identity import CallerIdentity
 from penstock.protocol.batch import BatchHeader
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access_image import AccessTable, Acl
+from penstock.raft.metadata.access import AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 BILLING, OTHERS, IDEMPOTENT = 7, 8, 9
@@ -33,7 +33,7 @@ class Coordinators:
     def __init__(self) -> None:
         self.asked: list[int] = []
         self.are_there = True
-        self.owners = ProducerOwners(self.ask)
+        self.owners = ProducerIdOwnerCache(self.ask)
 
     async def ask(self, producer_id: int) -> str:
         self.asked.append(producer_id)
@@ -48,9 +48,9 @@ def coordinators() -> Coordinators:
 
 
 @pytest.fixture
-def rights() -> Rights:
+def rights() -> CallerPermissions:
     """Of a user that may use one transactional id."""
-    acl = Acl(
+    acl = AclInfo(
         v1.RESOURCE_TYPE_TRANSACTIONAL_ID,
         "billing",
         prefixed=False,
@@ -59,8 +59,10 @@ def rights() -> Rights:
         operation=v1.OPERATION_WRITE,
         denies=False,
     )
-    table = AccessTable(acls=frozenset({acl}))
-    return Rights(Authorizer(lambda: table, (), NoAuditLog()), Identity("alice", "host", "certificate"))
+    table = AccessControlImage(acls=frozenset({acl}))
+    return CallerPermissions(
+        Authorizer(lambda: table, (), NoAuditLog()), CallerIdentity("alice", "host", "certificate")
+    )
 
 
 @pytest.fixture
@@ -70,9 +72,11 @@ def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     return lambda seconds: now.append(now.pop() + seconds)
 
 
-async def test_a_coordinator_is_asked_once_for_each_producer(coordinators: Coordinators, rights: Rights) -> None:
+async def test_a_coordinator_is_asked_once_for_each_producer(
+    coordinators: Coordinators, rights: CallerPermissions
+) -> None:
     owners = coordinators.owners
-    with pytest.raises(UnknownOwnerError):
+    with pytest.raises(UnknownProducerIdOwnerError):
         owners.check(rights, batch(BILLING))
     for _ in range(2):
         await owners.learn(BILLING, transactional=True)
@@ -82,7 +86,7 @@ async def test_a_coordinator_is_asked_once_for_each_producer(coordinators: Coord
 
 @pytest.mark.parametrize("transactional", [True, False])
 async def test_nobody_writes_with_the_producer_id_of_others(
-    coordinators: Coordinators, rights: Rights, transactional: bool
+    coordinators: Coordinators, rights: CallerPermissions, transactional: bool
 ) -> None:
     await coordinators.owners.learn(OTHERS, transactional=transactional)
     with pytest.raises(PenstockError) as refused:
@@ -94,7 +98,7 @@ async def test_nobody_writes_with_the_producer_id_of_others(
 
 
 async def test_an_id_without_an_owner_may_get_one(
-    coordinators: Coordinators, rights: Rights, pass_time: Callable[[float], None]
+    coordinators: Coordinators, rights: CallerPermissions, pass_time: Callable[[float], None]
 ) -> None:
     owners = coordinators.owners
     await owners.learn(IDEMPOTENT, transactional=False)
@@ -106,7 +110,9 @@ async def test_an_id_without_an_owner_may_get_one(
     assert not owners.knows(IDEMPOTENT, transactional=False)
 
 
-async def test_only_transactions_wait_for_their_coordinator(coordinators: Coordinators, rights: Rights) -> None:
+async def test_only_transactions_wait_for_their_coordinator(
+    coordinators: Coordinators, rights: CallerPermissions
+) -> None:
     coordinators.are_there = False
     with pytest.raises(PenstockError) as refused:
         await coordinators.owners.learn(BILLING, transactional=True)

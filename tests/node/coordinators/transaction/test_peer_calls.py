@@ -10,23 +10,31 @@ import grpc
 import pytest
 
 from penstock.internal.v1.transactions_pb2_grpc import add_TransactionPeerServiceServicer_to_server
-from penstock.node.coordinators.transaction import peer_calls, peer_service
-from penstock.node.coordinators.transaction.peer_calls import PeerCalls
-from penstock.node.coordinators.transaction.peer_service import PeerService
-from penstock.node.coordinators.transaction.registrar import PeerRegistrar
-from penstock.node.coordinators.transaction.wire import End, Question
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Standing, Transaction
-from penstock.node.services.server import new_server
+from penstock.node.coordinators.transaction import peer_exchange
+from penstock.node.coordinators.transaction.peer_exchange import (
+    TransactionMarkerRequest,
+    TransactionPeerClient,
+    TransactionPeerService,
+    TransactionRequestRouter,
+    TransactionStatusQuery,
+)
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrationStatus,
+)
+from penstock.node.services.rpc.server import new_server
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER
 from penstock.storage import PartitionKey
 
 PLACE = PartitionKey(b"t" * 16, 3)
-GROUP = GroupParticipant("g")
+GROUP = TransactionGroupParticipant("g")
 
 
-class Counting(PeerService):
+class Counting(TransactionPeerService):
     """Counts the streams, and the items of each message."""
 
     def __init__(self, ask: Any, end: Any) -> None:
@@ -53,7 +61,7 @@ class Pair:
     def __init__(self) -> None:
         self.slow: dict[int, asyncio.Event] = {}
         self.begun: Counter[int] = Counter()
-        self.ended: list[End] = []
+        self.ended: list[TransactionMarkerRequest] = []
         self.refusal: Exception | None = None
         self.service = Counting(self._ask, self._end)
         self.server = new_server()
@@ -62,13 +70,13 @@ class Pair:
         self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{self.port}")
         self.coordinator = 2
         self.node_id = 1
-        self.registrar = PeerRegistrar(self, PeerCalls(self._channel_to), self._ask, self._end)
+        self.registrar = TransactionRequestRouter(self, TransactionPeerClient(self._channel_to), self._ask, self._end)
 
     async def _channel_to(self, node_id: int) -> grpc.aio.Channel:
         assert node_id == 2
         return self.channel
 
-    def coordinating(self, transaction: Transaction) -> int:
+    def coordinating(self, transaction: TransactionKey) -> int:
         del transaction
         return self.coordinator
 
@@ -76,31 +84,33 @@ class Pair:
         del participant
         return self.coordinator
 
-    async def _ask(self, question: Question) -> Standing:
+    async def _ask(self, question: TransactionStatusQuery) -> TransactionRegistrationStatus:
         producer_id = question.transaction.producer_id
         self.begun[producer_id] += 1
         if producer_id in self.slow:
             await self.slow[producer_id].wait()
         if self.refusal is not None:
             raise self.refusal
-        return Standing.ABORTED if question.abort_cause else Standing.REGISTERED
+        return (
+            TransactionRegistrationStatus.ABORTED if question.abort_cause else TransactionRegistrationStatus.REGISTERED
+        )
 
-    async def _end(self, end: End) -> bool:
+    async def _end(self, end: TransactionMarkerRequest) -> bool:
         self.ended.append(end)
         if self.refusal is not None:
             raise self.refusal
         return True
 
-    async def ask(self, producer_id: int) -> Standing:
+    async def ask(self, producer_id: int) -> TransactionRegistrationStatus:
         """Ask for a partition."""
-        answer: asyncio.Future[Standing] = asyncio.get_running_loop().create_future()
-        self.registrar.ask(Transaction(producer_id, 0), PLACE, answer.set_result)
+        answer: asyncio.Future[TransactionRegistrationStatus] = asyncio.get_running_loop().create_future()
+        self.registrar.ask(TransactionKey(producer_id, 0), PLACE, answer.set_result)
         return await answer
 
     async def end(self, participant: Participant, *, committed: bool) -> PenstockError | None:
         """End a transaction."""
         answer: asyncio.Future[PenstockError | None] = asyncio.get_running_loop().create_future()
-        self.registrar.send_end(Transaction(7, 5), participant, committed, answer.set_result)
+        self.registrar.send_end(TransactionKey(7, 5), participant, committed, answer.set_result)
         return await answer
 
 
@@ -126,7 +136,7 @@ async def test_what_gathers_during_a_message_goes_into_the_next(pair: Pair) -> N
     first = asyncio.create_task(pair.ask(0))
     await asyncio.sleep(0)  # it is being sent
     rest = [asyncio.create_task(pair.ask(number)) for number in range(1, 50)]
-    assert set(await asyncio.gather(first, *rest)) == {Standing.REGISTERED}
+    assert set(await asyncio.gather(first, *rest)) == {TransactionRegistrationStatus.REGISTERED}
     assert sum(pair.service.messages) == 50
     assert len(pair.service.messages) <= 2
     assert pair.service.streams == 1
@@ -137,10 +147,10 @@ async def test_a_slow_question_holds_up_nobody(pair: Pair) -> None:
     slow = asyncio.create_task(pair.ask(1))
     await until(lambda: pair.begun[1] == 1)
     for number in range(2, 6):
-        assert await pair.ask(number) is Standing.REGISTERED
+        assert await pair.ask(number) is TransactionRegistrationStatus.REGISTERED
     assert not slow.done()
     pair.slow[1].set()
-    assert await slow is Standing.REGISTERED
+    assert await slow is TransactionRegistrationStatus.REGISTERED
     assert pair.service.messages == [1] * 5
 
 
@@ -149,20 +159,20 @@ async def test_what_is_sent_again_after_a_broken_stream_is_worked_on_once(pair: 
     slow = asyncio.create_task(pair.ask(1))
     await until(lambda: pair.begun[1] == 1)
     await pair.channel.close()
-    assert await slow is Standing.UNKNOWN
+    assert await slow is TransactionRegistrationStatus.UNKNOWN
     pair.channel = grpc.aio.insecure_channel(f"127.0.0.1:{pair.port}")
     again = asyncio.create_task(pair.ask(1))
     await until(lambda: pair.service.messages == [1, 1])
     pair.slow[1].set()
-    assert await again is Standing.REGISTERED
+    assert await again is TransactionRegistrationStatus.REGISTERED
     assert pair.begun[1] == 1
 
 
 async def test_without_an_answer_an_item_fails(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_calls, "PATIENCE_S", 0.0)
-    monkeypatch.setattr(peer_calls, "CHECK_S", 0.001)
+    monkeypatch.setattr(peer_exchange, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(peer_exchange, "CHECK_S", 0.001)
     pair.slow[1] = asyncio.Event()
-    assert await pair.ask(1) is Standing.UNKNOWN
+    assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
 
 
 @pytest.mark.parametrize("participant", [PLACE, GROUP])
@@ -173,19 +183,19 @@ async def test_ends_arrive_as_they_were_decided(
 ) -> None:
     pair.coordinator = node_id
     assert await pair.end(participant, committed=committed) is None
-    assert pair.ended == [End(Transaction(7, 5), participant, committed)]
+    assert pair.ended == [TransactionMarkerRequest(TransactionKey(7, 5), participant, committed)]
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
 async def test_errors_reach_whoever_must_repeat(pair: Pair, node_id: int) -> None:
     pair.coordinator = node_id
     pair.refusal = PenstockError(Reason.NOT_LEADER, "not here")
-    assert await pair.ask(1) is Standing.UNKNOWN
+    assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
     error = await pair.end(PLACE, committed=True)
     assert error is not None
     assert error.reason is Reason.NOT_LEADER
     pair.refusal = KeyError("a bug")
-    assert await pair.ask(1) is Standing.UNKNOWN
+    assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
     error = await pair.end(PLACE, committed=True)
     assert error is not None
     assert error.reason is Reason.INTERNAL
@@ -193,16 +203,16 @@ async def test_errors_reach_whoever_must_repeat(pair: Pair, node_id: int) -> Non
 
 async def test_a_node_that_cannot_be_reached_is_asked_again(pair: Pair) -> None:
     await pair.server.stop(None)
-    assert await pair.ask(1) is Standing.UNKNOWN
+    assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
     assert await pair.end(PLACE, committed=True) is not None
     await pair.channel.close()  # the node has a new address
-    assert await pair.ask(1) is Standing.UNKNOWN
+    assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
     assert await pair.end(PLACE, committed=True) is not None
 
 
 async def test_without_a_leader_there_is_nobody_to_ask(pair: Pair) -> None:
     pair.coordinator = NO_LEADER
-    assert await pair.ask(1) is Standing.UNKNOWN
+    assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
     error = await pair.end(PLACE, committed=True)
     assert error is not None
     assert error.reason is Reason.LEADER_NOT_AVAILABLE
@@ -211,7 +221,7 @@ async def test_without_a_leader_there_is_nobody_to_ask(pair: Pair) -> None:
 
 async def test_rule_42_an_abort_is_asked_for_until_a_coordinator_has_it(pair: Pair) -> None:
     pair.refusal = PenstockError(Reason.COORDINATOR_LOADING, "later")
-    pair.registrar.abort(Transaction(9, 1), GROUP, "its member is gone")
+    pair.registrar.abort(TransactionKey(9, 1), GROUP, "its member is gone")
     await until(lambda: pair.begun[9] == 1)
     while pair.begun[9] < 3:
         pair.registrar.tick()
@@ -229,7 +239,7 @@ async def test_rule_42_an_abort_is_asked_for_until_a_coordinator_has_it(pair: Pa
 
 
 async def test_a_stream_has_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_service, "UNFINISHED", 1)
+    monkeypatch.setattr(peer_exchange, "MAX_UNFINISHED_ITEMS", 1)
     pair.slow[1] = asyncio.Event()
     slow = asyncio.create_task(pair.ask(1))
     await until(lambda: pair.begun[1] == 1)
@@ -237,5 +247,5 @@ async def test_a_stream_has_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch)
     assert error is not None
     assert error.reason is Reason.OVERLOADED
     pair.slow[1].set()
-    assert await slow is Standing.REGISTERED
+    assert await slow is TransactionRegistrationStatus.REGISTERED
     assert await pair.end(PLACE, committed=True) is None

@@ -2,20 +2,31 @@
 
 import pytest
 
-from penstock.node.coordinators.transaction.records import InvalidRecordError, TransactionRecord, decode, encode
-from penstock.node.coordinators.transaction.states import End, State, TransactionState
-from penstock.node.partitions.transaction_ports import GroupParticipant, Transaction
+from penstock.node.coordinators.transaction.records import (
+    InvalidTransactionRecordError,
+    TransactionStateRecord,
+    decode,
+    encode,
+)
+from penstock.node.coordinators.transaction.states import (
+    PreviousTransactionOutcome,
+    TransactionMetadata,
+    TransactionPhase,
+)
+from penstock.node.partitions.transaction_ports import TransactionGroupParticipant, TransactionKey
 from penstock.storage.types import PartitionKey
 
-STATE = TransactionState(
+STATE = TransactionMetadata(
     producer_id=103,
     producer_epoch=32_766,
-    state=State.ABORTING,
-    participants=frozenset({PartitionKey(b"o" * 16, 2), PartitionKey(b"o" * 16, 0), GroupParticipant("billing")}),
+    state=TransactionPhase.ABORTING,
+    participants=frozenset(
+        {PartitionKey(b"o" * 16, 2), PartitionKey(b"o" * 16, 0), TransactionGroupParticipant("billing")}
+    ),
     instance_id="a",
     takeovers=4,
     timeout_ms=60_000,
-    last=End.COMMITTED,
+    last=PreviousTransactionOutcome.COMMITTED,
     taken=True,
     cause="another instance took over",
     started_ms=1_000,
@@ -32,30 +43,30 @@ VALUE = (
 
 
 def test_records_keep_their_form() -> None:
-    key, value = encode(TransactionRecord("billing-1", STATE))
+    key, value = encode(TransactionStateRecord("billing-1", STATE))
     assert value is not None
     assert (key.hex(), value.hex()) == (KEY, VALUE)
-    assert decode(bytes.fromhex(KEY), bytes.fromhex(VALUE)) == TransactionRecord("billing-1", STATE)
+    assert decode(bytes.fromhex(KEY), bytes.fromhex(VALUE)) == TransactionStateRecord("billing-1", STATE)
 
 
 def test_what_a_producer_names_that_keeps_its_epoch_is_stored() -> None:
     """Versions that do not know the later field skip it, and take the producer for one that was replaced."""
-    kept, unnoticed = STATE._replace(kept=Transaction(103, 7)), STATE._replace(unnoticed=Transaction(103, 7))
+    kept, unnoticed = STATE._replace(kept=TransactionKey(103, 7)), STATE._replace(unnoticed=TransactionKey(103, 7))
     for state, fields in ((kept, "78678001" + "07"), (unnoticed, "880167" + "900107")):
-        key, value = encode(TransactionRecord("billing-1", state))
+        key, value = encode(TransactionStateRecord("billing-1", state))
         assert value is not None
         assert value.hex() == VALUE + fields
-        assert decode(key, value) == TransactionRecord("billing-1", state)
+        assert decode(key, value) == TransactionStateRecord("billing-1", state)
 
 
 def test_a_tombstone_forgets_the_id() -> None:
-    assert encode(TransactionRecord("billing-1", None)) == (bytes.fromhex(KEY), None)
-    assert decode(bytes.fromhex(KEY), None) == TransactionRecord("billing-1", None)
+    assert encode(TransactionStateRecord("billing-1", None)) == (bytes.fromhex(KEY), None)
+    assert decode(bytes.fromhex(KEY), None) == TransactionStateRecord("billing-1", None)
 
 
 def test_what_a_later_version_writes_is_skipped_and_damage_is_told() -> None:
     assert decode(b"\x12\x01x", b"") is None  # another kind of key
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidTransactionRecordError):
         decode(bytes.fromhex(KEY), b"\xff")
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidTransactionRecordError):
         decode(bytes.fromhex(KEY), b"\x18\x09")  # a state that nobody knows

@@ -1,12 +1,15 @@
 """Logins by SCRAM, with the example of RFC 7677 and with messages that no client sends."""
 
 import base64
+import contextlib
+import hashlib
+import hmac
 
 import pytest
 
 from penstock.node.guard.access.scram_exchange import LoginError, ScramExchange
 from penstock.protocol.scram import proof_of
-from penstock.raft.metadata.access_image import ScramCredential
+from penstock.raft.metadata.access import ScramCredential
 
 SALT = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 NONCE = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
@@ -80,3 +83,15 @@ def test_a_last_message_that_proves_nothing(message: bytes) -> None:
 def test_the_last_message_cannot_come_first() -> None:
     with pytest.raises(LoginError):
         exchange([]).end(FINAL)
+
+
+@pytest.mark.parametrize(("before", "is_taken"), [(b"rOprNGfwEbeRWgbNEkqO", True), (b"other", False)])
+def test_librdkafka_before_2_6_1_repeats_its_nonce(before: bytes, is_taken: bool) -> None:
+    login = exchange([])
+    first = login.begin(FIRST)
+    last = b"c=biws,r=" + before + first.split(b",")[0].removeprefix(b"r=")
+    key = hmac.digest(hashlib.pbkdf2_hmac("sha256", b"pencil", SALT, 4096), b"Client Key", "sha256")
+    signature = hmac.digest(hashlib.sha256(key).digest(), b",".join((FIRST[3:], first, last)), "sha256")
+    last += b",p=" + base64.b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))
+    with contextlib.nullcontext() if is_taken else pytest.raises(LoginError, match="does not fit"):
+        assert login.end(last).startswith(b"v=")

@@ -1,15 +1,17 @@
 """JSON Web Tokens: which are accepted, and what happens when the file of keys changes."""
 
+import json
 import re
 from pathlib import Path
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from jwt.algorithms import RSAAlgorithm
 
-from penstock.node.guard.access.web_tokens import LEEWAY_S, KeysError, WebTokens, read_keys
+from penstock.node.guard.access.web_tokens import LEEWAY_S, JwksFileError, JwtVerifier, read_keys
 from penstock.node.process.clock import wall_ms
-from penstock.node.settings.access import WebTokenSettings
+from penstock.node.settings.access import WebTokenSettings, read_settings
 from penstock.protocol.errors import PenstockError
 from tests.access.provider import AUDIENCE, ISSUER, Provider
 
@@ -19,11 +21,11 @@ def provider(tmp_path: Path) -> Provider:
     return Provider(tmp_path / "keys.json")
 
 
-def tokens(provider: Provider, user_claim: str = "sub") -> WebTokens:
-    return WebTokens(WebTokenSettings(provider.path, ISSUER, AUDIENCE, user_claim), wall_ms)
+def tokens(provider: Provider, user_claim: str = "sub") -> JwtVerifier:
+    return JwtVerifier(WebTokenSettings(provider.path, ISSUER, AUDIENCE, user_claim), wall_ms)
 
 
-def refusal(checked: WebTokens, text: str) -> str:
+def refusal(checked: JwtVerifier, text: str) -> str:
     with pytest.raises(PenstockError) as caught:
         checked.identify(text, "127.0.0.1")
     return caught.value.message
@@ -77,7 +79,75 @@ def test_new_keys_are_used_and_old_ones_forgotten(provider: Provider) -> None:
 )
 def test_a_file_without_keys_is_refused(tmp_path: Path, content: str) -> None:
     (tmp_path / "keys").write_text(content)
-    with pytest.raises(KeysError, match="keys"):
+    with pytest.raises(JwksFileError, match="keys"):
         read_keys(tmp_path / "keys")
-    with pytest.raises(KeysError, match="cannot be read"):
+    with pytest.raises(JwksFileError, match="cannot be read"):
         read_keys(tmp_path / "none")
+
+
+def test_a_refusal_names_both_values(provider: Provider) -> None:
+    checked = tokens(provider)
+    for text, words in {
+        provider.issue("a", iss=f"{ISSUER}/"): f"'iss' is '{ISSUER}/', and security.jwt.issuer is '{ISSUER}'",
+        provider.issue("a", iss=ISSUER[:-1]): "security.jwt.issuer",
+        provider.issue("a", iss="a\nb" + "c" * 9_000): "'a\\nbccc",
+        provider.issue("a", aud=["account"]): "'aud' is ['account'], and security.jwt.audience is 'penstock'",
+        provider.issue("a", aud="penstock-2"): "'aud' is 'penstock-2'",
+        provider.issue("a", exp=86_400): "expired at 1970-01-02 00:00:00 UTC, and the node's time is 20",
+        provider.issue("a", exp="soon"): "'exp' is 'soon'",
+        provider.issue("a", nbf=4_102_444_800): "holds from 2100-01-01 00:00:00 UTC (its claim 'nbf')",
+        provider.issue("a", iat=10**30): "(its claim 'iat')",
+        provider.issue("a", sub=None): "it has no claim 'sub', only ['aud', 'exp', 'iss']",
+        jwt.encode({}, "s" * 32, "HS256", {"kid": "new"}): "it names the key 'new', the node has ['0']",
+        jwt.encode({}, "s" * 32, "HS256", {"kid": "0"}): "it has the algorithm 'HS256', its key is for ['ES256']",
+    }.items():
+        assert words in (told := refusal(checked, text))
+        assert len(told) < 500
+
+
+def test_a_forged_token_learns_nothing_of_the_settings(provider: Provider) -> None:
+    forged = provider.issue("alice", key=ec.generate_private_key(ec.SECP256R1()), iss="x", aud="y")
+    assert refusal(tokens(provider), forged).endswith("its signature does not fit the key '0'")
+
+
+def test_another_claim_names_the_audience_and_users_have_a_prefix(provider: Provider) -> None:
+    table = {"keys": str(provider.path), "issuer": ISSUER, "audience": "app", "audience_claim": "client_id"}
+    settings = read_settings({"jwt": {**table, "user_prefix": "sso:"}}, ValueError).web_tokens
+    assert settings is not None
+    checked = JwtVerifier(settings, wall_ms)
+    assert checked.identify(provider.issue("alice", aud=None, client_id="app"), "").user == "sso:alice"
+    assert "'client_id' is 'other'" in refusal(checked, provider.issue("alice", aud="app", client_id="other"))
+    assert "audience_claim" in refusal(tokens(provider), provider.issue("alice", aud=None))
+
+
+def test_a_key_that_names_no_algorithm_serves_all_of_its_kind(provider: Provider) -> None:
+    key = rsa.generate_private_key(65537, 2048)
+    public = RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)
+    provider.path.write_text(json.dumps({"keys": [{**public, "kid": "any"}, {**public, "kid": "one", "alg": "RS256"}]}))
+    checked, claims = tokens(provider), {"sub": "alice", "iss": ISSUER, "aud": AUDIENCE, "exp": 4_000_000_000}
+    for algorithm in ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"):
+        assert checked.identify(jwt.encode(claims, key, algorithm, {"kid": "any"}), "").user == "alice"
+    assert "its key is for ['RS256']" in refusal(checked, jwt.encode(claims, key, "PS256", {"kid": "one"}))
+
+
+@pytest.mark.parametrize(
+    ("content", "told"),
+    [
+        ({"error": "Realm does not exist"}, "the provider's error .*Realm does not exist"),
+        ({"jwks_uri": "https://login.example/certs"}, "its keys are at 'https://login.example/certs'"),
+    ],
+)
+def test_what_a_provider_has_sent_instead_of_keys_is_named(provider: Provider, content: object, told: str) -> None:
+    checked = tokens(provider)
+    provider.add_key()
+    provider.path.write_text(json.dumps(content))
+    assert "cannot use its newest file of keys" in refusal(checked, provider.issue("alice"))
+    with pytest.raises(JwksFileError, match=told):
+        read_keys(provider.path)
+
+
+def test_a_file_may_have_the_private_parts_of_its_keys(provider: Provider) -> None:
+    key = rsa.generate_private_key(65537, 2048)
+    provider.path.write_text(json.dumps({"keys": [RSAAlgorithm.to_jwk(key, as_dict=True)]}))
+    text = jwt.encode({"sub": "alice", "iss": ISSUER, "aud": AUDIENCE, "exp": 4_000_000_000}, key, "RS256")
+    assert tokens(provider).identify(text, "").user == "alice"

@@ -3,8 +3,8 @@
 import pytest
 
 from penstock.internal.v1 import data_pb2
-from penstock.node.listeners.console.matching import SHOWN_VALUE_BYTES, Wanted, search
-from penstock.node.partitions.visibility import EMPTY_PAYLOAD
+from penstock.node.listeners.console.search_results import SHOWN_VALUE_BYTES, RecordFilter, search
+from penstock.node.partitions.transactions import EMPTY_PAYLOAD
 from penstock.protocol.batch import InvalidBatchError, NewRecord, build
 from penstock.v1 import common_pb2
 
@@ -26,35 +26,35 @@ def stored(payload: bytes = b"", **fields: int) -> data_pb2.StoredBatch:
     )
 
 
-def offsets(wanted: Wanted) -> list[int]:
+def offsets(wanted: RecordFilter) -> list[int]:
     return [record.offset for record in search(0, [stored()], wanted).found]
 
 
 def test_a_key_is_compared_exactly() -> None:
-    assert offsets(Wanted(0, 200, key=b"a")) == [100, 103]
-    assert offsets(Wanted(0, 200, key=b"")) == [102]  # an empty key is no absent one
-    assert offsets(Wanted(0, 200, key=b"A")) == []
+    assert offsets(RecordFilter(0, 200, key=b"a")) == [100, 103]
+    assert offsets(RecordFilter(0, 200, key=b"")) == [102]  # an empty key is no absent one
+    assert offsets(RecordFilter(0, 200, key=b"A")) == []
 
 
 def test_a_text_is_found_in_keys_values_and_headers() -> None:
-    assert offsets(Wanted(0, 200, text=b"alpha")) == [100]
-    assert offsets(Wanted(0, 200, text=b"x-77")) == [101]
-    assert offsets(Wanted(0, 200, text=b"trace")) == [101]
+    assert offsets(RecordFilter(0, 200, text=b"alpha")) == [100]
+    assert offsets(RecordFilter(0, 200, text=b"x-77")) == [101]
+    assert offsets(RecordFilter(0, 200, text=b"trace")) == [101]
 
 
 def test_only_the_span_is_searched() -> None:
-    assert offsets(Wanted(101, 103)) == [101, 102]
+    assert offsets(RecordFilter(101, 103)) == [101, 102]
 
 
 def test_long_values_are_cut_and_their_size_is_told() -> None:
-    (found,) = search(0, [stored()], Wanted(103, 104)).found
+    (found,) = search(0, [stored()], RecordFilter(103, 104)).found
     assert (len(found.value), found.value_size) == (SHOWN_VALUE_BYTES, 10_000)
-    (whole,) = search(0, [stored()], Wanted(103, 104, is_whole=True)).found
+    (whole,) = search(0, [stored()], RecordFilter(103, 104, is_whole=True)).found
     assert len(whole.value) == 10_000
 
 
 def test_absent_is_not_empty() -> None:
-    _, second, third, _ = search(0, [stored()], Wanted(0, 200)).found
+    _, second, third, _ = search(0, [stored()], RecordFilter(0, 200)).found
     assert not second.HasField("key")
     assert third.HasField("key")
     assert not third.HasField("value")
@@ -62,16 +62,16 @@ def test_absent_is_not_empty() -> None:
 
 
 def test_the_time_is_by_the_topics_clock() -> None:
-    assert search(0, [stored()], Wanted(101, 102)).found[0].timestamp_ms == 1_001
+    assert search(0, [stored()], RecordFilter(101, 102)).found[0].timestamp_ms == 1_001
     by_leader = stored(timestamp_type=common_pb2.TIMESTAMP_TYPE_APPEND)
-    assert search(0, [by_leader], Wanted(101, 102)).found[0].timestamp_ms == 5_000
+    assert search(0, [by_leader], RecordFilter(101, 102)).found[0].timestamp_ms == 5_000
 
 
 def test_batches_that_readers_do_not_get_are_passed_over() -> None:
-    assert search(0, [stored(EMPTY_PAYLOAD)], Wanted(0, 200)) == ([], 0, 0)
+    assert search(0, [stored(EMPTY_PAYLOAD)], RecordFilter(0, 200)) == ([], 0, 0)
 
 
 def test_a_damaged_batch_is_refused() -> None:
     payload = build(RECORDS).SerializeToString().replace(b"beta", b"bet4")
     with pytest.raises(InvalidBatchError, match="offset 100 does not match"):
-        search(0, [stored(payload)], Wanted(0, 200))
+        search(0, [stored(payload)], RecordFilter(0, 200))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from penstock.node.listeners.console.origins import FOREIGN, Site
+from penstock.node.listeners.console.origins import FOREIGN, OriginPolicy
 from penstock.node.settings.config import Endpoint
 
-SITE = Site(frozenset({"node1.example"}), Endpoint("console.example", 443))
+SITE = OriginPolicy(frozenset({"node1.example"}), Endpoint("console.example", 443))
 JSON = {"content-type": "application/json"}
 
 

@@ -1,7 +1,7 @@
 """Records of several partitions on one page."""
 
 from penstock.internal.v1 import console_pb2 as pb
-from penstock.node.listeners.console.paging import MAX_PAGE_BYTES, page
+from penstock.node.listeners.console.search_results import MAX_PAGE_BYTES, page
 
 
 def record(partition: int, offset: int, timestamp_ms: int, size: int = 0) -> pb.ShownRecord:

@@ -1,13 +1,13 @@
 """When a session of the console ends."""
 
-from penstock.node.guard.access.identity import Identity
-from penstock.node.listeners.console.sessions import IDLE_MS, LONGEST_MS, MAX_SESSIONS, MAX_USER_SESSIONS, Sessions
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.listeners.console.sessions import IDLE_MS, LONGEST_MS, MAX_SESSIONS, MAX_USER_SESSIONS, LoginSessions
 
-ALICE = Identity("alice", "127.0.0.1", "password")
+ALICE = CallerIdentity("alice", "127.0.0.1", "password")
 
 
-def sessions(*revoked: Identity) -> Sessions:
-    return Sessions(lambda identity: identity in revoked)
+def sessions(*revoked: CallerIdentity) -> LoginSessions:
+    return LoginSessions(lambda identity: identity in revoked)
 
 
 def test_a_session_that_is_not_used_ends() -> None:
@@ -26,7 +26,7 @@ def test_a_session_has_an_end_in_any_case() -> None:
 
 
 def test_a_session_ends_with_what_its_user_has_shown() -> None:
-    token = Identity("alice", "127.0.0.1", "jwt", expires_ms=1_000)
+    token = CallerIdentity("alice", "127.0.0.1", "jwt", expires_ms=1_000)
     kept = sessions(ALICE)
     kept.open("jwt", token, 0)
     kept.open("password", ALICE, 0)
@@ -46,7 +46,7 @@ def test_a_user_cannot_take_the_sessions_of_others() -> None:
     kept = sessions()
     kept.open("alice", ALICE, 0)
     for number in range(2 * MAX_SESSIONS):
-        kept.open(f"bob-{number}", Identity("bob", "127.0.0.1", "password"), 0)
+        kept.open(f"bob-{number}", CallerIdentity("bob", "127.0.0.1", "password"), 0)
     assert kept.find("alice", 0) == ALICE
     assert kept.find(f"bob-{2 * MAX_SESSIONS - MAX_USER_SESSIONS}", 0) is not None
     assert kept.find(f"bob-{2 * MAX_SESSIONS - MAX_USER_SESSIONS - 1}", 0) is None

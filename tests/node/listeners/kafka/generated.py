@@ -6,15 +6,15 @@ import types
 from pathlib import Path
 
 from penstock.node.listeners.kafka.schemas import generate
-from penstock.node.listeners.kafka.schemas.schema import load
-from penstock.node.listeners.kafka.wire import Layouts
+from penstock.node.listeners.kafka.schemas.generate import load
+from penstock.node.listeners.kafka.wire import MessageCodec
 
 SCHEMAS = Path(generate.__file__).parent
 MESSAGES = sorted(path.stem for path in SCHEMAS.glob("*.json"))
 
 
 @functools.cache
-def both_ways(name: str) -> Layouts:
+def both_ways(name: str) -> MessageCodec:
     """The layouts of a message, such as "FetchRequest", with readers and writers."""
     code = generate.module([(load(SCHEMAS / f"{name}.json"), (generate.READ, generate.WRITE))])
     module = types.ModuleType(f"generated_{name}")
@@ -22,7 +22,7 @@ def both_ways(name: str) -> Layouts:
     return module.__dict__[generate.snake(name).upper()]
 
 
-def committed(name: str) -> Layouts:
+def committed(name: str) -> MessageCodec:
     """The layouts that the node uses."""
     module = generate.snake(name.removesuffix("Request").removesuffix("Response"))
     found = importlib.import_module(f"penstock.node.listeners.kafka.messages.{module}")

@@ -2,7 +2,8 @@
 
 from kio.schema.errors import ErrorCode
 
-from penstock.node.listeners.kafka.errors import CODES, Code
+from penstock.node.listeners.kafka.errors import CODES
+from penstock.node.listeners.kafka.errors import ErrorCode as Code
 from penstock.protocol.reasons import Outcome, Reason
 
 

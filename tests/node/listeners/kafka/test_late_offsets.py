@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from penstock.node.listeners.kafka.api import Connection, Context
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.api import ConnectionState, RequestContext
+from penstock.node.listeners.kafka.authorization import open_permissions
+from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
 from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
 from penstock.node.listeners.kafka.messages.offset_commit import (
@@ -20,15 +21,14 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.rights import open_rights
-from penstock.node.listeners.kafka.versions import APIS
+from penstock.node.listeners.kafka.server.versions import APIS
 from tests.simulation.transactions import new_world
 from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.kafka_client import GENERATION, MEMBER
 from tests.simulation.transactions.plan import CALM
 from tests.simulation.transactions.servers import READ
 
-AGAIN = Code.COORDINATOR_LOAD_IN_PROGRESS
+AGAIN = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 HANDLERS = {api.name: api.handle for api in APIS.values()}
 
 
@@ -49,8 +49,8 @@ class Program:
 
     def send(self, api: str, version: int, request: object, connection: int) -> list:
         """Return the list that will have the answer."""
-        context = Context(
-            version, "app", Connection(connection, "127.0.0.1", opened_ms=0), self.services, open_rights(api)
+        context = RequestContext(
+            version, "app", ConnectionState(connection, "127.0.0.1", opened_ms=0), self.services, open_permissions(api)
         )
         answers: list = []
         self.world.loop.run(self.world.run, HANDLERS[api](request, context), answers.append)
@@ -67,7 +67,7 @@ class Program:
         return self.ask("TxnOffsetCommit", version, request, connection).topics[0].partitions[0].error_code
 
     def end(self, *, committed: bool) -> None:
-        assert self.ask("EndTxn", 3, EndTxnRequest("t", *self.producer, committed), 1).error_code == Code.NONE
+        assert self.ask("EndTxn", 3, EndTxnRequest("t", *self.producer, committed), 1).error_code == ErrorCode.NONE
         self.until(self.world._is_quiet)
 
     def commit(self, offset: int, connection: int) -> int:
@@ -102,9 +102,9 @@ def program(monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
 def test_rule_45_late_offsets_of_an_aborted_transaction_are_not_committed_with_the_next_one(
     program: Program, has_committed: bool
 ) -> None:
-    assert program.commit(10, 2) == Code.NONE
+    assert program.commit(10, 2) == ErrorCode.NONE
     if has_committed:
-        assert program.stage(10, 2) == Code.NONE
+        assert program.stage(10, 2) == ErrorCode.NONE
         program.end(committed=True)
     program.end(committed=False)
     assert program.stage(100, 2) == AGAIN
@@ -116,18 +116,18 @@ def test_rule_45_offsets_come_again_once_after_an_abort_and_never_after_a_commit
     program.end(committed=False)
     assert program.stage(10, 2) == AGAIN
     for offset in (10, 20, 30):
-        assert program.stage(offset, 2) == Code.NONE
+        assert program.stage(offset, 2) == ErrorCode.NONE
         program.end(committed=True)
         assert program.committed == offset
 
 
 def test_kafkajs_is_told_to_send_offsets_again_by_the_only_code_after_which_it_does(program: Program) -> None:
     program.end(committed=False)
-    assert [program.stage(10, 2, version=1) for _ in range(2)] == [Code.UNKNOWN_TOPIC_OR_PARTITION, Code.NONE]
+    assert [program.stage(10, 2, version=1) for _ in range(2)] == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.NONE]
 
 
 def test_rule_45_late_offsets_of_a_committed_transaction_take_nothing_back_after_a_move(program: Program) -> None:
-    assert program.stage(20, 2) == Code.NONE
+    assert program.stage(20, 2) == ErrorCode.NONE
     program.end(committed=True)
     program.move_group_and_back()
     assert program.stage(10, 2) == AGAIN
@@ -140,7 +140,7 @@ def test_rule_45_late_offsets_of_a_committed_transaction_take_nothing_back_after
 def test_rule_45_late_offsets_do_not_replace_later_ones_of_their_transaction(
     program: Program, version: int, moves: bool
 ) -> None:
-    assert program.stage(20, 3, version) == Code.NONE
+    assert program.stage(20, 3, version) == ErrorCode.NONE
     if moves:
         program.move_group_and_back()
     assert program.stage(10, 2, version) == AGAIN
@@ -149,7 +149,7 @@ def test_rule_45_late_offsets_do_not_replace_later_ones_of_their_transaction(
 
 
 def test_rule_46_late_commits_take_no_offset_back(program: Program) -> None:
-    assert program.commit(150, 2) == Code.NONE
+    assert program.commit(150, 2) == ErrorCode.NONE
     assert [program.commit(offset, 1) for offset in (20, 20, 30)] == [AGAIN] * 3
     assert program.committed == 150
 
@@ -157,19 +157,19 @@ def test_rule_46_late_commits_take_no_offset_back(program: Program) -> None:
 def test_rule_46_a_late_commit_does_not_replace_one_that_is_being_written(program: Program) -> None:
     answers = [program.send("OffsetCommit", 8, _commit(offset), by) for offset, by in ((150, 2), (20, 1))]
     program.until(lambda: all(answers))
-    assert [answer.topics[0].partitions[0].error_code for (answer,) in answers] == [Code.NONE, AGAIN]
+    assert [answer.topics[0].partitions[0].error_code for (answer,) in answers] == [ErrorCode.NONE, AGAIN]
     assert program.committed == 150
 
 
 def test_rule_46_after_a_move_a_commit_takes_an_offset_back_when_it_comes_again(program: Program) -> None:
-    assert program.commit(150, 2) == Code.NONE
+    assert program.commit(150, 2) == ErrorCode.NONE
     program.move_group_and_back()
     assert (program.commit(20, 2), program.committed) == (AGAIN, 150)
-    assert [program.commit(5, 3), program.commit(5, 3), program.committed] == [AGAIN, Code.NONE, 5]
+    assert [program.commit(5, 3), program.commit(5, 3), program.committed] == [AGAIN, ErrorCode.NONE, 5]
 
 
 def test_a_member_commits_by_any_connection_and_goes_back_by_its_newest(program: Program) -> None:
-    assert [program.commit(*one) for one in ((10, 2), (20, 1), (5, 2))] == [Code.NONE] * 3
+    assert [program.commit(*one) for one in ((10, 2), (20, 1), (5, 2))] == [ErrorCode.NONE] * 3
     program.move_group_and_back()
-    assert [program.commit(*one) for one in ((6, 3), (1, 3))] == [Code.NONE] * 2
+    assert [program.commit(*one) for one in ((6, 3), (1, 3))] == [ErrorCode.NONE] * 2
     assert program.committed == 1

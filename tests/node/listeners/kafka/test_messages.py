@@ -11,8 +11,8 @@ from kio.serial import entity_reader, entity_writer
 from kio.static.constants import EntityType
 
 from penstock.node.listeners.kafka.schemas import generate
-from penstock.node.listeners.kafka.schemas.schema import Field, Message, load
-from penstock.node.listeners.kafka.wire import MalformedError, Out
+from penstock.node.listeners.kafka.schemas.generate import FieldSpec, MessageSpec, load
+from penstock.node.listeners.kafka.wire import KafkaDecodeError, WriteBuffer
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 
 RANGES = {"int8": 7, "int16": 15, "int32": 31, "int64": 63}
@@ -28,7 +28,7 @@ def their_class(name: str, version: int):
     return getattr(importlib.import_module(module), found)
 
 
-def primitive(field: Field) -> st.SearchStrategy:
+def primitive(field: FieldSpec) -> st.SearchStrategy:
     if "error_code" in field.name:
         return st.integers(0, 100)  # kio knows the codes by name
     if field.name.endswith("_ms") or "timestamp" in field.name:
@@ -42,10 +42,10 @@ def primitive(field: Field) -> st.SearchStrategy:
     return simple[field.item]
 
 
-def values(message: Message, struct: str, version: int, classes: dict) -> st.SearchStrategy:
+def values(message: MessageSpec, struct: str, version: int, classes: dict) -> st.SearchStrategy:
     """Messages of a version; fields that it lacks have their defaults."""
 
-    def one(field: Field) -> st.SearchStrategy:
+    def one(field: FieldSpec) -> st.SearchStrategy:
         if version not in field.versions:
             return st.just(classes[struct]._field_defaults[field.name])
         nested = field.item in message.structs
@@ -66,7 +66,7 @@ def plain(value):
 
 
 def written(layouts, version: int, message) -> bytes:
-    out = Out()
+    out = WriteBuffer()
     layouts.writers[version](out, message)
     return b"".join(out.buffers())
 
@@ -95,7 +95,7 @@ def test_each_message_there_and_back(name):
         if version in ours.readers:
             assert plain(ours.read(version, memoryview(frame))) == plain(message)
             for end in {len(frame) // 2, len(frame) - 1} - {len(frame), -1}:
-                with pytest.raises(MalformedError):
+                with pytest.raises(KafkaDecodeError):
                     ours.read(version, memoryview(frame[:end]))
 
     compare()

@@ -7,17 +7,20 @@ from typing import Any
 import pytest
 
 from penstock.node.listeners.kafka import transactions
-from penstock.node.listeners.kafka.api import Connection, Context
-from penstock.node.listeners.kafka.errors import Code
+from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
+from penstock.node.listeners.kafka.authorization import open_permissions
+from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
+from penstock.node.listeners.kafka.messages.api_versions import ApiVersionsRequest
 from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
 from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
-from penstock.node.listeners.kafka.rights import open_rights
-from penstock.node.partitions.transaction_ports import Transaction
+from penstock.node.listeners.kafka.server.versions import api_versions
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node, until
@@ -25,39 +28,44 @@ from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node, u
 ID = "billing-1"
 NEW = 10
 """Connections from this number on were opened in the coordinator's present term."""
-AGAIN = Code.COORDINATOR_LOAD_IN_PROGRESS
+AGAIN = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
 class Clients:
     """Programs with one transactional id, and their connections by number."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, **limits: int) -> None:
         self.node = node
+        self.connections: dict[int, ConnectionState] = {}
 
         async def ensure_topic(*_: object) -> None:
             """It exists."""
 
         coordinators = SimpleNamespace(find=lambda _: node.coordinator, ensure_topic=ensure_topic)
         parts = SimpleNamespace(coordinators=coordinators)
-        self._services: Any = SimpleNamespace(state={}, transactions=parts, image=node.image)
+        config = SimpleNamespace(limits=NodeLimits(**limits))
+        self._services: Any = SimpleNamespace(state=HandlerState(), transactions=parts, image=node.image, config=config)
 
-    def _context(self, api: str, version: int, connection: int) -> Context:
+    def _context(self, api: str, version: int, connection: int) -> RequestContext:
         opened_ms = self.node.coordinator.began_ms + (1 if connection >= NEW else -1)
-        return Context(
-            version, "app", Connection(connection, "127.0.0.1", opened_ms=opened_ms), self._services, open_rights(api)
-        )
+        known = self.connections.setdefault(connection, ConnectionState(connection, "127.0.0.1"))
+        known.opened_ms = opened_ms
+        return RequestContext(version, "app", known, self._services, open_permissions(api))
 
-    async def init(self, connection: int) -> tuple[int, Transaction]:
-        request = InitProducerIdRequest(ID, 60_000, -1, -1)
-        answer = await transactions.init_producer_id(request, self._context("InitProducerId", 4, connection))
-        return answer.error_code, Transaction(answer.producer_id, answer.producer_epoch)
+    async def introduce(self, connection: int, software: str) -> None:
+        await api_versions(ApiVersionsRequest(software, "1"), self._context("ApiVersions", 3, connection))
 
-    async def renew(self, kept: Transaction, connection: int) -> tuple[int, Transaction]:
+    async def init(self, connection: int, timeout_ms: int = 60_000) -> tuple[int, TransactionKey]:
+        request = InitProducerIdRequest(ID, timeout_ms, -1, -1)
+        answer = await transactions.init_transactional_producer(request, self._context("InitProducerId", 4, connection))
+        return answer.error_code, TransactionKey(answer.producer_id, answer.producer_epoch)
+
+    async def renew(self, kept: TransactionKey, connection: int) -> tuple[int, TransactionKey]:
         request = InitProducerIdRequest(ID, 60_000, *kept)
-        answer = await transactions.init_producer_id(request, self._context("InitProducerId", 4, connection))
-        return answer.error_code, Transaction(answer.producer_id, answer.producer_epoch)
+        answer = await transactions.init_transactional_producer(request, self._context("InitProducerId", 4, connection))
+        return answer.error_code, TransactionKey(answer.producer_id, answer.producer_epoch)
 
-    async def add(self, kept: Transaction, connection: int, version: int = 3) -> int:
+    async def add(self, kept: TransactionKey, connection: int, version: int = 3) -> int:
         """Add a partition."""
         request = AddPartitionsToTxnRequest(
             v3_and_below_transactional_id=ID,
@@ -68,37 +76,37 @@ class Clients:
         answer = await transactions.add_partitions(request, self._context("AddPartitionsToTxn", version, connection))
         return answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
 
-    async def write(self, kept: Transaction, connection: int, partition: Any) -> None:
+    async def write(self, kept: TransactionKey, connection: int, partition: Any) -> None:
         """Add a partition, and write to it."""
-        assert await self.add(kept, connection) == Code.NONE
+        assert await self.add(kept, connection) == ErrorCode.NONE
         await self.node.coordinator.ask(self.node.coordinator.present(ID, kept), partition)
 
-    async def end(self, kept: Transaction, connection: int, *, committed: bool) -> int:
+    async def end(self, kept: TransactionKey, connection: int, *, committed: bool, version: int = 3) -> int:
         request = EndTxnRequest(ID, *kept, committed)
-        return (await transactions.end(request, self._context("EndTxn", 3, connection))).error_code
+        return (await transactions.end(request, self._context("EndTxn", version, connection))).error_code
 
 
 async def test_rule_45_a_late_end_does_not_end_the_next_transaction_halfway() -> None:
     clients = Clients(await Node().active())
     _, kept = await clients.init(1)
     await clients.write(kept, 1, P0)
-    assert await clients.end(kept, 2, committed=True) == Code.NONE
+    assert await clients.end(kept, 2, committed=True) == ErrorCode.NONE
     clients.node.told.clear()
     await clients.write(kept, 2, P0)
-    assert await clients.end(kept, 1, committed=True) == Code.COORDINATOR_LOAD_IN_PROGRESS
+    assert await clients.end(kept, 1, committed=True) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     await clients.write(kept, 2, P1)
-    assert await clients.end(kept, 2, committed=False) == Code.NONE
+    assert await clients.end(kept, 2, committed=False) == ErrorCode.NONE
     assert [(participant, committed) for _, participant, committed in clients.node.told] == [(P0, False), (P1, False)]
 
 
 async def test_rule_45_a_late_start_does_not_fence_the_producer_that_has_begun_since() -> None:
     clients = Clients(await Node().active())
     _, kept = await clients.init(2)
-    assert (await clients.init(1))[0] == Code.COORDINATOR_LOAD_IN_PROGRESS
-    assert await clients.end(kept, 2, committed=True) == Code.NONE
+    assert (await clients.init(1))[0] == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert await clients.end(kept, 2, committed=True) == ErrorCode.NONE
     code, successor = await clients.init(1)
-    assert (code, successor > kept) == (Code.NONE, True), "who repeats it is another program"
-    assert await clients.end(kept, 2, committed=True) == Code.INVALID_PRODUCER_EPOCH
+    assert (code, successor > kept) == (ErrorCode.NONE, True), "who repeats it is another program"
+    assert await clients.end(kept, 2, committed=True) == ErrorCode.INVALID_PRODUCER_EPOCH
 
 
 async def test_rule_45_a_late_start_takes_over_from_nobody_after_the_coordinator_has_moved() -> None:
@@ -107,10 +115,10 @@ async def test_rule_45_a_late_start_takes_over_from_nobody_after_the_coordinator
     clients.node.partition.leader_epoch += 1
     clients.node.lead()
     await clients.node.active()
-    assert (await clients.init(1))[0] == Code.COORDINATOR_LOAD_IN_PROGRESS
+    assert (await clients.init(1))[0] == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     await clients.write(kept, 2, P0)
-    assert [await clients.end(kept, 2, committed=True) for _ in range(2)] == [AGAIN, Code.NONE]
-    assert (await clients.init(1))[0] == Code.NONE, "who repeats it is another program"
+    assert [await clients.end(kept, 2, committed=True) for _ in range(2)] == [AGAIN, ErrorCode.NONE]
+    assert (await clients.init(1))[0] == ErrorCode.NONE, "who repeats it is another program"
 
 
 async def test_rule_45_a_late_addition_does_not_vouch_for_a_late_end() -> None:
@@ -120,12 +128,12 @@ async def test_rule_45_a_late_addition_does_not_vouch_for_a_late_end() -> None:
     clients.node.partition.leader_epoch += 2
     clients.node.lead()
     await clients.node.active()
-    assert await clients.add(kept, 1) == Code.NONE
+    assert await clients.add(kept, 1) == ErrorCode.NONE
     assert await clients.end(kept, 2, committed=True) == AGAIN
     assert clients.node.told == []
 
 
-async def _moved() -> tuple[Clients, Transaction]:
+async def _moved() -> tuple[Clients, TransactionKey]:
     clients = Clients(await Node().active())
     _, kept = await clients.init(1)
     clients.node.partition.leader_epoch += 1
@@ -137,7 +145,7 @@ async def _moved() -> tuple[Clients, Transaction]:
 async def test_rule_45_a_producer_starts_at_once_by_a_connection_that_was_opened_in_this_term() -> None:
     """sarama opens another connection after each refusal, so its request never comes again on the same one."""
     clients, kept = await _moved()
-    assert await clients.init(NEW + 1) == (Code.NONE, Transaction(kept.producer_id, kept.producer_epoch + 1))
+    assert await clients.init(NEW + 1) == (ErrorCode.NONE, TransactionKey(kept.producer_id, kept.producer_epoch + 1))
     assert (await clients.init(NEW))[0] == AGAIN
 
 
@@ -146,8 +154,8 @@ async def test_an_end_is_taken_at_once_after_an_addition_of_this_term_or_of_kafk
     connection: int, version: int
 ) -> None:
     clients, kept = await _moved()
-    assert await clients.add(kept, connection, version) == Code.NONE
-    assert await clients.end(kept, connection, committed=True) == Code.NONE
+    assert await clients.add(kept, connection, version) == ErrorCode.NONE
+    assert await clients.end(kept, connection, committed=True) == ErrorCode.NONE
 
 
 @pytest.mark.parametrize("committed_before", [0, 1])
@@ -156,7 +164,7 @@ async def test_rule_40_a_replaced_producer_cannot_renew_its_epoch_during_the_tak
     clients = Clients(node)
     _, old = await clients.init(1)
     for _ in range(committed_before):
-        assert await clients.end(old, 1, committed=True) == Code.NONE
+        assert await clients.end(old, 1, committed=True) == ErrorCode.NONE
     await clients.write(old, 1, P0)
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "it is getting a new leader")
     starting = asyncio.create_task(clients.init(2))
@@ -167,7 +175,11 @@ async def test_rule_40_a_replaced_producer_cannot_renew_its_epoch_during_the_tak
     node.refuses.clear()
     node.coordinator.tick(monotonic_ms() + 3_000)
     (code, successor), (refusal, _) = await asyncio.gather(starting, renewing)
-    assert (code, refusal, await clients.add(successor, 2)) == (Code.NONE, Code.PRODUCER_FENCED, Code.NONE)
+    assert (code, refusal, await clients.add(successor, 2)) == (
+        ErrorCode.NONE,
+        ErrorCode.PRODUCER_FENCED,
+        ErrorCode.NONE,
+    )
 
 
 async def test_rule_40_the_successor_may_renew_its_epoch_where_the_takeover_seems_unfinished() -> None:
@@ -186,7 +198,7 @@ async def test_rule_40_the_successor_may_renew_its_epoch_where_the_takeover_seem
         await asyncio.sleep(0)
     node.refuses.clear()
     node.coordinator.tick(monotonic_ms() + 3_000)
-    assert await renewing == (Code.NONE, Transaction(successor.producer_id, successor.producer_epoch + 1))
+    assert await renewing == (ErrorCode.NONE, TransactionKey(successor.producer_id, successor.producer_epoch + 1))
 
 
 @pytest.mark.parametrize("renews", [False, True])
@@ -195,15 +207,15 @@ async def test_a_producer_whose_transaction_was_aborted_by_others_aborts_it_and_
     _, kept = await clients.init(1)
     await clients.write(kept, 1, P0)
     await clients.node.coordinator.abort(ID)
-    assert await clients.add(kept, 1) == Code.UNKNOWN_PRODUCER_ID
-    assert await clients.end(kept, 1, committed=True) == Code.UNKNOWN_PRODUCER_ID
+    assert await clients.add(kept, 1) == ErrorCode.UNKNOWN_PRODUCER_ID
+    assert await clients.end(kept, 1, committed=True) == ErrorCode.UNKNOWN_PRODUCER_ID
     if renews:
         code, kept = await clients.renew(kept, 1)
-        assert code == Code.NONE
+        assert code == ErrorCode.NONE
     else:
-        assert await clients.end(kept, 1, committed=False) == Code.NONE
+        assert await clients.end(kept, 1, committed=False) == ErrorCode.NONE
     await clients.write(kept, 1, P1)
-    assert await clients.end(kept, 1, committed=True) == Code.NONE
+    assert await clients.end(kept, 1, committed=True) == ErrorCode.NONE
     assert [(participant, committed) for _, participant, committed in clients.node.told] == [(P0, False), (P1, True)]
 
 
@@ -212,8 +224,43 @@ async def test_rule_45_a_late_abort_does_not_count_as_noticing_one() -> None:
     clients = Clients(await Node().active())
     _, kept = await clients.init(1)
     await clients.write(kept, 1, P0)
-    assert await clients.end(kept, 2, committed=False) == Code.NONE, "on connection 1, the request was stuck"
+    assert await clients.end(kept, 2, committed=False) == ErrorCode.NONE, "on connection 1, the request was stuck"
     await clients.write(kept, 2, P0)
     await clients.node.coordinator.abort(ID)
-    assert await clients.end(kept, 1, committed=False) == Code.COORDINATOR_LOAD_IN_PROGRESS
-    assert await clients.add(kept, 2) == Code.UNKNOWN_PRODUCER_ID
+    assert await clients.end(kept, 1, committed=False) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert await clients.add(kept, 2) == ErrorCode.UNKNOWN_PRODUCER_ID
+
+
+async def test_the_longest_timeout_is_a_setting_which_the_log_names(caplog: pytest.LogCaptureFixture) -> None:
+    node = await Node().active()
+    assert (await Clients(node).init(1, 900_001))[0] == ErrorCode.INVALID_TRANSACTION_TIMEOUT
+    assert "'billing-1': the transaction timeout of 900001 ms is above the 900000 ms" in caplog.text
+    assert "raise limits.transaction_max_timeout_ms" in caplog.text
+    raised = Clients(node, transaction_max_timeout_ms=3_600_000)
+    assert (await raised.init(1, 3_600_001))[0] == ErrorCode.INVALID_TRANSACTION_TIMEOUT
+    assert (await raised.init(1, 3_600_000))[0] == ErrorCode.NONE
+    assert node.coordinator.describe(ID).transaction.timeout.seconds == 3_600
+
+
+@pytest.mark.parametrize(
+    ("software", "connection", "version", "code"),
+    [
+        ("apache-kafka-java", NEW + 1, 3, ErrorCode.INVALID_PRODUCER_EPOCH),  # a restore by Flink
+        ("apache-kafka-java", NEW + 1, 5, ErrorCode.PRODUCER_FENCED),  # its second commit, with Kafka 4's client
+        ("apache-kafka-java", NEW, 3, ErrorCode.UNKNOWN_PRODUCER_ID),  # the producer itself
+        ("apache-kafka-java", NEW, 5, ErrorCode.TRANSACTION_ABORTABLE),
+        ("librdkafka", NEW + 1, 1, ErrorCode.UNKNOWN_PRODUCER_ID),  # it has connected again
+        ("kgo", NEW + 1, 5, ErrorCode.TRANSACTION_ABORTABLE),
+    ],
+)
+async def test_only_a_commit_for_a_former_process_is_fenced_after_the_timeout(
+    software: str, connection: int, version: int, code: ErrorCode, caplog: pytest.LogCaptureFixture
+) -> None:
+    clients = Clients(await Node().active())
+    await clients.introduce(connection, software)
+    _, kept = await clients.init(NEW)
+    await clients.write(kept, NEW, P0)
+    clients.node.coordinator.tick(monotonic_ms() + 60_000)
+    await until(lambda: not clients.node.coordinator.unfinished())
+    assert await clients.end(kept, connection, committed=True, version=version) == code
+    assert "commit of 'billing-1': the transaction was aborted: it was open for longer than its timeout" in caplog.text

@@ -15,7 +15,7 @@ HUGE = (2**31 - 1).to_bytes(4, "big")
 def test_a_count_or_size_that_does_not_fit_is_refused_before_anything_is_allocated(frame):
     tracemalloc.start()
     try:
-        with pytest.raises(wire.MalformedError):
+        with pytest.raises(wire.KafkaDecodeError):
             DELETE_TOPICS_REQUEST.read(1, memoryview(frame))
         assert tracemalloc.get_traced_memory()[1] < 100_000
     finally:
@@ -23,25 +23,25 @@ def test_a_count_or_size_that_does_not_fit_is_refused_before_anything_is_allocat
 
 
 def test_an_array_of_numbers_must_fit_too():
-    with pytest.raises(wire.MalformedError):
+    with pytest.raises(wire.KafkaDecodeError):
         wire.get_numbers(memoryview(bytes(100)), 0, 26, "i", 4)
     assert wire.get_numbers(memoryview(bytes(100)), 0, 25, "i", 4) == ([0] * 25, 100)
 
 
 def test_null_where_something_must_be_is_refused():
-    with pytest.raises(wire.MalformedError, match="null"):
+    with pytest.raises(wire.KafkaDecodeError, match="null"):
         LIST_OFFSETS_REQUEST.read(1, memoryview(b"\xff\xff\xff\xff" * 2))
 
 
 def test_a_varint_ends_after_five_bytes_and_32_bits():
     assert wire.get_varint(memoryview(b"\xff\xff\xff\xff\x0f"), 0) == (2**32 - 1, 5)
     for frame in (b"\xff\xff\xff\xff\x1f", b"\x80" * 6 + b"\0"):
-        with pytest.raises(wire.MalformedError):
+        with pytest.raises(wire.KafkaDecodeError):
             wire.get_varint(memoryview(frame), 0)
 
 
 def test_records_are_not_copied_into_a_response():
-    out, batch = wire.Out(), bytes(1000)
+    out, batch = wire.WriteBuffer(), bytes(1000)
     wire.put_nrecords(out, [b"head", batch])
     out += b"tail"
     buffers = out.buffers()

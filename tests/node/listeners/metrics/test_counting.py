@@ -17,21 +17,21 @@ from penstock.node.listeners.kafka.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
-from penstock.node.listeners.kafka.request_counts import errors_of
-from penstock.node.listeners.metrics.cluster import ClusterMetrics, Place
-from penstock.node.listeners.metrics.partition_counts import PartitionChanges, problem_counts
-from penstock.node.listeners.metrics.requests import RequestCounter
+from penstock.node.listeners.kafka.server.connection import errors_of
+from penstock.node.listeners.metrics.families import ClusterMetrics, ClusterMetricsSource
+from penstock.node.listeners.metrics.partition_counts import PartitionChangeCounter, problem_counts
+from penstock.node.listeners.metrics.requests import GrpcRequestCounter
 from penstock.node.process import counters as counting
-from penstock.node.process.counters import OTHER_TOPICS, Counters, ReplicationWait
+from penstock.node.process.counters import OTHER_TOPICS, NodeCounters, ReplicationWaitTimer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.view import View
-from penstock.storage.durations import BOUNDS_S, Durations
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage.durations import BOUNDS_S, DurationHistogram
 from tests.raft.metadata.metadata_world import World
 
 
 def test_a_duration_counts_in_the_bucket_whose_bound_it_does_not_pass() -> None:
-    durations = Durations()
+    durations = DurationHistogram()
     for duration in (0.0, BOUNDS_S[0], 0.0007, 100.0):
         durations.add(duration)
     assert durations.counts == [2, 1, *[0] * (len(BOUNDS_S) - 2), 1]
@@ -39,7 +39,7 @@ def test_a_duration_counts_in_the_bucket_whose_bound_it_does_not_pass() -> None:
 
 def test_topics_above_the_limit_are_counted_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(counting, "MAX_TOPICS", 2)
-    counters = Counters()
+    counters = NodeCounters()
     found = [counters.topic(name) for name in ("a", "b", "c", "d", "a")]
     assert found[0] is found[4]
     assert found[2] is found[3]
@@ -47,8 +47,8 @@ def test_topics_above_the_limit_are_counted_together(monkeypatch: pytest.MonkeyP
 
 
 def test_a_wait_for_replicas_ends_when_they_have_what_the_leader_had() -> None:
-    waits = Durations()
-    wait = ReplicationWait(waits)
+    waits = DurationHistogram()
+    wait = ReplicationWaitTimer(waits)
     for durable_end, high_watermark in ((5, 0), (9, 3), (9, 4)):
         wait.look(durable_end, high_watermark)
     assert sum(waits.counts) == 0
@@ -62,7 +62,7 @@ def test_a_wait_for_replicas_ends_when_they_have_what_the_leader_had() -> None:
 def test_each_partition_with_a_problem_is_counted_by_one_node() -> None:
     world = World.with_nodes(3)
     world.create("t")
-    changes = {node_id: PartitionChanges(node_id) for node_id in world.image.nodes}
+    changes = {node_id: PartitionChangeCounter(node_id) for node_id in world.image.nodes}
 
     def counted() -> dict[int, dict[str, int]]:
         found = {node_id: problem_counts(world.image, node_id, is_controller=node_id == 3) for node_id in changes}
@@ -93,7 +93,9 @@ def test_a_node_that_has_lost_the_cluster_does_not_say_how_it_is() -> None:
     """It last heard that all is well. That would hide that two of three nodes are gone."""
     world = World.with_nodes(3)
     serving = [True, False]
-    place = Place(1, "c", "", View(world.image), lambda: None, lambda: 1, lambda: serving[0], lambda: ())
+    place = ClusterMetricsSource(
+        1, "c", "", MetadataCache(world.image), lambda: None, lambda: 1, lambda: serving[0], lambda: ()
+    )
     metrics = ClusterMetrics(place)
     about_the_cluster = {
         "penstock_nodes",
@@ -121,7 +123,7 @@ def test_errors_in_responses_of_kafkas_protocol() -> None:
     ("error", "reason"), [(PenstockError(Reason.NOT_LEADER, ""), "NOT_LEADER"), (ZeroDivisionError(), "INTERNAL")]
 )
 async def test_errors_of_calls(error: Exception, reason: str) -> None:
-    counters = Counters()
+    counters = NodeCounters()
 
     async def fail(request: Any, context: Any) -> None:
         assert counters.running == {("grpc", "Do"): 1}
@@ -134,7 +136,7 @@ async def test_errors_of_calls(error: Exception, reason: str) -> None:
         return grpc.unary_unary_rpc_method_handler(fail)
 
     details: Any = Details()
-    handler: Any = await RequestCounter(counters).intercept_service(continuation, details)
+    handler: Any = await GrpcRequestCounter(counters).intercept_service(continuation, details)
     with pytest.raises(type(error)):
         await handler.unary_unary(None, None)
     assert counters.requests == {("grpc", "Do"): 1}

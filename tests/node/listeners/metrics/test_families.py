@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from penstock.node.listeners.metrics.exporter import Exporter
+from penstock.node.listeners.metrics.exporter import PrometheusExporter
 from penstock.node.listeners.metrics.families import counter, gauge
 
 
@@ -16,7 +16,7 @@ def shown(name: str) -> str:
 @pytest.mark.parametrize("family", [gauge, counter])
 async def test_no_name_controls_the_terminal(family, accept: str) -> None:
     rows = [(("a\x1b[2J\r\n\x00\x7f\x9b\u202e\U000e0001",), 1)]
-    page = await Exporter([lambda: [family("members", "Members", ("group",), rows)]]).page(accept)
+    page = await PrometheusExporter([lambda: [family("members", "Members", ("group",), rows)]]).page(accept)
     assert r'{group="a\\x1b[2J\\x0d\n\\x00\\x7f\\x9b\\u202e\\U000e0001"}' in page.body.decode()
 
 

@@ -5,18 +5,18 @@ from typing import Any
 import pytest
 
 from penstock.node.listeners.metrics import group_lags as module
-from penstock.node.listeners.metrics.group_lags import GroupLags, TopicLag
-from penstock.raft.metadata.image import GroupInfo
+from penstock.node.listeners.metrics.group_lags import GroupLagMonitor, TopicLag
+from penstock.raft.metadata.image import ConsumerGroupMetadata
 from penstock.v1 import group_service_pb2 as pb
 from tests.raft.metadata.metadata_world import World
 
 
-class Lags(GroupLags):
+class Lags(GroupLagMonitor):
     """Coordinates one group, which gets further behind by a record whenever it is measured."""
 
     measured = 0
 
-    def groups(self) -> list[GroupInfo]:
+    def groups(self) -> list[ConsumerGroupMetadata]:
         group: Any = type("Group", (), {"group_id": "g"})()
         return [group]
 

@@ -7,31 +7,32 @@ from types import ModuleType
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.listeners.metrics.exporter import Probes
-from penstock.node.network.http import connection, pages
-from penstock.node.network.http.listener import HttpListener
-from penstock.node.network.http.pages import Page, PageConnection
+from penstock.node.listeners.metrics.exporter import HealthProbes
+from penstock.node.network import http_server
+from penstock.node.network.http_server import HttpListener, HttpPage, HttpPageConnection
 from penstock.node.settings.config import Endpoint
 from tests.node.schemas.http_client import HttpClient
 
 LIMIT = 3
 
 
-async def broken(_: str) -> Page:
+async def broken(_: str) -> HttpPage:
     raise ZeroDivisionError
 
 
-async def large(_: str) -> Page:
+async def large(_: str) -> HttpPage:
     """More than the buffers of the operating system take."""
-    return Page(200, bytes(20 << 20))
+    return HttpPage(200, bytes(20 << 20))
 
 
 @pytest.fixture
 async def listener() -> AsyncIterator[HttpListener]:
     serving = iter((True, False))
-    routes = {"/ready": Probes(lambda: next(serving)).ready, "/broken": broken, "/large": large}
+    routes = {"/ready": HealthProbes(lambda: next(serving)).ready, "/broken": broken, "/large": large}
     (port,) = free_ports(1)
-    listener = HttpListener(lambda *streams: PageConnection(routes, *streams), Endpoint("127.0.0.1", port), None, LIMIT)
+    listener = HttpListener(
+        lambda *streams: HttpPageConnection(routes, *streams), Endpoint("127.0.0.1", port), None, LIMIT
+    )
     await listener.start()
     yield listener
     await listener.stop(0.0)
@@ -66,7 +67,7 @@ async def test_slow_and_malformed_requests_end_their_connection(
 ) -> None:
     assert b" 400 " in await http.raw(b"nonsense\r\n\r\n")
     assert b" 431 " in await http.raw(b"GET /" + b"a" * 100_000 + b" HTTP/1.1\r\n")
-    monkeypatch.setattr(connection, "HEAD_S", 0.05)
+    monkeypatch.setattr(http_server, "HEAD_S", 0.05)
     assert await http.raw(b"GET /ready HTTP/1.1\r\n") == b""
 
 
@@ -93,11 +94,11 @@ async def test_connections_with_requests_make_no_room(http: HttpClient) -> None:
         writer.close()
 
 
-@pytest.mark.parametrize("limit", [(pages, "SEND_S"), (connection, "CLOSE_S")], ids=["sending", "closing"])
+@pytest.mark.parametrize("limit", [(http_server, "SEND_S"), (http_server, "CLOSE_S")], ids=["sending", "closing"])
 async def test_a_client_that_reads_nothing_is_dropped(
     http: HttpClient, listener: HttpListener, monkeypatch: pytest.MonkeyPatch, limit: tuple[ModuleType, str]
 ) -> None:
-    monkeypatch.setattr(pages, "SEND_S", 1_000.0)
+    monkeypatch.setattr(http_server, "SEND_S", 1_000.0)
     monkeypatch.setattr(*limit, 0.05)
     _, writer = await asyncio.open_connection("127.0.0.1", http._port, limit=1)
     writer.write(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -105,7 +106,7 @@ async def test_a_client_that_reads_nothing_is_dropped(
         while all(one.is_idle for one in listener._connections.values()):  # noqa: ASYNC110  nothing tells when
             await asyncio.sleep(0)
         for task, served in list(listener._connections.items()):
-            if limit[0] is connection:
+            if limit[0] is http_server:
                 served.close()
             await asyncio.wait([task])
     writer.close()

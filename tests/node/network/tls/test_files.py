@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from penstock.node.network.tls.files import CertificateError, CertificateFiles, Paths
+from penstock.node.network.tls.credentials import CertificateFileError, CertificateFiles, CertificatePaths
 from tests.certificates import YESTERDAY, Authority, Files
 
 
@@ -21,7 +21,7 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def read(files: Files, ca: Path | None = None) -> CertificateFiles:
-    return CertificateFiles(Paths(files.certificate, files.key, ca))
+    return CertificateFiles(CertificatePaths(files.certificate, files.key, ca))
 
 
 def test_replaced_files_are_used_from_the_next_handshake_on(authority: Authority) -> None:
@@ -71,8 +71,8 @@ def test_specific_errors_at_the_start(authority: Authority, tmp_path: Path) -> N
     files, other = authority.issue("node"), authority.issue("other")
 
     def problem(certificate: Path, key: Path, ca: Path | None = None) -> str:
-        with pytest.raises(CertificateError) as error:
-            CertificateFiles(Paths(certificate, key, ca))
+        with pytest.raises(CertificateFileError) as error:
+            CertificateFiles(CertificatePaths(certificate, key, ca))
         return str(error.value)
 
     encrypted = tmp_path / "encrypted.pem"
@@ -92,12 +92,12 @@ def test_a_chain_ends_with_its_first_certificate_to_end_and_a_ca_with_its_last(a
     files, ended = authority.issue("node"), authority.issue("ended", not_after=YESTERDAY).certificate.read_bytes()
     for path in (files.certificate, authority.path):
         path.write_bytes(path.read_bytes() + ended)
-    validities = CertificateFiles(Paths(files.certificate, files.key, authority.path)).in_use().validities
+    validities = CertificateFiles(CertificatePaths(files.certificate, files.key, authority.path)).in_use().validities
     assert validities[files.certificate].ends <= YESTERDAY < validities[authority.path].ends
 
 
 def test_a_ca_that_only_openssl_reads_has_no_known_end(authority: Authority) -> None:
     files = authority.issue("node")
     authority.path.write_bytes(authority.path.read_bytes().replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE"))
-    used = CertificateFiles(Paths(files.certificate, files.key, authority.path)).in_use()
+    used = CertificateFiles(CertificatePaths(files.certificate, files.key, authority.path)).in_use()
     assert list(used.validities) == [files.certificate]

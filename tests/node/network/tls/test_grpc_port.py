@@ -11,12 +11,11 @@ import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.network.tls.credentials import ClientSecurity
+from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.subject import subject_of_call
-from penstock.node.services.port import GrpcPort
-from penstock.node.services.server import ListenError, new_server
+from penstock.node.services.rpc.server import GrpcListener, ListenError, new_server
 from penstock.node.settings.config import Endpoint
-from penstock.node.settings.tls import ClientTls
+from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
 
 METHOD = "/service/name"
@@ -37,12 +36,12 @@ class Served:
         (port,) = free_ports(1)
         self.endpoint = Endpoint("127.0.0.1", port)
 
-    def port_of(self, **settings: Any) -> GrpcPort:
+    def port_of(self, **settings: Any) -> GrpcListener:
         server = new_server()
         handler = grpc.unary_unary_rpc_method_handler(tell_name)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("service", {"name": handler}),))
-        security = ClientSecurity(ClientTls(self.files.certificate, self.files.key, **settings))
-        return GrpcPort(server, self.endpoint, "listen.client", security)
+        security = ClientListenerTls(ClientTlsSettings(self.files.certificate, self.files.key, **settings))
+        return GrpcListener(server, self.endpoint, "listen.client", security)
 
     @asynccontextmanager
     async def running(self, **settings: Any) -> AsyncIterator[None]:

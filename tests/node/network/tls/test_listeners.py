@@ -14,32 +14,32 @@ import pytest
 from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.listeners.kafka.listener import KafkaListener
-from penstock.node.network.tls.credentials import ClientSecurity
-from penstock.node.network.unanswered import Unanswered
-from penstock.node.process.counters import Counters
-from penstock.node.schemas.rest.listener import SchemaListener
-from penstock.node.settings.config import Endpoint, Limits
-from penstock.node.settings.tls import ClientTls
+from penstock.node.listeners.kafka.server.listener import KafkaListener
+from penstock.node.network.in_flight_limit import InFlightLimit
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.process.counters import NodeCounters
+from penstock.node.schemas.rest.listener import SchemaRegistryListener
+from penstock.node.settings.config import Endpoint, NodeLimits
+from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
 from tests.node.schemas.schema_node import SchemaNode
 
 HERE = "127.0.0.1"
 
 
-def kafka(address: Endpoint, tls: ClientSecurity) -> KafkaListener:
+def kafka(address: Endpoint, tls: ClientListenerTls) -> KafkaListener:
     services: Any = SimpleNamespace(
-        config=SimpleNamespace(limits=Limits(), client_listen=address),
+        config=SimpleNamespace(limits=NodeLimits(), client_listen=address),
         access=SimpleNamespace(audit=NoAuditLog()),
-        locator=SimpleNamespace(counters=Counters()),
+        locator=SimpleNamespace(counters=NodeCounters()),
         quotas=UNLIMITED,
-        unanswered=Unanswered(Limits().produce_node_bytes),
+        in_flight=InFlightLimit(NodeLimits().produce_node_bytes),
     )
     return KafkaListener(services, address, tls)
 
 
-def schemas(address: Endpoint, tls: ClientSecurity) -> SchemaListener:
-    return SchemaListener(SchemaNode().registrar, address, tls)
+def schemas(address: Endpoint, tls: ClientListenerTls) -> SchemaRegistryListener:
+    return SchemaRegistryListener(SchemaNode().registrar, address, tls)
 
 
 REQUESTS = {
@@ -63,7 +63,7 @@ def authority(tmp_path: Path) -> Authority:
 async def running(new: Callable[..., Any], authority: Authority, **settings: Any) -> AsyncIterator[int]:
     """Start a listener, and return its port."""
     node, (port,) = authority.issue("node"), free_ports(1)
-    security = ClientSecurity(ClientTls(node.certificate, node.key, client_ca=authority.path, **settings))
+    security = ClientListenerTls(ClientTlsSettings(node.certificate, node.key, client_ca=authority.path, **settings))
     listener = new(Endpoint(HERE, port), security)
     await listener.start()
     try:

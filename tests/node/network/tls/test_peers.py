@@ -10,14 +10,13 @@ import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.cluster.peers import Peer, PeerChannels
-from penstock.node.network.tls.credentials import PeerSecurity
-from penstock.node.services.peer_check import peer_checks
-from penstock.node.services.port import GrpcPort
-from penstock.node.services.server import new_server
+from penstock.node.cluster.peers import PeerChannelPool, PeerEndpoint
+from penstock.node.network.tls.credentials import InterNodeTls
+from penstock.node.services.rpc.peer_check import peer_checks
+from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.config import Endpoint
-from penstock.node.settings.tls import PeerTls
-from penstock.raft.addressee import Addressee
+from penstock.node.settings.tls import PeerTlsSettings
+from penstock.raft.addressee import NodeAddressee
 from tests.certificates import YESTERDAY, Authority
 
 METHOD = "/service/name"
@@ -30,8 +29,8 @@ class Node:
         self.authority = authority
         self.name = name
         self.files = authority.issue(name)
-        self.settings = PeerTls(self.files.certificate, self.files.key, authority.path, **settings)
-        self.security = PeerSecurity(self.settings)
+        self.settings = PeerTlsSettings(self.files.certificate, self.files.key, authority.path, **settings)
+        self.security = InterNodeTls(self.settings)
         (port,) = free_ports(1)
         self.endpoint = Endpoint("127.0.0.1", port)
         self.calls = 0
@@ -45,7 +44,7 @@ class Node:
         server = new_server(peer_checks(self.settings))
         handler = grpc.unary_unary_rpc_method_handler(self.answer)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("service", {"name": handler}),))
-        port = GrpcPort(server, self.endpoint, "listen.peer", self.security)
+        port = GrpcListener(server, self.endpoint, "listen.peer", self.security)
         await port.start()
         try:
             yield
@@ -53,9 +52,9 @@ class Node:
             await port.stop(None)
 
     @asynccontextmanager
-    async def channels_to(self, other: "Node") -> AsyncIterator[PeerChannels]:
-        channels = PeerChannels(
-            lambda _: Peer(other.endpoint), partial(Addressee, "c", ""), credentials=self.security.channel
+    async def channels_to(self, other: "Node") -> AsyncIterator[PeerChannelPool]:
+        channels = PeerChannelPool(
+            lambda _: PeerEndpoint(other.endpoint), partial(NodeAddressee, "c", ""), credentials=self.security.channel
         )
         try:
             yield channels
@@ -63,7 +62,7 @@ class Node:
             await channels.close()
 
 
-async def ask(channels: PeerChannels) -> bytes | grpc.StatusCode:
+async def ask(channels: PeerChannelPool) -> bytes | grpc.StatusCode:
     """Return the answer, or why there is none."""
     channel = await channels.to(1)
     try:
@@ -80,12 +79,12 @@ def authority(tmp_path: Path) -> Authority:
 async def test_only_certificates_of_the_nodes_ca_are_let_in(authority: Authority, tmp_path: Path) -> None:
     one = Node(authority, "one")
     stranger = Node(Authority(tmp_path, "other"), "stranger")
-    trusting = PeerTls(stranger.files.certificate, stranger.files.key, authority.path)
+    trusting = PeerTlsSettings(stranger.files.certificate, stranger.files.key, authority.path)
     plain = Node(authority, "plain", mode="accepted")
     async with one.serving():
         async with Node(authority, "two").channels_to(one) as channels:
             assert await ask(channels) == b"here"
-        stranger.security = PeerSecurity(trusting)
+        stranger.security = InterNodeTls(trusting)
         for other in (stranger, plain):
             async with other.channels_to(one) as channels:
                 assert await ask(channels) is grpc.StatusCode.UNAVAILABLE

@@ -12,14 +12,13 @@ from typing import Any
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.network.tls import acceptor, port
-from penstock.node.network.tls.acceptor import Acceptor
-from penstock.node.network.tls.credentials import ClientSecurity
-from penstock.node.network.tls.opening import HANDSHAKE, Opening
-from penstock.node.network.tls.port import open_port
+from penstock.node.network.tls import port
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.network.tls.port import ConnectionAcceptor, open_port
+from penstock.node.network.tls.protocol_detection import HANDSHAKE, DetectedProtocol
 from penstock.node.network.tls.subject import subject_of_connection
 from penstock.node.settings.config import Endpoint
-from penstock.node.settings.tls import ClientTls
+from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
 
 HERE = "127.0.0.1"
@@ -45,7 +44,7 @@ class Served:
 
     @asynccontextmanager
     async def running(self, **settings: Any) -> AsyncIterator[None]:
-        security = ClientSecurity(ClientTls(self.files.certificate, self.files.key, **settings))
+        security = ClientListenerTls(ClientTlsSettings(self.files.certificate, self.files.key, **settings))
         port = await open_port(Endpoint(HERE, self.port), Echo, security)
         try:
             yield
@@ -132,8 +131,8 @@ async def test_a_replaced_certificate_counts_for_new_connections_and_breaks_none
 async def test_clients_whose_first_message_is_on_its_way_need_not_make_room(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(acceptor, "MAX_BEGINNING", 3)
-    monkeypatch.setattr(acceptor, "LEAST_OPENING_S", 1_000.0)
+    monkeypatch.setattr(port, "MAX_BEGINNING", 3)
+    monkeypatch.setattr(port, "LEAST_OPENING_S", 1_000.0)
     async with served.running(plaintext=True), asyncio.timeout(60):
         clients = [await asyncio.open_connection(HERE, served.port) for _ in range(20)]
         for _, writer in clients:
@@ -144,8 +143,8 @@ async def test_clients_whose_first_message_is_on_its_way_need_not_make_room(
 
 
 async def test_silent_clients_are_limited_in_number(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(acceptor, "MAX_BEGINNING", 3)
-    monkeypatch.setattr(acceptor, "LEAST_OPENING_S", 0.05)
+    monkeypatch.setattr(port, "MAX_BEGINNING", 3)
+    monkeypatch.setattr(port, "LEAST_OPENING_S", 0.05)
     async with served.running(), asyncio.timeout(60):
         silent = [await asyncio.open_connection(HERE, served.port) for _ in range(3)]
         assert await served.ask(served.authority.context()) == "None hello"
@@ -158,7 +157,7 @@ async def test_silent_clients_are_limited_in_number(served: Served, monkeypatch:
 async def test_silent_clients_are_limited_in_time(
     served: Served, monkeypatch: pytest.MonkeyPatch, begin: Callable[[bytes], bytes]
 ) -> None:
-    monkeypatch.setattr(acceptor, "OPENING_S", 0.1)
+    monkeypatch.setattr(port, "OPENING_S", 0.1)
     async with served.running(), asyncio.timeout(60):
         reader, writer = await asyncio.open_connection(HERE, served.port)
         writer.write(begin(b"\x16\x03\x01\x02\x00\x01" + bytes(100)))
@@ -191,14 +190,14 @@ async def test_of_many_clients_that_come_at_once_one_begins_in_each_turn_of_the_
 
     And none is taken for a silent one, which would have to make room.
     """
-    monkeypatch.setattr(acceptor, "MAX_BEGINNING", 10)
+    monkeypatch.setattr(port, "MAX_BEGINNING", 10)
     turns, turn, count = [], 0, 20
 
-    async def begin(connection: socket.socket, _: Opening) -> None:
+    async def begin(connection: socket.socket, _: DetectedProtocol) -> None:
         turns.append(turn)
         connection.close()
 
-    taken = Acceptor(Endpoint(HERE, served.port), begin)
+    taken = ConnectionAcceptor(Endpoint(HERE, served.port), begin)
     clients = [socket.create_connection((HERE, served.port)) for _ in range(count)]
     for client in clients:
         client.sendall(b"hello")

@@ -7,29 +7,28 @@ from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.partitions.replication import events as ev
-from penstock.node.partitions.replication.epochs import EpochEnd, LogBounds
+from penstock.node.partitions.replication.epochs import LeaderEpochEnd, LogBounds
 from penstock.node.partitions.replication.events import (
     NO_EPOCH,
     AppendRefusal,
+    FollowerPosition,
     IsrProposal,
+    LeaderAndIsr,
+    OpenReplicaSession,
     Outputs,
-    PartitionView,
-    Position,
-    SendOpen,
-    SendSeed,
-    SessionKey,
-    WriteTruncate,
+    ReplicaSessionKey,
+    SendLogStartState,
+    WriteLogTruncation,
 )
 from penstock.node.partitions.replication.follower import FollowerCore, FollowerState
-from penstock.node.partitions.replication.leader import LeaderCore
-from penstock.node.partitions.replication.progress import NO_SESSION, Progress
-from penstock.node.partitions.replication.replica import ReplicaCore, Role
+from penstock.node.partitions.replication.leader import NO_SESSION, FollowerProgress, LeaderCore
+from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.protocol.batch import BatchHeader
 from penstock.raft.metadata.apply_nodes import _after_registration as after_registration
 from penstock.raft.metadata.apply_nodes import keeps_places, register_node
 from penstock.raft.metadata.apply_partitions import _candidate as candidate
 from penstock.raft.metadata.apply_partitions import _check_member as check_member
-from penstock.raft.metadata.draft import Draft
+from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import _elr_after as elr_after
 from penstock.storage.producers import ACCEPT, ProducerState, Verdict, check
@@ -43,12 +42,12 @@ from tests.node.partitions.replication.world import World
 class CutToHighWatermark(ReplicaCore):
     """Rule 1: a follower begins by cutting its log to its own HW."""
 
-    def _follow(self, view: PartitionView) -> Outputs:
+    def _follow(self, view: LeaderAndIsr) -> Outputs:
         outputs = super()._follow(view)
         assert self.follower is not None
         self.follower._writes = 1
         self.follower._cut_end = self.log.high_watermark
-        return [*outputs, WriteTruncate(view.leader_epoch, self.log.high_watermark)]
+        return [*outputs, WriteLogTruncation(view.leader_epoch, self.log.high_watermark)]
 
 
 class CutToLeadersEnd(FollowerCore):
@@ -61,7 +60,7 @@ class CutToLeadersEnd(FollowerCore):
 class OneLookup(LeaderCore):
     """Rule 2: after one answer the logs are taken to agree."""
 
-    def _begin(self, follower: int, progress: Progress, position: Position) -> Outputs:
+    def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         answered: set[int] = self.__dict__.setdefault("answered", set())
         self.__dict__["agreed"] = follower in answered
         if self._agreement(position) is None:
@@ -70,24 +69,24 @@ class OneLookup(LeaderCore):
             answered.add(follower)
         return super()._begin(follower, progress, position)
 
-    def _agreement(self, position: Position) -> EpochEnd | None:
+    def _agreement(self, position: FollowerPosition) -> LeaderEpochEnd | None:
         return None if self.__dict__["agreed"] else super()._agreement(position)
 
 
 class AnyLeaderEpoch(LeaderCore):
     """Rule 3: the leader_epoch of a fetch is not looked at."""
 
-    def on_open(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         return super().on_open(follower, session, position._replace(leader_epoch=self.leader_epoch))
 
-    def _is_current(self, progress: Progress, session: SessionKey, position: Position) -> bool:
+    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
         return progress.session == session
 
 
 class AnyLastEpoch(LeaderCore):
     """Rule 3: the last epoch of a fetch is not looked at."""
 
-    def _agreement(self, position: Position) -> EpochEnd | None:
+    def _agreement(self, position: FollowerPosition) -> LeaderEpochEnd | None:
         return None if position.fetch_offset <= self._log.log_end_offset else super()._agreement(position)
 
 
@@ -99,7 +98,7 @@ class KeepProgress(ReplicaCore):
             self.__dict__["kept"] = self.leader._progress
         return super()._end_role()
 
-    def _lead(self, view: PartitionView, now_ms: int) -> Outputs:
+    def _lead(self, view: LeaderAndIsr, now_ms: int) -> Outputs:
         outputs = super()._lead(view, now_ms)
         assert self.leader is not None
         for node, progress in self.__dict__.get("kept", {}).items():
@@ -133,14 +132,14 @@ class ForgetPending(LeaderCore):
 class JoinBeforeEpochStart(LeaderCore):
     """Rule 6: at or past HW is enough."""
 
-    def _may_join(self, progress: Progress) -> bool:
+    def _may_join(self, progress: FollowerProgress) -> bool:
         return progress.aligned and progress.acked >= self._log.high_watermark
 
 
 class JoinBelowHighWatermark(LeaderCore):
     """Rule 6: at or past the epoch's start is enough."""
 
-    def _may_join(self, progress: Progress) -> bool:
+    def _may_join(self, progress: FollowerProgress) -> bool:
         return progress.aligned and progress.acked >= min(self.start_offset, self._log.high_watermark)
 
 
@@ -175,7 +174,7 @@ class CountOwnLogEnd(LeaderCore):
 class HearOldSessions(FollowerCore):
     """Rule 11: messages of earlier sessions are heard."""
 
-    def _is_current(self, session: SessionKey) -> bool:
+    def _is_current(self, session: ReplicaSessionKey) -> bool:
         return self.session is not None
 
 
@@ -197,7 +196,7 @@ class AnswerDuplicates(LeaderCore):
 class AnyGrant(ReplicaCore):
     """Rule 26: leads an epoch granted to a former registration."""
 
-    def _is_granted(self, view: PartitionView, node_epoch: int) -> bool:
+    def _is_granted(self, view: LeaderAndIsr, node_epoch: int) -> bool:
         return True
 
 
@@ -211,14 +210,14 @@ class NeverResign(LeaderCore):
 class AnyEpoch(ReplicaCore):
     """Rule 26: a leader epoch lower than the last one acted in is acted on."""
 
-    def _is_stale(self, view: PartitionView) -> bool:
+    def _is_stale(self, view: LeaderAndIsr) -> bool:
         return self.view is not None and view.partition_epoch < self.view.partition_epoch
 
 
 class CountBeforeAgreement(LeaderCore):
     """A fetch offset counts before the logs agree."""
 
-    def _begin(self, follower: int, progress: Progress, position: Position) -> Outputs:
+    def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         outputs: Outputs = []
         if self._agreement(position) is not None:
             progress.align(position.fetch_offset)
@@ -230,9 +229,9 @@ class CountBeforeAgreement(LeaderCore):
 class EnterUndrained(ReplicaCore):
     """A leadership begins while earlier writes are under way, and before ActIn is durable."""
 
-    def on_view(self, view: PartitionView, node_epoch: int, now_ms: int) -> Outputs:
+    def on_view(self, view: LeaderAndIsr, node_epoch: int, now_ms: int) -> Outputs:
         outputs = super().on_view(view, node_epoch, now_ms)
-        if self.role is Role.ENTERING and view.leader == self.node_id:
+        if self.role is ReplicaRole.ENTERING and view.leader == self.node_id:
             log = LogBounds(self.log.epochs, 0, self.log.log_end_offset, self.log.high_watermark)
             outputs += self.on_acted(view.leader_epoch, log, now_ms)
         return outputs
@@ -241,7 +240,7 @@ class EnterUndrained(ReplicaCore):
 class ExactEpochsEnd(LeaderCore):
     """Rule 2: the lookup answers with the asked epoch, which this log may not have, and not with one that it has."""
 
-    def _agreement(self, position: Position) -> EpochEnd | None:
+    def _agreement(self, position: FollowerPosition) -> LeaderEpochEnd | None:
         found = super()._agreement(position)
         if found is None or found.leader_epoch == NO_EPOCH:
             return found
@@ -251,21 +250,21 @@ class ExactEpochsEnd(LeaderCore):
 class JoinOnlyPastHighWatermark(LeaderCore):
     """Rule 6: past HW, where at HW is enough."""
 
-    def _may_join(self, progress: Progress) -> bool:
+    def _may_join(self, progress: FollowerProgress) -> bool:
         return super()._may_join(progress) and progress.acked > self._log.high_watermark
 
 
 class CountLateFetches(LeaderCore):
     """Rule 11: fetches of earlier sessions are counted."""
 
-    def _is_current(self, progress: Progress, session: SessionKey, position: Position) -> bool:
+    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
         return position.leader_epoch == self.leader_epoch
 
 
 class LateOpensWin(LeaderCore):
     """Rule 11: a late open of an earlier session takes the place of the present one."""
 
-    def on_open(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         if follower in self._progress:
             self._progress[follower].session = NO_SESSION
         return super().on_open(follower, session, position)
@@ -299,7 +298,7 @@ class OpenUndrained(FollowerCore):
         if self.session is None:
             return []
         self.state = FollowerState.FETCHING
-        return [SendOpen(self.session, self._position())]
+        return [OpenReplicaSession(self.session, self._position())]
 
 
 class AnyBatches(FollowerCore):
@@ -316,12 +315,12 @@ class OpenUndrainedTakeAnyBatches(OpenUndrained, AnyBatches):
 class LateOrders(LeaderCore):
     """Rule 43: who needs what is gone is told in its session to start anew, and what it says meanwhile counts."""
 
-    def on_fetch(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         outputs = super().on_fetch(follower, session, position)
         first, below = self._log.first_offset, self._log.tombstones_below
         lacks_tombstones = position.fetch_offset < below and position.tombstones_below < below
         if self.next_push(follower, session) is not None and (position.fetch_offset < first or lacks_tombstones):
-            outputs.append(SendSeed(follower, session))
+            outputs.append(SendLogStartState(follower, session))
         return outputs
 
 
@@ -335,11 +334,11 @@ class ObeyLateOrders(FollowerCore):
 class SessionsGoOn(LeaderCore):
     """Rule 43: an order does not end the session. What was under way is answered with an order of its own."""
 
-    def _end_session(self, follower: int, progress: Progress) -> Outputs:
+    def _end_session(self, follower: int, progress: FollowerProgress) -> Outputs:
         progress.end()
         return []
 
-    def on_fetch(self, follower: int, session: SessionKey, position: Position) -> Outputs:
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         progress = self._progress.get(follower)
         if progress is None or progress.aligned or not self._is_current(progress, session, position):
             return super().on_fetch(follower, session, position)
@@ -351,7 +350,7 @@ class ObeyAndStay(FollowerCore):
 
     is_cutting = False
 
-    def _accepts(self, session: SessionKey) -> bool:
+    def _accepts(self, session: ReplicaSessionKey) -> bool:
         return super()._accepts(session) and not self.is_cutting
 
     def _is_due(self) -> bool:
@@ -364,7 +363,7 @@ class ObeyAndStay(FollowerCore):
         self.is_cutting = False
         return super()._leave()
 
-    def connect(self, session: SessionKey) -> Outputs:
+    def connect(self, session: ReplicaSessionKey) -> Outputs:
         self.is_cutting = False
         return super().connect(session)
 
@@ -493,17 +492,17 @@ class Unfenced(Disk):
 class ProgressFirst(Node):
     """Rule 2: the high watermark is sent before the answer that the logs do not agree."""
 
-    def _on_diverge(self, out: ev.Diverge) -> None:
+    def _on_send_diverging_epoch(self, out: ev.SendDivergingEpoch) -> None:
         mark = self.up().log.high_watermark
         self._down(out.follower, out.session, "progress", (mark, 0, 0, 0))
-        super()._on_diverge(out)
+        super()._on_send_diverging_epoch(out)
 
 
 class NodeEpochOfView(Node):
     """Rule 7: the change carries the node_epochs of the view."""
 
-    def _on_propose(self, out: ev.Propose) -> None:
-        super()._on_propose(out)
+    def _on_propose_isr_change(self, out: ev.ProposeIsrChange) -> None:
+        super()._on_propose_isr_change(out)
         node_id, start_id, proposal = self.world.commands.pop()
         counted = tuple((member, self.world.image.nodes[member].node_epoch) for member, _ in proposal.node_epochs)
         self.world.commands.append((node_id, start_id, replace(proposal, node_epochs=counted)))
@@ -554,13 +553,15 @@ def any_partition_epoch(info: PartitionInfo, partition_epoch: int) -> None:
     """Rule 5: no compare-and-set."""
 
 
-def any_node_epoch(draft: Draft, node_id: int, node_epoch: int) -> None:
+def any_node_epoch(draft: MetadataImageBuilder, node_id: int, node_epoch: int) -> None:
     """Rule 7: who is added is not compared with who was counted. It must be live."""
     node = draft.nodes.get(node_id)
     check_member(draft, node_id, node.node_epoch if node is not None else 0)
 
 
-def only_isr_members_lead(draft: Draft, topic: TopicInfo, info: PartitionInfo, election: pb.Election) -> NodeInfo:
+def only_isr_members_lead(
+    draft: MetadataImageBuilder, topic: TopicInfo, info: PartitionInfo, election: pb.Election
+) -> NodeInfo:
     """Rule 9: nobody is elected from the ELR."""
     return candidate(draft, topic, replace(info, elr=()), election)
 
@@ -616,7 +617,9 @@ def epoch_stays(topic: TopicInfo, info: PartitionInfo, node: NodeInfo, *, keeps:
     return info if keeps else after_registration(topic, info, node, keeps=keeps)
 
 
-def unfencing_keeps_the_node_epoch(draft: Draft, command: pb.RegisterNode, index: int) -> pb.MetadataResult:
+def unfencing_keeps_the_node_epoch(
+    draft: MetadataImageBuilder, command: pb.RegisterNode, index: int
+) -> pb.MetadataResult:
     """Rule 5: a fenced process that registers again is live at once, in its old node_epoch and partition_epochs."""
     known = draft.nodes.get(command.registration.node_id)
     if known is None or known.start_id != command.registration.start_ids[-1]:

@@ -15,8 +15,8 @@ from penstock.client.local.ports import free_ports
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as meta_pb
 from penstock.node.cluster.peers import refuses
-from penstock.node.partitions import AppendRequest, AppendResult, Partition, ReadRequest
-from penstock.node.partitions.replicas import Replicas, ReplicationDependencies, ReplicationOptions
+from penstock.node.partitions import AppendRequest, AppendResult, Partition, PartitionReadRequest
+from penstock.node.partitions.replicas import ReplicaManager, ReplicaManagerDependencies, ReplicationOptions
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
@@ -24,10 +24,10 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_nodes import fence_node, register_node
 from penstock.raft.metadata.apply_partitions import alter_isr, elect_leaders
-from penstock.raft.metadata.draft import Draft
+from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.storage import Committer, LogBatch, PartitionKey, RecordStart, Store, StoreOptions, Writer
-from penstock.storage.room import RoomState
+from penstock.storage.disk_space import DiskSpaceState
 from penstock.v1 import common_pb2, record_pb2
 
 TOPIC = bytes(15) + b"t"
@@ -75,7 +75,7 @@ class TestNode:
             self.fatal.append,
         )
         self.writer.start()
-        dependencies = ReplicationDependencies(
+        dependencies = ReplicaManagerDependencies(
             now_ms=monotonic_ms,
             rng=random.Random(self.id),
             dial=self.cluster.dial,
@@ -83,9 +83,11 @@ class TestNode:
             alter=self.cluster.alter,
             connection_refused=self.refused.append,
             fatal=self.fatal.append,
-            store_is_full=lambda: self.store.room.state is RoomState.FULL,
+            store_is_full=lambda: self.store.room.state is DiskSpaceState.FULL,
         )
-        self.replicas = Replicas(("c", self.id), self.store, self.writer.submit, self.cluster.options, dependencies)
+        self.replicas = ReplicaManager(
+            ("c", self.id), self.store, self.writer.submit, self.cluster.options, dependencies
+        )
         self.server = grpc.aio.server()
         self.server.add_generic_rpc_handlers((self.replicas.handler(),))
         assert self.server.add_insecure_port(f"127.0.0.1:{self.port}")
@@ -174,7 +176,7 @@ class TestCluster:
         return self.nodes[self.info.leader]
 
     def apply(self, function: Any, command: Any) -> Any:
-        draft = Draft(self.image)
+        draft = MetadataImageBuilder(self.image)
         result = function(draft, command, self.image.version + 1)
         self.image = draft.build(self.image.version + 1)
         return result
@@ -308,7 +310,7 @@ async def read_all(partition: Partition) -> list[LogBatch]:
     batches: list[LogBatch] = []
     offset = partition.log_start_offset
     while True:
-        found = await partition.read(ReadRequest(offset, 1 << 16, common_pb2.ISOLATION_READ_UNCOMMITTED))
+        found = await partition.read(PartitionReadRequest(offset, 1 << 16, common_pb2.ISOLATION_READ_UNCOMMITTED))
         if not found:
             return batches
         batches += found

@@ -9,7 +9,7 @@ compaction has read.
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Self
 
-from penstock.node.partitions.replication.epochs import EpochTable, LogBounds
+from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.protocol.batch import BatchHeader
 from penstock.storage import LogBatch
 from penstock.storage.producers import ProducerState, advance
@@ -154,7 +154,7 @@ class Disk:
 
     def bounds(self) -> LogBounds:
         end, first = len(self.entries), self.first_offset
-        epochs = EpochTable(known_epochs(self.entries, first), end)
+        epochs = LeaderEpochCache(known_epochs(self.entries, first), end)
         mark = min(self.high_watermark, end)
         return LogBounds(epochs, self.log_start_offset, end, mark, first, self.tombstones_below)
 

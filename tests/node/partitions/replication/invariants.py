@@ -20,7 +20,7 @@ I15 who may lead next has dropped what a leader has confirmed as dropped, and I1
 
 from typing import TYPE_CHECKING
 
-from penstock.node.partitions.replication.replica import ReplicaCore, Role
+from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.raft.metadata.image import NO_LEADER
 from tests.node.partitions.replication.disk import are_same
 
@@ -71,7 +71,7 @@ def _check_nodes(world: "World") -> None:
     leaders: dict[int, str] = {}
     for node in world.nodes.values():
         core, name = node.core, NAMES[node.id]
-        if core is None or core.role not in {Role.LEADING, Role.FOLLOWING}:
+        if core is None or core.role not in {ReplicaRole.LEADING, ReplicaRole.FOLLOWING}:
             continue
         mark = core.log.high_watermark
         if core.leader is not None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.node.partitions import producing
+from penstock.node.partitions import producer_state
 from penstock.node.partitions.replication.events import InvariantViolationError
 from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore
@@ -381,7 +381,7 @@ MUTANTS = [
         "a producer that the log does not know may begin with a sequence above 0",
         traces=("rule-14-unknown-producers-begin-anywhere",),
         budget=COMMON,
-        patches=((producing, "check", broken.any_first_sequence),),
+        patches=((producer_state, "check", broken.any_first_sequence),),
     ),
     Mutant(
         "26 any grant",

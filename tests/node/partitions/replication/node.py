@@ -1,12 +1,14 @@
 """A process of the replication world: a real ReplicaCore, and around it what ReplicaShell and its kin do."""
 
+import functools
+import re
 from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from penstock.node.partitions.producing import Producers
+from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replication import events as ev
-from penstock.node.partitions.replication.events import IsrProposal, Position, SessionKey
-from penstock.node.partitions.replication.replica import ReplicaCore, Role
+from penstock.node.partitions.replication.events import FollowerPosition, IsrProposal, ReplicaSessionKey
+from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.raft.metadata.image import MetadataImage
 from tests.node.partitions.replication import invariants
 from tests.node.partitions.replication.disk import Disk, Entry, Seed, Write
@@ -25,7 +27,7 @@ class Message(NamedTuple):
 
     sender: int
     to: int
-    session: SessionKey
+    session: ReplicaSessionKey
     kind: str
     body: Any
     up: bool = False
@@ -46,14 +48,14 @@ class Node:
         self.node_epoch = 0
         self.image: MetadataImage | None = None
         self.memory: list[Entry] = []
-        self.producers = Producers(self.disk.producer)
+        self.producers = ProducerStateManager(self.disk.producer)
         self.outcomes: deque[tuple[Write, bool]] = deque()
-        self.slots: dict[int, tuple[SessionKey, int]] = {}
-        self.session: SessionKey | None = None
+        self.slots: dict[int, tuple[ReplicaSessionKey, int]] = {}
+        self.session: ReplicaSessionKey | None = None
         self.streams = 0
-        self.reported: dict[tuple[int, SessionKey], tuple[int, int, int]] = {}
+        self.reported: dict[tuple[int, ReplicaSessionKey], tuple[int, int, int]] = {}
         """High watermark, log start and announced start as last sent to a follower in a session."""
-        self.cold: dict[tuple[int, SessionKey], tuple[int, tuple[Entry, ...]]] = {}
+        self.cold: dict[tuple[int, ReplicaSessionKey], tuple[int, tuple[Entry, ...]]] = {}
         """What was read from the store for a follower and is not sent yet, and its offset."""
         self.received: tuple[Entry, ...] = ()
         self.seed: Seed | None = None
@@ -65,44 +67,44 @@ class Node:
 
     def run(self, outputs: ev.Outputs) -> None:
         for out in outputs:
-            getattr(self, f"_on_{type(out).__name__.lower()}")(out)
+            getattr(self, _handler_name(type(out)))(out)
 
     def up(self) -> ReplicaCore:
         assert self.core is not None
         return self.core
 
-    def _on_advance(self, out: ev.Advance) -> None:
+    def _on_watermark_advanced(self, out: ev.WatermarkAdvanced) -> None:
         invariants.expose(self.world, self)
 
-    def _on_align(self, out: ev.Align) -> None:
+    def _on_start_replicating(self, out: ev.StartReplicating) -> None:
         pass
 
-    def _on_diverge(self, out: ev.Diverge) -> None:
+    def _on_send_diverging_epoch(self, out: ev.SendDivergingEpoch) -> None:
         self._down(out.follower, out.session, "diverge", (out.leader_epoch, out.end_offset))
 
-    def _on_sendseed(self, out: ev.SendSeed) -> None:
+    def _on_send_log_start_state(self, out: ev.SendLogStartState) -> None:
         self._down(out.follower, out.session, "seed", self.disk.seed())
 
-    def _on_remind(self, out: ev.Remind) -> None:
+    def _on_resend_log_start(self, out: ev.ResendLogStart) -> None:
         self.reported.pop((out.follower, out.session), None)
 
-    def _on_refuse(self, out: ev.Refuse) -> None:
+    def _on_refuse_replica_session(self, out: ev.RefuseReplicaSession) -> None:
         self._down(out.follower, out.session, "refuse", None)
 
-    def _on_propose(self, out: ev.Propose) -> None:
+    def _on_propose_isr_change(self, out: ev.ProposeIsrChange) -> None:
         self.proposal = out.proposal
         self.world.commands.append((self.id, self.start_id, out.proposal))
 
-    def _on_resign(self, out: ev.Resign) -> None:
+    def _on_resign_leadership(self, out: ev.ResignLeadership) -> None:
         self.resigned = out.leader_epoch
 
-    def _on_sendopen(self, out: ev.SendOpen) -> None:
+    def _on_open_replica_session(self, out: ev.OpenReplicaSession) -> None:
         self._up(out.session, "open", out.position)
 
-    def _on_sendfetch(self, out: ev.SendFetch) -> None:
+    def _on_send_fetch(self, out: ev.SendFetch) -> None:
         self._up(out.session, "fetch", out.position)
 
-    def _on_leave(self, out: ev.Leave) -> None:
+    def _on_close_replica_session(self, out: ev.CloseReplicaSession) -> None:
         self.session = None
         if out.at_once:
             self.connect()
@@ -110,55 +112,55 @@ class Node:
     def connect(self) -> None:
         """Open a session with the leader, in a stream of its own."""
         self.streams += 1
-        self.session = SessionKey(self.node_epoch, self.streams, 1)
+        self.session = ReplicaSessionKey(self.node_epoch, self.streams, 1)
         self.run(self.up().connect(self.session))
 
-    def _on_writeappend(self, out: ev.WriteAppend) -> None:
+    def _on_write_fetched_batches(self, out: ev.WriteFetchedBatches) -> None:
         entries, self.received = self.received, ()
         self.disk.queue.append(Write("append", out.leader_epoch, len(self.memory), entries))
         self.memory += entries
 
-    def _on_writetruncate(self, out: ev.WriteTruncate) -> None:
+    def _on_write_log_truncation(self, out: ev.WriteLogTruncation) -> None:
         self.disk.queue.append(Write("truncate", out.leader_epoch, out.end_offset))
 
-    def _on_writereset(self, out: ev.WriteReset) -> None:
+    def _on_write_log_reset(self, out: ev.WriteLogReset) -> None:
         assert self.seed is not None
         seed, self.seed = self.seed, None
         write = Write("reset", out.leader_epoch, out.start_offset, seed.before, tombstones_below=seed.tombstones_below)
         self.disk.queue.append(write)
 
-    def _on_writestart(self, out: ev.WriteStart) -> None:
+    def _on_write_log_start(self, out: ev.WriteLogStart) -> None:
         self.disk.queue.append(Write("start", out.leader_epoch, out.log_start_offset))
 
-    def _on_writeactin(self, out: ev.WriteActIn) -> None:
+    def _on_write_leader_epoch(self, out: ev.WriteLeaderEpoch) -> None:
         self.disk.queue.append(Write("act", out.leader_epoch))
 
-    def _on_writecheckpoint(self, out: ev.WriteCheckpoint) -> None:
+    def _on_write_high_watermark(self, out: ev.WriteHighWatermark) -> None:
         self.disk.queue.append(Write("mark", 0, out.high_watermark))
 
-    def _on_ended(self, out: ev.Ended) -> None:
+    def _on_replica_role_ended(self, out: ev.ReplicaRoleEnded) -> None:
         view = self.up().view
         assert view is not None
         self.slots = {node: slot for node, slot in self.slots.items() if slot[1] >= view.leader_epoch}
         self.producers.clear()
 
-    def _on_lead(self, out: ev.Lead) -> None:
+    def _on_become_leader(self, out: ev.BecomeLeader) -> None:
         self.producers.clear()
         invariants.expose(self.world, self)
 
-    def _on_follow(self, out: ev.Follow) -> None:
+    def _on_become_follower(self, out: ev.BecomeFollower) -> None:
         self.producers.clear()
         self.session = None
 
-    def _down(self, follower: int, session: SessionKey, kind: str, body: object) -> None:
+    def _down(self, follower: int, session: ReplicaSessionKey, kind: str, body: object) -> None:
         if self.session_of(follower) == session:
             self.world.send(Message(self.id, follower, session, kind, body))
 
-    def session_of(self, follower: int) -> SessionKey | None:
+    def session_of(self, follower: int) -> ReplicaSessionKey | None:
         slot = self.slots.get(follower)
         return None if slot is None else slot[0]
 
-    def _up(self, session: SessionKey, kind: str, position: Position) -> None:
+    def _up(self, session: ReplicaSessionKey, kind: str, position: FollowerPosition) -> None:
         follower = self.up().follower
         assert follower is not None
         self.world.send(Message(self.id, follower.leader, session, kind, position, up=True))
@@ -179,7 +181,7 @@ class Node:
             end += 1
         return (entries[start]._replace(is_joined=False), *entries[start + 1 : end])
 
-    def next_batches(self, follower: int, session: SessionKey, start: int) -> tuple[Entry, ...]:
+    def next_batches(self, follower: int, session: ReplicaSessionKey, start: int) -> tuple[Entry, ...]:
         """What was read from the store, if it is what the follower needs now; else from memory."""
         at, entries = self.cold.pop((follower, session), (start, ()))
         return entries if entries and at == start else self.batches_from(start, self.memory)
@@ -207,7 +209,7 @@ class Node:
             self._settle(done, failed, end)
             done = failed = 0
             if write.kind == "act":
-                if ok and self.up().role is Role.ENTERING:  # else it is of a role that was over before
+                if ok and self.up().role is ReplicaRole.ENTERING:  # else it is of a role that was over before
                     self.memory = list(self.disk.entries)
                 bounds = self.disk.bounds() if ok else None
                 self.run(self.up().on_acted(write.leader_epoch, bounds, self.world.now_ms))
@@ -230,3 +232,9 @@ class Node:
         if failed:
             del self.memory[self.up().log.log_end_offset :]
             self.producers.clear()
+
+
+@functools.cache
+def _handler_name(output: type) -> str:
+    """Return `_on_send_fetch` for SendFetch."""
+    return "_on" + re.sub("(?=[A-Z])", "_", output.__name__).lower()

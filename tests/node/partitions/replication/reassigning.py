@@ -1,13 +1,13 @@
 """Worlds of four nodes whose partition changes its replicas at any moment: the real commands, the real cores.
 
-A node that is no replica has no role and keeps its disk, as Replicas does; added again it begins with what it kept. A
-reassignment is completed as soon as `apply` lets it, which is earlier than the controller would.
+A node that is no replica has no role and keeps its disk, as ReplicaManager does; added again it begins with what it
+kept. A reassignment is completed as soon as `apply` lets it, which is earlier than the controller would.
 """
 
 from penstock.internal.v1 import metadata_pb2 as meta_pb
-from penstock.node.partitions.producing import Producers
+from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replication.replica import ReplicaCore
-from penstock.raft.metadata import apply_reassignments
+from penstock.raft.metadata import apply_partitions
 from penstock.raft.metadata.image import NO_LEADER
 from tests.node.partitions.replication import fair, steps
 from tests.node.partitions.replication.node import Message, Node
@@ -54,11 +54,11 @@ class Reassigning(World):
             self.released.discard(node.id)
             node.core = node.core_type(node.id, node.disk.bounds(), node.disk.acted_epoch, LAG_MS)
             node.memory = list(node.disk.entries)
-            node.producers = Producers(node.disk.producer)
+            node.producers = ProducerStateManager(node.disk.producer)
         super().act(node)
 
     def release(self, node: Node, core: ReplicaCore) -> None:
-        """As Replicas does: the role ends, the log stays."""
+        """As ReplicaManager does: the role ends, the log stays."""
         node.run(core.close())
         node.slots.clear()
         node.session = None
@@ -81,7 +81,7 @@ class Reassigning(World):
             topic_id=TOPIC, partition=0, partition_epoch=before.partition_epoch, target=target
         )
         command = meta_pb.ReassignPartitions(reassignments=[change])
-        self.apply_now(apply_reassignments.reassign_partitions, command)
+        self.apply_now(apply_partitions.reassign_partitions, command)
         self.begun += self.info != before
         return self.info != before
 
@@ -94,7 +94,7 @@ class Reassigning(World):
             change.leader = leader
             change.leader_node_epoch = self.image.nodes[leader].node_epoch
         command = meta_pb.CompleteReassignments(completions=[change])
-        result = self.apply_now(apply_reassignments.complete_reassignments, command)
+        result = self.apply_now(apply_partitions.complete_reassignments, command)
         self.completed += not result.changes[0].refusal
         return not result.changes[0].refusal
 

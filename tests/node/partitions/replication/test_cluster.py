@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from penstock.internal.v1 import replication_pb2, replication_pb2_grpc
-from penstock.node.partitions import ReadRequest
+from penstock.node.partitions import PartitionReadRequest
 from penstock.node.partitions.replicas import ReplicationOptions
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.errors import PenstockError
@@ -223,20 +223,20 @@ async def test_reads_outside_the_log_and_of_other_epochs_are_told_apart(cluster:
     await produce(cluster, 2)
     partition = cluster.leader.partition
     epoch = partition.leader_epoch
-    assert await partition.read(ReadRequest(2, 1000, UNCOMMITTED)) == []
-    assert await partition.read(ReadRequest(0, 1000, UNCOMMITTED, epoch + 1)) == []
+    assert await partition.read(PartitionReadRequest(2, 1000, UNCOMMITTED)) == []
+    assert await partition.read(PartitionReadRequest(0, 1000, UNCOMMITTED, epoch + 1)) == []
     cases = [
-        (ReadRequest(3, 1000, UNCOMMITTED), Reason.OFFSET_ABOVE_END),
-        (ReadRequest(-1, 1000, UNCOMMITTED), Reason.OFFSET_BELOW_START),
-        (ReadRequest(0, 1000, UNCOMMITTED, epoch - 1), Reason.STALE_LEADER_EPOCH),
-        (ReadRequest(5, 1000, UNCOMMITTED, epoch, epoch), Reason.DIVERGED),
+        (PartitionReadRequest(3, 1000, UNCOMMITTED), Reason.OFFSET_ABOVE_END),
+        (PartitionReadRequest(-1, 1000, UNCOMMITTED), Reason.OFFSET_BELOW_START),
+        (PartitionReadRequest(0, 1000, UNCOMMITTED, epoch - 1), Reason.STALE_LEADER_EPOCH),
+        (PartitionReadRequest(5, 1000, UNCOMMITTED, epoch, epoch), Reason.DIVERGED),
     ]
     for request, reason in cases:
         with pytest.raises(PenstockError) as refused:
             await partition.read(request)
         assert refused.value.reason is reason
     with pytest.raises(PenstockError) as elsewhere:
-        await cluster.nodes[2].partition.read(ReadRequest(0, 1000, UNCOMMITTED))
+        await cluster.nodes[2].partition.read(PartitionReadRequest(0, 1000, UNCOMMITTED))
     assert elsewhere.value.reason is Reason.NOT_LEADER
     assert partition.latest(None, UNCOMMITTED).offset == 2
     assert partition.earliest(None).offset == 0
@@ -254,8 +254,8 @@ async def test_rule_12_a_new_leader_does_not_name_an_end_below_its_epochs_start(
     with pytest.raises(PenstockError) as refused:
         partition.latest(None, UNCOMMITTED)
     assert refused.value.reason is Reason.LEADER_NOT_AVAILABLE
-    assert await partition.read(ReadRequest(0, 1000, UNCOMMITTED)) == []  # between HW and log end it waits
-    assert await partition.read(ReadRequest(1, 1000, UNCOMMITTED)) == []
+    assert await partition.read(PartitionReadRequest(0, 1000, UNCOMMITTED)) == []  # between HW and log end it waits
+    assert await partition.read(PartitionReadRequest(1, 1000, UNCOMMITTED)) == []
     for node_id in (2, 3):
         await cluster.nodes[node_id].start()
     await until(lambda: partition.high_watermark == 1, "the end is committed")

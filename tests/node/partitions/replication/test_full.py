@@ -10,8 +10,8 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.partitions.replication import fetcher
-from penstock.node.partitions.replication.events import SessionKey
-from penstock.node.partitions.replication.fetcher import REOPEN_FIRST_MS, REOPEN_LAST_MS, LeaderLink
+from penstock.node.partitions.replication.events import ReplicaSessionKey
+from penstock.node.partitions.replication.fetcher import REOPEN_FIRST_MS, REOPEN_LAST_MS, ReplicaFetcher
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_nodes import note_store_state
@@ -52,7 +52,7 @@ class InNoTime:
         return SimpleNamespace(time=lambda: 0.0, call_later=asyncio.get_running_loop().call_later)
 
 
-def link_of(node: TestNode) -> LeaderLink:
+def link_of(node: TestNode) -> ReplicaFetcher:
     return node.replicas._fetcher._of[KEY]
 
 
@@ -60,7 +60,7 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
     cluster: TestCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     full = cluster.nodes[3]
-    failed: set[SessionKey | None] = set()
+    failed: set[ReplicaSessionKey | None] = set()
     """Sessions in which an append failed; others that came in the same one fail behind it, in None."""
     on_outcomes = full.replicas.on_outcomes
 

@@ -9,8 +9,8 @@ import pytest
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication import fetcher
-from penstock.node.partitions.replication.events import Position, SessionKey
-from penstock.node.partitions.replication.fetcher import LeaderLink
+from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey
+from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.storage import PartitionKey
 from tests.simulation.kernel.contract_worlds import SimWorld, until
 
@@ -36,7 +36,7 @@ def test_a_leader_that_does_not_welcome_the_stream_does_not_keep_it() -> None:
         dependencies: Any = SimpleNamespace(
             node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: world.channel()
         )
-        link = LeaderLink(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__)
+        link = ReplicaFetcher(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__)
         link.add_replica(SimpleNamespace(key=("topic", 0), disconnect=lambda: None))  # type: ignore[arg-type]
         await until(lambda: len(ended) >= 2)
         await link.close()
@@ -64,7 +64,7 @@ def test_the_log_tells_once_that_a_stream_is_missing_and_when_it_is_open_again(c
         dependencies: Any = SimpleNamespace(
             node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: world.channel()
         )
-        link, follower = LeaderLink(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__), Follower()
+        link, follower = ReplicaFetcher(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__), Follower()
         link.add_replica(follower)  # type: ignore[arg-type]
         await until(lambda: bool(follower.sessions))
         await link.close()
@@ -85,24 +85,24 @@ class Follower:
     key: Any = KEY
 
     def __init__(self) -> None:
-        self.sessions: list[SessionKey] = []
+        self.sessions: list[ReplicaSessionKey] = []
 
-    def connect(self, link: LeaderLink, session: SessionKey) -> None:
+    def connect(self, link: ReplicaFetcher, session: ReplicaSessionKey) -> None:
         self.sessions.append(session)
 
     def disconnect(self) -> None:
         pass
 
 
-def connected() -> tuple[LeaderLink, Any]:
+def connected() -> tuple[ReplicaFetcher, Any]:
     dependencies: Any = SimpleNamespace(credit_bytes=100)
-    link, follower = LeaderLink(dependencies, 1, random.Random(1), lambda: 1), Follower()
+    link, follower = ReplicaFetcher(dependencies, 1, random.Random(1), lambda: 1), Follower()
     link._connected, link._members[KEY] = True, follower  # type: ignore[assignment]
     return link, follower
 
 
-def at(offset: int) -> Position:
-    return Position(1, offset, 1, 0)
+def at(offset: int) -> FollowerPosition:
+    return FollowerPosition(1, offset, 1, 0)
 
 
 async def test_what_is_said_before_the_opening_is_sent_becomes_part_of_it() -> None:
@@ -149,7 +149,7 @@ def test_when_a_stream_has_no_slot_left_another_one_begins(monkeypatch: pytest.M
         dependencies: Any = SimpleNamespace(
             node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: world.channel()
         )
-        link, follower = LeaderLink(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__), Follower()
+        link, follower = ReplicaFetcher(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__), Follower()
         link.add_replica(follower)  # type: ignore[arg-type]
         for count in range(1, 10):
             await until(lambda: len(follower.sessions) == count)  # noqa: B023  it is awaited here

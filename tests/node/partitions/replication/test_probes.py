@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-from penstock.node.partitions.replicas import Replicas
+from penstock.node.partitions.replicas import ReplicaManager
 
 
 class Looked:
@@ -13,12 +13,12 @@ class Looked:
     def __init__(self) -> None:
         self.told: list[int] = []
         self.answers: list[asyncio.Future[bool]] = []
-        replicas: Any = object.__new__(Replicas)
+        replicas: Any = object.__new__(ReplicaManager)
         shell = SimpleNamespace(on_unreachable=self.told.append)
         replicas._partitions = {"p": SimpleNamespace(shell=shell)}
         replicas._probes = {}
         replicas._dependencies = SimpleNamespace(refuses=self.refuses)
-        self.replicas: Replicas = replicas
+        self.replicas: ReplicaManager = replicas
 
     def refuses(self, _: int) -> "asyncio.Future[bool]":
         self.answers.append(asyncio.get_running_loop().create_future())

@@ -9,7 +9,7 @@ import pytest
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.node.partitions.replication import proposals
 from penstock.node.partitions.replication.events import IsrProposal
-from penstock.node.partitions.replication.proposals import Proposals
+from penstock.node.partitions.replication.proposals import AlterPartitionManager
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -19,7 +19,7 @@ PROPOSAL = IsrProposal(1, 5, 7, (1, 2, 3), ((3, 13),), ())
 
 
 class Leader:
-    """What Proposals needs of a replica that leads."""
+    """What AlterPartitionManager needs of a replica that leads."""
 
     def __init__(self) -> None:
         self.key = PartitionKey(bytes(16), 0)
@@ -53,7 +53,7 @@ class Controller:
 async def settled(controller: Controller) -> list[IsrProposal]:
     """Propose once; what the leader heard of refusals when all answers were given."""
     leader = Leader()
-    queue = Proposals(controller, lambda error: pytest.fail(str(error)))
+    queue = AlterPartitionManager(controller, lambda error: pytest.fail(str(error)))
     queue.propose(cast("ReplicaShell", leader), PROPOSAL)
     await controller.done.wait()
     for _ in range(10):
@@ -105,7 +105,7 @@ async def test_many_changes_are_not_all_looked_at_again_for_each_request(monkeyp
             all_sent.set()
         return controller_pb2.AlterPartitionsResponse(changes=[metadata_pb2.ChangeResult() for _ in request.changes])
 
-    queue = Proposals(alter, lambda error: pytest.fail(str(error)))
+    queue = AlterPartitionManager(alter, lambda error: pytest.fail(str(error)))
     for _ in range(100):
         queue.propose(cast("ReplicaShell", Counted()), PROPOSAL)
     await all_sent.wait()
@@ -124,7 +124,7 @@ async def test_many_refusals_are_one_line(caplog: pytest.LogCaptureFixture) -> N
         return controller_pb2.AlterPartitionsResponse(changes=[result for _ in request.changes])
 
     caplog.set_level("INFO", logger=proposals.__name__)
-    queue = Proposals(alter, lambda error: pytest.fail(str(error)))
+    queue = AlterPartitionManager(alter, lambda error: pytest.fail(str(error)))
     for _ in range(3):
         queue.propose(cast("ReplicaShell", Leader()), PROPOSAL)
     await answered.wait()

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as meta_pb
-from penstock.node.partitions.replication.fetcher import LeaderLink
-from penstock.node.partitions.replication.replica import Role
+from penstock.node.partitions.replication.fetcher import ReplicaFetcher
+from penstock.node.partitions.replication.replica import ReplicaRole
 from penstock.node.partitions.replication.tail import PLACE_BYTES
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.apply_reassignments import complete_reassignments, reassign_partitions
+from penstock.raft.metadata.apply_partitions import complete_reassignments, reassign_partitions
 from penstock.storage import Append, Write
 from penstock.v1 import common_pb2
 from tests.node.partitions.replication.cluster import KEY, NODES, TOPIC, TestCluster, TestNode, request_of, send, until
@@ -108,7 +108,7 @@ async def test_a_removed_leader_appends_and_answers_nothing_more(cluster: TestCl
     old = cluster.leader.partition
     move(cluster, (2, 3), leader=3)
     cluster.tell()
-    assert old.role is Role.IDLE
+    assert old.role is ReplicaRole.IDLE
     with pytest.raises(PenstockError) as raised:
         await send(old, request_of(b"late"))
     assert raised.value.reason is Reason.NOT_LEADER
@@ -145,7 +145,7 @@ async def test_a_removed_follower_gives_back_the_credit_of_what_it_had_not_writt
     move(cluster, (1, 2))
     node.replicas.apply(cluster.image, node.node_epoch)
     # Each partition that is followed at that leader lives on this credit.
-    assert isinstance(link, LeaderLink)
+    assert isinstance(link, ReplicaFetcher)
     assert sum(link._credit.values()) > len(payload)
 
 

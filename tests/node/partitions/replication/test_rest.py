@@ -29,7 +29,7 @@ def test_rule_29_a_follower_has_its_whole_time_for_what_comes_after_a_rest() -> 
     replica.pass_time(200)  # writes the high watermark
     replica.flush()
     replica.pass_time(200)
-    assert replica.partition.shell.leading().is_calm
+    assert replica.partition.shell.leading().is_quiescent
     replica.pass_time(3_600_000)
     replica.send(request())
     replica.flush()

@@ -4,56 +4,56 @@ from typing import Any
 
 import pytest
 
-from penstock.node.partitions.replication.epochs import EpochEnd, EpochTable, LogBounds
+from penstock.node.partitions.replication.epochs import LeaderEpochCache, LeaderEpochEnd, LogBounds
 from penstock.node.partitions.replication.events import (
     NO_EPOCH,
     NO_LEADER,
-    Advance,
-    Align,
     AppendRefusal,
-    Diverge,
-    Ended,
-    Follow,
+    BatchOffsetRange,
+    BecomeFollower,
+    BecomeLeader,
+    CloseReplicaSession,
+    FollowerPosition,
     InvariantViolationError,
     IsrProposal,
-    Lead,
-    Leave,
+    LeaderAndIsr,
+    OpenReplicaSession,
     Output,
     Outputs,
-    PartitionView,
-    Position,
-    Propose,
-    RefusalKind,
-    Refuse,
-    Remind,
-    Resign,
+    ProposeIsrChange,
+    RefuseReplicaSession,
+    ReplicaRoleEnded,
+    ReplicaSessionKey,
+    ReplicaSessionRefusal,
+    ResendLogStart,
+    ResignLeadership,
+    SendDivergingEpoch,
     SendFetch,
-    SendOpen,
-    SendSeed,
-    SessionKey,
-    Span,
-    WriteActIn,
-    WriteAppend,
-    WriteReset,
-    WriteStart,
-    WriteTruncate,
+    SendLogStartState,
+    StartReplicating,
+    WatermarkAdvanced,
+    WriteFetchedBatches,
+    WriteLeaderEpoch,
+    WriteLogReset,
+    WriteLogStart,
+    WriteLogTruncation,
 )
 from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore
-from penstock.node.partitions.replication.replica import ReplicaCore, Role
+from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 
 A, B, C = 1, 2, 3
 LAG_MS = 3_000
 EPOCH = 5
-SESSION = SessionKey(10, 1, 1)
+SESSION = ReplicaSessionKey(10, 1, 1)
 
 
 def bounds(end: int = 0, mark: int = 0, starts: tuple[tuple[int, int], ...] = (), log_start: int = 0) -> LogBounds:
-    return LogBounds(EpochTable(starts or (((1, 0),) if end else ()), end), log_start, end, mark)
+    return LogBounds(LeaderEpochCache(starts or (((1, 0),) if end else ()), end), log_start, end, mark)
 
 
-def view_of(isr: tuple[int, ...] = (A, B, C), partition_epoch: int = 1, **changes: Any) -> PartitionView:
-    view = PartitionView(A, EPOCH, partition_epoch, (A, B, C), frozenset(isr), 10, 2)
+def view_of(isr: tuple[int, ...] = (A, B, C), partition_epoch: int = 1, **changes: Any) -> LeaderAndIsr:
+    view = LeaderAndIsr(A, EPOCH, partition_epoch, (A, B, C), frozenset(isr), 10, 2)
     return view._replace(**changes)
 
 
@@ -61,12 +61,12 @@ def leader_of(log: LogBounds, isr: tuple[int, ...] = (A, B, C)) -> LeaderCore:
     return LeaderCore(A, view_of(isr), log, LAG_MS, 0)
 
 
-def session(follower: int, slot: int = 1, node_epoch: int = 10) -> SessionKey:
-    return SessionKey(node_epoch + follower, 1, slot)
+def session(follower: int, slot: int = 1, node_epoch: int = 10) -> ReplicaSessionKey:
+    return ReplicaSessionKey(node_epoch + follower, 1, slot)
 
 
-def at(offset: int, last_epoch: int = 1, leader_epoch: int = EPOCH) -> Position:
-    return Position(leader_epoch, offset, last_epoch if offset else NO_EPOCH, 0)
+def at(offset: int, last_epoch: int = 1, leader_epoch: int = EPOCH) -> FollowerPosition:
+    return FollowerPosition(leader_epoch, offset, last_epoch if offset else NO_EPOCH, 0)
 
 
 def join(leader: LeaderCore, follower: int, offset: int, last_epoch: int = 1) -> Outputs:
@@ -81,7 +81,7 @@ def append(leader: LeaderCore, log: LogBounds, count: int = 1) -> None:
 
 
 def proposal_in(outputs: Outputs) -> IsrProposal:
-    found = [out.proposal for out in outputs if isinstance(out, Propose)]
+    found = [out.proposal for out in outputs if isinstance(out, ProposeIsrChange)]
     assert len(found) == 1, outputs
     return found[0]
 
@@ -92,12 +92,12 @@ def following(log: LogBounds) -> tuple[FollowerCore, Output]:
     return follower, opened
 
 
-def over(follower: int, slot: int = 1) -> Refuse:
+def over(follower: int, slot: int = 1) -> RefuseReplicaSession:
     """The end of a session, which follows each order (rule 43)."""
-    return Refuse(follower, session(follower, slot), RefusalKind.SESSION_OVER)
+    return RefuseReplicaSession(follower, session(follower, slot), ReplicaSessionRefusal.SESSION_OVER)
 
 
-AGAIN = Leave(SESSION, retry=True, at_once=True)
+AGAIN = CloseReplicaSession(SESSION, retry=True, at_once=True)
 """What a follower does with each order: it opens a new session."""
 NEXT = SESSION._replace(slot=2)
 
@@ -107,42 +107,53 @@ NEXT = SESSION._replace(slot=2)
 
 def test_rule_1_truncates_to_the_divergence_point_and_not_to_hw() -> None:
     follower, _ = following(bounds(10, mark=2, starts=((1, 0), (2, 6))))
-    assert follower.on_divergence(SESSION, 1, 8) == [WriteTruncate(EPOCH, 6), AGAIN]
+    assert follower.on_divergence(SESSION, 1, 8) == [WriteLogTruncation(EPOCH, 6), AGAIN]
 
 
 @pytest.mark.parametrize(
     ("asked", "answer"),
-    [(0, None), (1, EpochEnd(1, 4)), (2, EpochEnd(1, 4)), (3, EpochEnd(3, 9)), (9, EpochEnd(3, 9))],
+    [
+        (0, None),
+        (1, LeaderEpochEnd(1, 4)),
+        (2, LeaderEpochEnd(1, 4)),
+        (3, LeaderEpochEnd(3, 9)),
+        (9, LeaderEpochEnd(3, 9)),
+    ],
 )
-def test_rule_2_the_lookup_answers_with_the_largest_epoch_not_above(asked: int, answer: EpochEnd | None) -> None:
-    assert EpochTable(((1, 0), (3, 4)), 9).end_of(asked) == answer
+def test_rule_2_the_lookup_answers_with_the_largest_epoch_not_above(asked: int, answer: LeaderEpochEnd | None) -> None:
+    assert LeaderEpochCache(((1, 0), (3, 4)), 9).end_of(asked) == answer
 
 
 def test_rule_2_cuts_to_the_lesser_end_and_asks_again() -> None:
     log = bounds(8, starts=((2, 0), (4, 5)))
     follower, _ = following(log)
-    assert follower.on_divergence(SESSION, 3, 7) == [WriteTruncate(EPOCH, 5), AGAIN]
+    assert follower.on_divergence(SESSION, 3, 7) == [WriteLogTruncation(EPOCH, 5), AGAIN]
     assert follower.connect(NEXT) == []
-    assert follower.on_cut(succeeded=True) == [SendOpen(NEXT, Position(EPOCH, 5, 2, 0))]
-    assert follower.on_divergence(NEXT, 1, 3) == [WriteTruncate(EPOCH, 0), Leave(NEXT, retry=True, at_once=True)]
+    assert follower.on_cut(succeeded=True) == [OpenReplicaSession(NEXT, FollowerPosition(EPOCH, 5, 2, 0))]
+    assert follower.on_divergence(NEXT, 1, 3) == [
+        WriteLogTruncation(EPOCH, 0),
+        CloseReplicaSession(NEXT, retry=True, at_once=True),
+    ]
 
 
 def test_rule_3_a_stale_leader_epoch_is_fenced_and_an_unknown_newer_one_waits() -> None:
     core = ReplicaCore(A, bounds(), NO_EPOCH, LAG_MS)
     core.on_view(view_of(), 10, 0)
     core.on_acted(EPOCH, bounds(), 0)
-    assert core.on_open(B, session(B), at(0, leader_epoch=EPOCH - 1)) == [Refuse(B, session(B), RefusalKind.NOT_LEADER)]
+    assert core.on_open(B, session(B), at(0, leader_epoch=EPOCH - 1)) == [
+        RefuseReplicaSession(B, session(B), ReplicaSessionRefusal.NOT_LEADER)
+    ]
     newer = session(B, slot=2)
     assert core.on_open(B, newer, at(0, leader_epoch=EPOCH + 1)) == []
     core.on_view(view_of(partition_epoch=2, leader_epoch=EPOCH + 1), 10, 0)
     outputs = core.on_acted(EPOCH + 1, bounds(), 0)
-    assert Align(B, newer, 0) in outputs
+    assert StartReplicating(B, newer, 0) in outputs
 
 
 def test_rule_3_a_last_epoch_that_ends_elsewhere_is_no_acknowledgement() -> None:
     log = bounds(4, starts=((1, 0), (3, 2)))
     leader = leader_of(log)
-    assert leader.on_open(B, session(B), at(4, last_epoch=2)) == [Diverge(B, session(B), 1, 2), over(B)]
+    assert leader.on_open(B, session(B), at(4, last_epoch=2)) == [SendDivergingEpoch(B, session(B), 1, 2), over(B)]
     assert leader.next_push(B, session(B)) is None
 
 
@@ -153,7 +164,7 @@ def test_rule_4_hw_needs_fetches_of_this_epoch() -> None:
     leader = leader_of(bounds(3, mark=1))
     assert leader.on_durable() == []
     join(leader, B, 3)
-    assert Advance(3) in join(leader, C, 3)
+    assert WatermarkAdvanced(3) in join(leader, C, 3)
 
 
 def test_rule_5_a_pending_member_counts_and_a_shrink_only_when_applied() -> None:
@@ -163,12 +174,12 @@ def test_rule_5_a_pending_member_counts_and_a_shrink_only_when_applied() -> None
     assert proposal_in(join(leader, C, 2)).isr == (A, B, C)
     append(leader, log)
     assert leader.on_fetch(B, session(B), at(3, EPOCH)) == []
-    assert Advance(3) in leader.on_fetch(C, session(C), at(3, EPOCH))
+    assert WatermarkAdvanced(3) in leader.on_fetch(C, session(C), at(3, EPOCH))
     shrunk = leader_of(bounds(2, mark=1))
     join(shrunk, B, 2)
     assert proposal_in(shrunk.tick(LAG_MS)).isr == (A, B)
     assert shrunk.on_durable() == []
-    assert Advance(2) in shrunk.on_view(view_of((A, B), 2), 0)
+    assert WatermarkAdvanced(2) in shrunk.on_view(view_of((A, B), 2), 0)
 
 
 def test_rule_5_pending_ends_by_a_higher_partition_epoch_or_a_final_refusal_which_is_not_sent_again() -> None:
@@ -192,7 +203,7 @@ def test_rule_8_below_min_insync_nothing_is_appended_and_hw_stands_still() -> No
     outputs = join(leader, B, 2)
     assert proposal_in(outputs).isr == (A, B)
     assert log.high_watermark == 1
-    assert Advance(2) in leader.on_view(view_of((A, B), 2), 0)
+    assert WatermarkAdvanced(2) in leader.on_view(view_of((A, B), 2), 0)
 
 
 def test_rule_10_neither_side_counts_what_is_not_durable() -> None:
@@ -203,11 +214,11 @@ def test_rule_10_neither_side_counts_what_is_not_durable() -> None:
         join(leader, node, 0)
         assert leader.on_fetch(node, session(node), at(1, EPOCH)) == []
     log.durable_end = 1
-    assert leader.on_durable() == [Advance(1)]
+    assert leader.on_durable() == [WatermarkAdvanced(1)]
     follower, _ = following(own := bounds())
-    assert follower.on_batches(SESSION, [Span(0, 1, EPOCH)]) == [WriteAppend(EPOCH)]
+    assert follower.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)]) == [WriteFetchedBatches(EPOCH)]
     own.durable_end = 1
-    assert follower.on_appended(1) == [SendFetch(SESSION, Position(EPOCH, 1, EPOCH, 0))]
+    assert follower.on_appended(1) == [SendFetch(SESSION, FollowerPosition(EPOCH, 1, EPOCH, 0))]
 
 
 # ---- rules 6, 7, 11
@@ -216,13 +227,13 @@ def test_rule_10_neither_side_counts_what_is_not_durable() -> None:
 def test_rule_6_joins_only_at_or_past_the_epochs_start_and_hw() -> None:
     leader = leader_of(bounds(5, mark=3), isr=(A, B))
     join(leader, B, 5)
-    assert [out for out in join(leader, C, 4) if isinstance(out, Propose)] == []
+    assert [out for out in join(leader, C, 4) if isinstance(out, ProposeIsrChange)] == []
     assert proposal_in(leader.on_fetch(C, session(C), at(5))).isr == (A, B, C)
 
 
 def test_rule_7_an_isr_change_carries_the_node_epoch_of_the_fetch() -> None:
     leader = leader_of(bounds(1, mark=1), isr=(A, B))
-    assert proposal_in(leader.on_open(C, SessionKey(77, 4, 2), at(1))).node_epochs == ((C, 77),)
+    assert proposal_in(leader.on_open(C, ReplicaSessionKey(77, 4, 2), at(1))).node_epochs == ((C, 77),)
 
 
 def test_rule_11_messages_of_an_earlier_session_change_nothing() -> None:
@@ -236,28 +247,28 @@ def test_rule_11_messages_of_an_earlier_session_change_nothing() -> None:
     follower, _ = following(bounds(3))
     follower.connect(SESSION._replace(slot=2))
     assert follower.on_divergence(SESSION, 1, 0) == []
-    assert follower.on_batches(SESSION, [Span(3, 4, EPOCH)]) == []
+    assert follower.on_batches(SESSION, [BatchOffsetRange(3, 4, EPOCH)]) == []
 
 
 def test_rule_11_who_leaves_the_replicas_is_refused_and_comes_back_with_a_new_session() -> None:
     leader = leader_of(bounds(4, 4))
-    leader.on_open(B, SESSION, Position(EPOCH, 4, 1, 0))
+    leader.on_open(B, SESSION, FollowerPosition(EPOCH, 4, 1, 0))
     outputs = leader.on_view(view_of((A, C), 2, replicas=(A, C)), 0)
-    assert outputs == [Refuse(B, SESSION, RefusalKind.NOT_REPLICA)]
+    assert outputs == [RefuseReplicaSession(B, SESSION, ReplicaSessionRefusal.NOT_REPLICA)]
     leader.on_view(view_of((A, C), 3), 0)
-    assert leader.on_fetch(B, SESSION, Position(EPOCH, 4, 1, 0)) == []
+    assert leader.on_fetch(B, SESSION, FollowerPosition(EPOCH, 4, 1, 0)) == []
     later = SESSION._replace(slot=2)
-    assert Align(B, later, 4) in leader.on_open(B, later, Position(EPOCH, 4, 1, 0))
+    assert StartReplicating(B, later, 4) in leader.on_open(B, later, FollowerPosition(EPOCH, 4, 1, 0))
 
 
 def test_rule_11_a_session_opens_only_when_earlier_writes_are_done() -> None:
     follower, _ = following(log := bounds())
-    follower.on_batches(SESSION, [Span(0, 1, EPOCH)])
+    follower.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)])
     follower.disconnect()
     later = SESSION._replace(stream_number=2)
     assert follower.connect(later) == []
     log.durable_end = 1
-    assert follower.on_appended(1) == [SendOpen(later, Position(EPOCH, 1, EPOCH, 0))]
+    assert follower.on_appended(1) == [OpenReplicaSession(later, FollowerPosition(EPOCH, 1, EPOCH, 0))]
 
 
 # ---- rules 12, 14, 22, 28
@@ -279,18 +290,18 @@ def test_rule_14_a_duplicate_is_answered_below_hw_only() -> None:
 
 def test_rule_14_a_replica_below_the_log_start_gets_a_seed_and_starts_there() -> None:
     leader = leader_of(bounds(9, mark=5, starts=((1, 0), (3, 4)), log_start=5), isr=(A, B))
-    assert leader.on_open(C, session(C), at(0)) == [SendSeed(C, session(C)), over(C)]
+    assert leader.on_open(C, session(C), at(0)) == [SendLogStartState(C, session(C)), over(C)]
     follower, _ = following(log := bounds(2))
-    assert follower.on_seed(SESSION, 5, ((1, 0), (3, 4))) == [WriteReset(EPOCH, 5), AGAIN]
+    assert follower.on_seed(SESSION, 5, ((1, 0), (3, 4))) == [WriteLogReset(EPOCH, 5), AGAIN]
     assert follower.connect(NEXT) == []
-    assert follower.on_cut(succeeded=True) == [SendOpen(NEXT, Position(EPOCH, 5, 3, 5))]
+    assert follower.on_cut(succeeded=True) == [OpenReplicaSession(NEXT, FollowerPosition(EPOCH, 5, 3, 5))]
     assert (log.log_start_offset, log.log_end_offset, log.high_watermark) == (5, 5, 5)
 
 
 def test_rule_22_the_log_start_travels_and_never_passes_hw() -> None:
     follower, _ = following(bounds(9))
-    assert follower.on_progress(SESSION, 4, 6) == [WriteStart(EPOCH, 4)]
-    assert follower.on_progress(SESSION, 9, 6) == [WriteStart(EPOCH, 6)]
+    assert follower.on_progress(SESSION, 4, 6) == [WriteLogStart(EPOCH, 4)]
+    assert follower.on_progress(SESSION, 9, 6) == [WriteLogStart(EPOCH, 6)]
     assert follower.on_progress(SESSION, 9, 5) == []
 
 
@@ -299,14 +310,14 @@ def test_rule_22_a_follower_whose_next_batch_is_dropped_starts_anew() -> None:
     leader = leader_of(log, isr=(A, B))
     join(leader, C, 2)
     log.log_start_offset, log.first_offset = 5, 4
-    assert leader.on_start_moved() == [Advance(9), over(C)]
+    assert leader.on_start_moved() == [WatermarkAdvanced(9), over(C)]
     later = session(C, slot=2)
-    assert leader.on_open(C, later, at(2)) == [SendSeed(C, later), over(C, slot=2)]
+    assert leader.on_open(C, later, at(2)) == [SendLogStartState(C, later), over(C, slot=2)]
 
 
 def test_rule_28_without_a_comparable_epoch_the_follower_resets() -> None:
     leader = leader_of(bounds(4, mark=0, starts=((3, 0),)), isr=(A, B))
-    assert leader.on_open(C, session(C), at(2, last_epoch=1)) == [SendSeed(C, session(C)), over(C)]
+    assert leader.on_open(C, session(C), at(2, last_epoch=1)) == [SendLogStartState(C, session(C)), over(C)]
 
 
 # ---- rules 26, 27, 29
@@ -315,18 +326,18 @@ def test_rule_28_without_a_comparable_epoch_the_follower_resets() -> None:
 def test_rule_26_acts_only_when_the_epoch_is_durable_and_granted() -> None:
     core = ReplicaCore(A, bounds(), NO_EPOCH, LAG_MS)
     assert core.on_view(view_of(), 9, 0) == []  # granted to node_epoch 10
-    assert core.role is Role.IDLE
-    assert core.on_view(view_of(), 10, 0) == [WriteActIn(EPOCH)]
+    assert core.role is ReplicaRole.IDLE
+    assert core.on_view(view_of(), 10, 0) == [WriteLeaderEpoch(EPOCH)]
     assert core.append_refusal() is AppendRefusal.NOT_LEADER
-    assert Lead(EPOCH) in core.on_acted(EPOCH, bounds(), 0)
+    assert BecomeLeader(EPOCH) in core.on_acted(EPOCH, bounds(), 0)
     assert core.append_refusal() is None
 
 
 def test_rule_26_a_lower_epoch_than_the_last_acted_in_is_never_acted_on() -> None:
     core = ReplicaCore(C, bounds(), EPOCH + 1, LAG_MS)
     assert core.on_view(view_of(), 10, 0) == []
-    assert core.on_view(view_of(partition_epoch=2, leader_epoch=EPOCH + 1), 10, 0) == [WriteActIn(EPOCH + 1)]
-    assert core.on_acted(EPOCH + 1, bounds(), 0) == [Follow(A, EPOCH + 1)]
+    assert core.on_view(view_of(partition_epoch=2, leader_epoch=EPOCH + 1), 10, 0) == [WriteLeaderEpoch(EPOCH + 1)]
+    assert core.on_acted(EPOCH + 1, bounds(), 0) == [BecomeFollower(A, EPOCH + 1)]
 
 
 def test_rule_26_resigns_after_a_failed_commit_of_what_was_pushed() -> None:
@@ -340,11 +351,11 @@ def test_rule_26_resigns_after_a_failed_commit_of_what_was_pushed() -> None:
     assert core.append_records(1) == 1
     assert core.leader is not None
     core.leader.on_pushed(B, session(B), 1)
-    assert core.on_commits(0, 1, 0) == [Resign(EPOCH)]
+    assert core.on_commits(0, 1, 0) == [ResignLeadership(EPOCH)]
     assert core.append_refusal() is AppendRefusal.RECOVERING
     core.on_commits(0, 1, 0)
     assert core.append_refusal() is AppendRefusal.RESIGNED
-    assert core.tick(0) == [Resign(EPOCH)]
+    assert core.tick(0) == [ResignLeadership(EPOCH)]
 
 
 def test_rule_26_a_role_change_ends_the_old_role_first_and_waits_for_its_writes() -> None:
@@ -353,13 +364,13 @@ def test_rule_26_a_role_change_ends_the_old_role_first_and_waits_for_its_writes(
     core.on_acted(EPOCH, bounds(), 0)
     core.append_records(1)
     deposed = view_of(partition_epoch=2, leader=B, leader_epoch=EPOCH + 1)
-    assert core.on_view(deposed, 10, 0) == [Ended(), WriteActIn(EPOCH + 1)]
+    assert core.on_view(deposed, 10, 0) == [ReplicaRoleEnded(), WriteLeaderEpoch(EPOCH + 1)]
     assert core.on_commits(1, 0, 1) == []
-    assert core.on_acted(EPOCH + 1, bounds(1), 0) == [Follow(B, EPOCH + 1)]
+    assert core.on_acted(EPOCH + 1, bounds(1), 0) == [BecomeFollower(B, EPOCH + 1)]
     gone = view_of(partition_epoch=3, leader=NO_LEADER, leader_epoch=EPOCH + 2)
     core.connect(SESSION)
-    assert core.on_view(gone, 10, 0) == [Ended(), Leave(SESSION, retry=False)]
-    assert core.role is Role.IDLE
+    assert core.on_view(gone, 10, 0) == [ReplicaRoleEnded(), CloseReplicaSession(SESSION, retry=False)]
+    assert core.role is ReplicaRole.IDLE
 
 
 def test_rule_27_an_isr_member_below_hw_leaves_as_a_new_store() -> None:
@@ -391,7 +402,7 @@ def test_rule_29_nobody_is_to_reach_offsets_that_a_failed_commit_has_freed() -> 
     assert core.tick(100) == []  # the windows end at 3
     assert core.on_commits(0, 1, 0) == []  # pushed to nobody: the log ends at 0 again
     assert core.tick(100 + LAG_MS) == []
-    assert core.is_calm
+    assert core.is_quiescent
 
 
 def test_rule_29_an_idle_follower_that_has_everything_stays() -> None:
@@ -422,9 +433,9 @@ def test_rule_29_who_refuses_connections_does_not_join_before_it_opens_again() -
 
 
 def test_batches_that_do_not_tile_end_the_session() -> None:
-    for span in (Span(1, 2, EPOCH), Span(0, 0, EPOCH), Span(0, 1, EPOCH + 1)):
+    for span in (BatchOffsetRange(1, 2, EPOCH), BatchOffsetRange(0, 0, EPOCH), BatchOffsetRange(0, 1, EPOCH + 1)):
         follower, _ = following(bounds())
-        assert follower.on_batches(SESSION, [span]) == [Leave(SESSION, retry=True)]
+        assert follower.on_batches(SESSION, [span]) == [CloseReplicaSession(SESSION, retry=True)]
 
 
 def test_a_leadership_does_not_begin_on_undrained_writes() -> None:
@@ -439,31 +450,31 @@ def test_a_failed_append_at_a_follower_reopens_when_the_queue_is_empty() -> None
     core.on_view(view_of(), 10, 0)
     core.on_acted(EPOCH, bounds(), 0)
     core.connect(SESSION)
-    core.on_batches(SESSION, [Span(0, 1, EPOCH)])
-    core.on_batches(SESSION, [Span(1, 2, EPOCH)])
-    assert core.on_commits(0, 1, 0) == [Leave(SESSION, retry=True)]
+    core.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)])
+    core.on_batches(SESSION, [BatchOffsetRange(1, 2, EPOCH)])
+    assert core.on_commits(0, 1, 0) == [CloseReplicaSession(SESSION, retry=True)]
     later = SESSION._replace(slot=2)
     assert core.connect(later) == []
-    assert core.on_commits(0, 1, 0) == [SendOpen(later, Position(EPOCH, 0, NO_EPOCH, 0))]
+    assert core.on_commits(0, 1, 0) == [OpenReplicaSession(later, FollowerPosition(EPOCH, 0, NO_EPOCH, 0))]
 
 
 def test_hw_is_followed_while_catching_up() -> None:
     follower, _ = following(log := bounds())
     follower.on_progress(SESSION, 2, 0)
-    follower.on_batches(SESSION, [Span(0, 1, EPOCH)])
+    follower.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)])
     assert log.high_watermark == 1
-    follower.on_batches(SESSION, [Span(1, 3, EPOCH)])
+    follower.on_batches(SESSION, [BatchOffsetRange(1, 3, EPOCH)])
     assert log.high_watermark == 2
 
 
 # ---- rule 22
 
 
-def begins(offset: int, log_start: int, last_epoch: int = EPOCH) -> Position:
+def begins(offset: int, log_start: int, last_epoch: int = EPOCH) -> FollowerPosition:
     return at(offset, last_epoch)._replace(log_start_offset=log_start)
 
 
-def accepts(offset: int, accepted: int, log_start: int = 0) -> Position:
+def accepts(offset: int, accepted: int, log_start: int = 0) -> FollowerPosition:
     return begins(offset, log_start, 1)._replace(accepted_start=accepted)
 
 
@@ -473,8 +484,8 @@ def announcing(isr: tuple[int, ...]) -> tuple[LeaderCore, LogBounds]:
     leader = leader_of(log, isr)
     for follower in isr[1:]:
         leader.on_open(follower, session(follower), begins(10, 0, 1))
-    alone = [Advance(10), WriteStart(EPOCH, 4)]
-    assert leader.move_start(4) == [Advance(10), *(alone if len(isr) == 1 else [])]
+    alone = [WatermarkAdvanced(10), WriteLogStart(EPOCH, 4)]
+    assert leader.move_start(4) == [WatermarkAdvanced(10), *(alone if len(isr) == 1 else [])]
     return leader, log
 
 
@@ -484,51 +495,54 @@ def test_rule_22_records_go_when_everybody_who_may_lead_next_has_heard_of_it() -
     assert leader.on_fetch(B, session(B), accepts(10, 4)) == []
     assert (leader.announced_start, leader.agreed_start) == (4, 0)
     leader.move_start(6)
-    assert leader.on_fetch(C, session(C), accepts(10, 4)) == [Advance(10), WriteStart(EPOCH, 4)]  # as far as it goes
+    assert leader.on_fetch(C, session(C), accepts(10, 4)) == [
+        WatermarkAdvanced(10),
+        WriteLogStart(EPOCH, 4),
+    ]  # as far as it goes
     assert (leader.announced_start, leader.agreed_start) == (6, 4)
     log.log_start_offset = log.first_offset = 4
-    assert leader.on_start_moved() == [Advance(10)]
+    assert leader.on_start_moved() == [WatermarkAdvanced(10)]
     leader.on_fetch(B, session(B), accepts(10, 6))
-    assert leader.on_fetch(C, session(C), accepts(10, 6)) == [Advance(10), WriteStart(EPOCH, 6)]
+    assert leader.on_fetch(C, session(C), accepts(10, 6)) == [WatermarkAdvanced(10), WriteLogStart(EPOCH, 6)]
 
 
 def test_rule_22_a_member_that_leaves_the_isr_is_not_waited_for() -> None:
     leader, _ = announcing((A, B, C))
     leader.on_fetch(B, session(B), accepts(10, 4))
-    assert WriteStart(EPOCH, 4) in leader.on_view(view_of((A, B), 2), 0)
+    assert WriteLogStart(EPOCH, 4) in leader.on_view(view_of((A, B), 2), 0)
 
 
 def test_rule_22_a_leader_that_is_alone_in_the_isr_waits_for_the_elr() -> None:
     """A member of the ELR may lead by now, and then it does not answer."""
     leader = LeaderCore(A, view_of((A,), elr=frozenset({C})), bounds(10, mark=10), LAG_MS, 0)
-    assert leader.move_start(4) == [Advance(10)]
+    assert leader.move_start(4) == [WatermarkAdvanced(10)]
     assert leader.tick(1) == []
     leader.on_open(B, session(B), begins(10, 0, 1)._replace(accepted_start=4))  # it may not lead next
     leader.on_open(C, session(C), begins(10, 0, 1))
     assert (leader.announced_start, leader.agreed_start) == (4, 0)
-    assert leader.on_fetch(C, session(C), accepts(10, 4)) == [Advance(10), WriteStart(EPOCH, 4)]
+    assert leader.on_fetch(C, session(C), accepts(10, 4)) == [WatermarkAdvanced(10), WriteLogStart(EPOCH, 4)]
 
 
 def test_rule_22_a_follower_answers_an_announcement_and_deletes_when_all_have_agreed() -> None:
     follower, _ = following(bounds(10, mark=10))
     assert follower.on_progress(SESSION, 10, 0, 0, 4) == [SendFetch(SESSION, accepts(10, 4))]
-    assert follower.on_progress(SESSION, 10, 4, 0, 4) == [WriteStart(EPOCH, 4)]
+    assert follower.on_progress(SESSION, 10, 4, 0, 4) == [WriteLogStart(EPOCH, 4)]
 
 
 def test_rule_22_a_start_whose_write_failed_is_asked_for_again() -> None:
     leader, log = announcing((A, B))
-    assert leader.on_fetch(B, session(B), accepts(10, 4)) == [Advance(10), WriteStart(EPOCH, 4)]
+    assert leader.on_fetch(B, session(B), accepts(10, 4)) == [WatermarkAdvanced(10), WriteLogStart(EPOCH, 4)]
     leader.on_start_moved()  # it failed: the log starts at 0 as before
-    assert not leader.is_calm
-    assert leader.tick(1) == [Remind(B, session(B)), WriteStart(EPOCH, 4)]
+    assert not leader.is_quiescent
+    assert leader.tick(1) == [ResendLogStart(B, session(B)), WriteLogStart(EPOCH, 4)]
     log.log_start_offset = 4
     leader.on_start_moved()
-    assert leader.tick(2) == [Remind(B, session(B))]
+    assert leader.tick(2) == [ResendLogStart(B, session(B))]
     leader.on_fetch(B, session(B), accepts(10, 4, 4))
     assert leader.tick(3) == []
     follower, _ = following(bounds(10, mark=10))
     for _ in range(2):
-        assert follower.on_progress(SESSION, 10, 4) == [WriteStart(EPOCH, 4)]
+        assert follower.on_progress(SESSION, 10, 4) == [WriteLogStart(EPOCH, 4)]
         follower.on_start_moved()
 
 
@@ -553,7 +567,7 @@ def test_rule_22_who_joins_the_isr_has_what_was_trimmed() -> None:
     leader.on_fetch(B, session(B), begins(10, 4, 1))
     log.log_start_offset = 4
     assert leader.has_trimmed(4)
-    assert not any(isinstance(out, Propose) for out in leader.on_open(C, session(C), begins(10, 0, 1)))
+    assert not any(isinstance(out, ProposeIsrChange) for out in leader.on_open(C, session(C), begins(10, 0, 1)))
     joined = leader.on_fetch(C, session(C), begins(10, 4, 1))
     assert proposal_in(joined).isr == (A, B, C)
 
@@ -565,26 +579,29 @@ def test_rule_22_only_who_may_lead_next_tells_a_start_that_the_leader_does_not_k
     leader.on_open(B, session(B), begins(10, 0, 1))
     outputs = leader.on_open(C, session(C), begins(10, 4, 1))
     if elr:
-        assert (Align(C, session(C), 10) in outputs, leader.announced_start) == (True, 4)
+        assert (StartReplicating(C, session(C), 10) in outputs, leader.announced_start) == (True, 4)
     else:
-        assert (outputs, leader.announced_start) == ([SendSeed(C, session(C)), over(C)], 0)
+        assert (outputs, leader.announced_start) == ([SendLogStartState(C, session(C)), over(C)], 0)
 
 
 def test_rule_22_a_new_leader_takes_what_its_log_lacks_as_trimmed() -> None:
     leader = leader_of(bounds(10, mark=10, log_start=4), (A, B))
-    assert not any(isinstance(out, Propose) for out in leader.on_open(C, session(C), begins(10, 0, 1)))
+    assert not any(isinstance(out, ProposeIsrChange) for out in leader.on_open(C, session(C), begins(10, 0, 1)))
 
 
 def test_rule_22_a_leader_begins_where_a_follower_does_that_heard_of_it_from_a_former_leader() -> None:
     leader = leader_of(bounds(10, mark=10), (A, B))
-    assert WriteStart(EPOCH, 4) in leader.on_open(B, session(B), begins(10, 4, 1))
+    assert WriteLogStart(EPOCH, 4) in leader.on_open(B, session(B), begins(10, 4, 1))
 
 
 def test_rule_22_a_start_above_the_high_watermark_is_taken_over_when_that_has_risen() -> None:
     leader = leader_of(log := bounds(10, mark=2), (A, B, C))
-    assert leader.on_open(B, session(B), begins(10, 4, 1)) == [Align(B, session(B), 10), Advance(2)]
-    assert (leader.announced_start, leader.is_calm) == (2, False)
-    assert Advance(10) in leader.on_open(C, session(C), begins(10, 0, 1))
+    assert leader.on_open(B, session(B), begins(10, 4, 1)) == [
+        StartReplicating(B, session(B), 10),
+        WatermarkAdvanced(2),
+    ]
+    assert (leader.announced_start, leader.is_quiescent) == (2, False)
+    assert WatermarkAdvanced(10) in leader.on_open(C, session(C), begins(10, 0, 1))
     assert log.high_watermark == 10
     leader.tick(1)
     assert leader.announced_start == 4
@@ -593,11 +610,11 @@ def test_rule_22_a_start_above_the_high_watermark_is_taken_over_when_that_has_ri
 def test_rule_22_a_follower_that_catches_up_begins_where_the_leader_does_without_being_told_again() -> None:
     log = bounds(2, mark=2)
     follower, _ = following(log)
-    assert follower.on_progress(SESSION, 10, 6) == [WriteStart(EPOCH, 2)]
+    assert follower.on_progress(SESSION, 10, 6) == [WriteLogStart(EPOCH, 2)]
     log.log_start_offset = 2
     follower.on_start_moved()
-    spans = [Span(2, 8, EPOCH)]
-    assert follower.on_batches(SESSION, spans) == [WriteAppend(EPOCH), WriteStart(EPOCH, 6)]
+    spans = [BatchOffsetRange(2, 8, EPOCH)]
+    assert follower.on_batches(SESSION, spans) == [WriteFetchedBatches(EPOCH), WriteLogStart(EPOCH, 6)]
 
 
 def test_rule_22_a_follower_that_starts_anew_within_a_batch_begins_where_the_leader_does() -> None:
@@ -606,13 +623,13 @@ def test_rule_22_a_follower_that_starts_anew_within_a_batch_begins_where_the_lea
     follower.connect(NEXT)
     follower.on_cut(succeeded=True)
     assert follower.on_progress(NEXT, 20, 12) == []
-    assert WriteStart(EPOCH, 12) in follower.on_batches(NEXT, [Span(10, 20, EPOCH)])
+    assert WriteLogStart(EPOCH, 12) in follower.on_batches(NEXT, [BatchOffsetRange(10, 20, EPOCH)])
 
 
 # ---- rule 19
 
 
-def lacking(offset: int, tombstones_below: int) -> Position:
+def lacking(offset: int, tombstones_below: int) -> FollowerPosition:
     """The position of a replica whose log is as one where tombstones below an offset may be gone."""
     return at(offset)._replace(tombstones_below=tombstones_below)
 
@@ -627,7 +644,7 @@ def test_rule_19_who_will_not_see_tombstones_that_are_gone_starts_anew(
     log = bounds(10, mark=10)
     log.tombstones_below = 8
     outputs = leader_of(log, isr=(A, B)).on_open(C, session(C), lacking(offset, below))
-    assert (SendSeed(C, session(C)) in outputs) is starts_anew
+    assert (SendLogStartState(C, session(C)) in outputs) is starts_anew
 
 
 def test_rule_19_tombstones_go_only_if_every_replica_has_passed_them_now() -> None:
@@ -642,7 +659,7 @@ def test_rule_19_tombstones_go_only_if_every_replica_has_passed_them_now() -> No
     log.tombstones_below = 6
     leader.end_removal()
     latest = session(C, slot=3)
-    assert leader.on_open(C, latest, at(5)) == [SendSeed(C, latest), over(C, slot=3)]
+    assert leader.on_open(C, latest, at(5)) == [SendLogStartState(C, latest), over(C, slot=3)]
 
 
 def test_rule_19_every_replica_has_passed_what_the_one_that_is_furthest_back_has() -> None:
@@ -660,20 +677,20 @@ def test_rule_19_what_a_replica_is_filled_with_tells_which_tombstones_it_need_no
     follower.on_seed(SESSION, 0, (), 8)
     follower.connect(NEXT)
     (opened,) = follower.on_cut(succeeded=True)
-    assert isinstance(opened, SendOpen)
+    assert isinstance(opened, OpenReplicaSession)
     assert opened.position.tombstones_below == log.tombstones_below == 8
 
 
 def test_rule_19_a_failed_append_changes_nothing_about_the_tombstones_that_are_missing() -> None:
-    log = LogBounds(EpochTable((), 0), 0, 0, 0, tombstones_below=8)
+    log = LogBounds(LeaderEpochCache((), 0), 0, 0, 0, tombstones_below=8)
     core = ReplicaCore(C, log, NO_EPOCH, LAG_MS)
     core.on_view(view_of(), 10, 0)
     core.on_acted(EPOCH, log, 0)
     core.connect(SESSION)
-    core.on_batches(SESSION, [Span(0, 5, EPOCH)])
+    core.on_batches(SESSION, [BatchOffsetRange(0, 5, EPOCH)])
     core.on_commits(0, 1, 0)
     (opened,) = core.connect(NEXT)
-    assert isinstance(opened, SendOpen)
+    assert isinstance(opened, OpenReplicaSession)
     assert opened.position.tombstones_below == 8
 
 
@@ -700,7 +717,7 @@ def test_rule_43_nothing_counts_that_was_said_before_an_order_was_carried_out() 
     for offset in (20, 30):
         assert leader.on_fetch(C, session(C), at(offset)) == []
     later = session(C, slot=2)
-    assert leader.on_open(C, later, at(20)) == [SendSeed(C, later), over(C, slot=2)]
+    assert leader.on_open(C, later, at(20)) == [SendLogStartState(C, later), over(C, slot=2)]
     assert leader.on_fetch(C, later, at(30)) == []
     assert leader.pending is None
 
@@ -712,7 +729,7 @@ def test_rule_43_who_was_sent_everything_from_the_log_start_on_gets_no_order() -
     join(leader, C, 20)
     leader.on_pushed(C, session(C), 30)
     log.log_start_offset = log.first_offset = 25
-    assert leader.on_start_moved() == [Advance(30)]
+    assert leader.on_start_moved() == [WatermarkAdvanced(30)]
     assert leader.on_fetch(C, session(C), at(21)) == []
     joined = leader.on_fetch(C, session(C), begins(30, 25, 1))
     assert proposal_in(joined).isr == (A, B, C)
@@ -729,12 +746,12 @@ def test_rule_43_an_order_that_is_not_about_the_present_log_is_not_obeyed() -> N
     for order in ("seed", "divergence"):
         for said in (True, False):
             follower, _ = following(log := bounds())
-            follower.on_batches(SESSION, [Span(0, 4, EPOCH)])
+            follower.on_batches(SESSION, [BatchOffsetRange(0, 4, EPOCH)])
             if said:
                 log.durable_end = 4
-                assert follower.on_appended(1) == [SendFetch(SESSION, Position(EPOCH, 4, EPOCH, 0))]
+                assert follower.on_appended(1) == [SendFetch(SESSION, FollowerPosition(EPOCH, 4, EPOCH, 0))]
             outputs = follower.on_seed(SESSION, 2, ()) if order == "seed" else follower.on_divergence(SESSION, 1, 0)
-            assert outputs == [Leave(SESSION, retry=True)]
+            assert outputs == [CloseReplicaSession(SESSION, retry=True)]
             assert log.log_end_offset == 4
 
 
@@ -742,7 +759,7 @@ def test_rule_43_an_order_whose_write_failed_is_asked_for_again_after_a_pause() 
     follower, _ = following(bounds(9))
     follower.on_seed(SESSION, 5, ())
     follower.connect(NEXT)
-    assert follower.on_cut(succeeded=False) == [Leave(NEXT, retry=True)]
+    assert follower.on_cut(succeeded=False) == [CloseReplicaSession(NEXT, retry=True)]
 
 
 def test_rule_43_who_is_counted_on_leaves_the_isr_before_it_starts_anew() -> None:
@@ -750,7 +767,7 @@ def test_rule_43_who_is_counted_on_leaves_the_isr_before_it_starts_anew() -> Non
     join(leader, B, 9)
     outputs = leader.on_open(C, session(C), at(0))
     assert (proposal_in(outputs).lost, outputs[-1]) == ((C,), over(C))
-    assert not any(isinstance(out, SendSeed) for out in outputs)
+    assert not any(isinstance(out, SendLogStartState) for out in outputs)
     leader.on_view(view_of((A, B), 2), 0)
     later = session(C, slot=2)
-    assert leader.on_open(C, later, at(0)) == [SendSeed(C, later), over(C, slot=2)]
+    assert leader.on_open(C, later, at(0)) == [SendLogStartState(C, later), over(C, slot=2)]

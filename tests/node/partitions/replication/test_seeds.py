@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from penstock.node.partitions.replication import fetcher, retention_pause, seeding, source
-from penstock.node.partitions.replication.retention_pause import RetentionPause
+from penstock.node.partitions.replication import fetcher, shell, source
+from penstock.node.partitions.replication.shell import RetentionPause
 from penstock.node.partitions.replication.wire import SEED_CREDIT
 from penstock.protocol.batch import request_stamp
 from penstock.storage import Log, ResetLog, SeedPortion, StageSeed, StorageError, Write
@@ -80,7 +80,7 @@ class Scene:
 
 @pytest.fixture
 async def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
-    monkeypatch.setattr(seeding, "PORTION_PRODUCERS", PORTION)
+    monkeypatch.setattr(source, "PORTION_PRODUCERS", PORTION)
     scene = Scene(TestCluster(tmp_path), monkeypatch)
     await scene.cluster.start()
     await scene.follower.stop()
@@ -188,7 +188,7 @@ def test_retention_waits_twice_as_long_as_a_seed_takes_and_never_without_limit()
         assert holds_at(100)
     assert (holds_at(199), holds_at(200)) == (True, False)
     with pause.seeding():
-        limit = 300 + retention_pause.MAX_PAUSE_MS
+        limit = 300 + shell.MAX_RETENTION_PAUSE_MS
         assert (holds_at(300), holds_at(limit - 1), holds_at(limit)) == (True, True, False)
-        again = limit + retention_pause.MAX_PAUSE_MS
+        again = limit + shell.MAX_RETENTION_PAUSE_MS
         assert [holds_at(at) for at in (limit + 1, again - 1, again, again + 1)] == [False, False, False, True]

@@ -8,9 +8,9 @@ import pytest
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication import source
-from penstock.node.partitions.replication.events import SessionKey
-from penstock.node.partitions.replication.source import FollowerStream, Slot
-from penstock.node.partitions.replication.tail import Tail, TailBudget
+from penstock.node.partitions.replication.events import ReplicaSessionKey
+from penstock.node.partitions.replication.source import FollowerSession, FollowerStream
+from penstock.node.partitions.replication.tail import LogTailCache, TailCacheBudget
 from penstock.node.partitions.replication.wire import REQUESTS, SLOTS_PER_STREAM
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.storage import LogBatch, PartitionKey, StorageError
@@ -53,15 +53,15 @@ class FakeLeader:
     def __init__(self, next_offset: int) -> None:
         self.next_offset = next_offset
 
-    def next_push(self, follower: int, session: SessionKey) -> int:
+    def next_push(self, follower: int, session: ReplicaSessionKey) -> int:
         return self.next_offset
 
-    def on_pushed(self, follower: int, session: SessionKey, end_offset: int) -> None:
+    def on_pushed(self, follower: int, session: ReplicaSessionKey, end_offset: int) -> None:
         self.next_offset = end_offset
 
 
-def slot_of(stream: FollowerStream, number: int, *, cold: bool) -> tuple[Slot, FakeLeader]:
-    tail = Tail(TailBudget(1 << 20), 5)
+def slot_of(stream: FollowerStream, number: int, *, cold: bool) -> tuple[FollowerSession, FakeLeader]:
+    tail = LogTailCache(TailCacheBudget(1 << 20), 5)
     for offset in range(5, 10):
         tail.add_batch(batch(offset))
     leader = FakeLeader(0 if cold else 5)
@@ -74,7 +74,7 @@ def slot_of(stream: FollowerStream, number: int, *, cold: bool) -> tuple[Slot, F
         key=PartitionKey(bytes(16), number),
         name=f"{number} of 'orders'",
     )
-    slot = stream._slots[number] = Slot(stream, replica, SessionKey(1, 1, number))
+    slot = stream._slots[number] = FollowerSession(stream, replica, ReplicaSessionKey(1, 1, number))
     return slot, leader
 
 
@@ -151,10 +151,10 @@ class Shell:
     def __init__(self) -> None:
         self.told: list[tuple[str, int]] = []
 
-    def on_open(self, slot: Slot, position: Any) -> None:
+    def on_open(self, slot: FollowerSession, position: Any) -> None:
         self.told.append(("open", position.fetch_offset))
 
-    def on_fetch(self, slot: Slot, position: Any) -> None:
+    def on_fetch(self, slot: FollowerSession, position: Any) -> None:
         self.told.append(("fetch", position.fetch_offset))
 
 

@@ -2,12 +2,12 @@
 
 import tracemalloc
 
-from penstock.node.partitions.replication.tail import Tail, TailBudget
+from penstock.node.partitions.replication.tail import LogTailCache, TailCacheBudget
 from tests.storage.support import batch
 
 
 def test_what_compaction_has_rewritten_is_read_from_the_store() -> None:
-    tail = Tail(TailBudget(1 << 20), 0)
+    tail = LogTailCache(TailCacheBudget(1 << 20), 0)
     for at in range(0, 12, 3):
         tail.add_batch(batch(at, [1, 2, 3]))
     tail.on_durable(9)
@@ -27,7 +27,7 @@ def test_the_memory_of_a_batch_is_free_as_soon_as_it_is_evicted() -> None:
         def __del__(self) -> None:
             freed.append(len(self))
 
-    tail = Tail(TailBudget(10_000), 0)
+    tail = LogTailCache(TailCacheBudget(10_000), 0)
     for at in range(20):
         tail.add_batch(batch(at)._replace(payload=Payload(1_000)))
         tail.on_durable(at + 1)
@@ -37,7 +37,7 @@ def test_the_memory_of_a_batch_is_free_as_soon_as_it_is_evicted() -> None:
 
 def test_batches_that_compaction_has_taken_out_cost_no_more_memory_than_the_budget() -> None:
     limit_bytes = 100_000
-    tail, written = Tail(TailBudget(limit_bytes), 0), batch(0)
+    tail, written = LogTailCache(TailCacheBudget(limit_bytes), 0), batch(0)
     tracemalloc.start()
     try:
         for at in range(20_000):  # as in a cluster in which only groups commit their offsets

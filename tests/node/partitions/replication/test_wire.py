@@ -3,24 +3,24 @@
 import pytest
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions import producing
-from penstock.node.partitions.producing import Producers
-from penstock.node.partitions.replication.events import ANY_START, Position
-from penstock.node.partitions.replication.tail import BATCH_OVERHEAD_BYTES, Tail, TailBudget
+from penstock.node.partitions import producer_state
+from penstock.node.partitions.producer_state import ProducerStateManager
+from penstock.node.partitions.replication.events import ANY_START, FollowerPosition
+from penstock.node.partitions.replication.tail import BATCH_OVERHEAD_BYTES, LogTailCache, TailCacheBudget
 from penstock.node.partitions.replication.wire import (
     REQUESTS,
     RESPONSES,
-    Fetches,
-    Pushed,
+    ReplicateRequestFields,
+    ReplicateResponseFields,
     batches_of,
     seed_message,
     seed_of,
     size_of,
 )
-from penstock.node.partitions.waiters import Waiters
+from penstock.node.partitions.requests import OffsetWaitQueue
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
 from penstock.storage import EpochStart, LogBatch, ReplicaSeed
-from penstock.storage.producers import ACCEPT, Duplicate, ProducerBatch, ProducerState
+from penstock.storage.producers import ACCEPT, DuplicateBatch, ProducerBatch, ProducerState
 from penstock.v1 import record_pb2
 
 
@@ -33,7 +33,7 @@ def batch(base: int, size: int = 10, producer: int = 7, sequence: int | None = N
 @pytest.mark.parametrize("size", [0, 1, 100, 127, 128, 20_000, 3_000_000])
 def test_batches_and_progress_come_through_whole(size: int) -> None:
     batches = (batch(0, size), batch(1, size, producer=-5))
-    data = RESPONSES.write(Pushed([(300, True, batches)], [(9, 1, 2, 3, 4)]))
+    data = RESPONSES.write(ReplicateResponseFields([(300, True, batches)], [(9, 1, 2, 3, 4)]))
     response = pb.ReplicateResponse.FromString(data)
     (append,), (progress,) = response.appends, response.progress
     assert (append.slot, append.cold) == (300, True)
@@ -58,8 +58,8 @@ def test_what_older_nodes_leave_out_has_its_meaning() -> None:
     request.fetches.add(slot=1, position=pb.FetchPosition(fetch_offset=5, last_epoch=-1))
     request.fetches.add(slot=2, position=pb.FetchPosition(fetch_offset=5, accepted_start=0))
     fetches = REQUESTS.read(request.SerializeToString())[0].fetches
-    assert fetches == [(1, Position(0, 5, -1, 0, 0, ANY_START)), (2, Position(0, 5, 0, 0, 0, 0))]
-    written = pb.ReplicateRequest.FromString(REQUESTS.write(Fetches(0, fetches[1:], 0, 0)))
+    assert fetches == [(1, FollowerPosition(0, 5, -1, 0, 0, ANY_START)), (2, FollowerPosition(0, 5, 0, 0, 0, 0))]
+    written = pb.ReplicateRequest.FromString(REQUESTS.write(ReplicateRequestFields(0, fetches[1:], 0, 0)))
     assert list(written.fetches) == [request.fetches[1]]
 
 
@@ -71,8 +71,8 @@ def test_a_seed_comes_through_whole() -> None:
 
 def test_the_tail_evicts_the_oldest_but_never_what_is_not_durable() -> None:
     payload = len(batch(0).payload)
-    budget = TailBudget(3 * (payload + BATCH_OVERHEAD_BYTES))
-    tail = Tail(budget, 0)
+    budget = TailCacheBudget(3 * (payload + BATCH_OVERHEAD_BYTES))
+    tail = LogTailCache(budget, 0)
     for base in range(5):
         tail.add_batch(batch(base))
     assert tail.start_offset == 0
@@ -87,14 +87,14 @@ def test_the_tail_evicts_the_oldest_but_never_what_is_not_durable() -> None:
     assert (tail.start_offset, tail.end_offset) == (3, 4)
     tail.reset(9)
     assert tail.read(9, 10, 1000) is None
-    other = Tail(budget, 0)
+    other = LogTailCache(budget, 0)
     for base in range(3):
         other.add_batch(batch(base))
     assert other.start_offset == 0
 
 
 def test_waiters_leave_in_order_by_offset_deadline_or_end() -> None:
-    waiters: Waiters[str] = Waiters()
+    waiters: OffsetWaitQueue[str] = OffsetWaitQueue()
     waiters.add_waiter(3, 100, "a")
     waiters.add_waiter(2, 50, "duplicate")
     waiters.add_waiter(5, 200, "b")
@@ -109,21 +109,21 @@ def test_waiters_leave_in_order_by_offset_deadline_or_end() -> None:
 
 
 def test_producers_in_memory_stand_in_front_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(producing, "PRODUCERS_IN_MEMORY", 2)
+    monkeypatch.setattr(producer_state, "PRODUCERS_IN_MEMORY", 2)
     loaded: list[int] = []
 
     def load(producer_id: int) -> ProducerState | None:
         loaded.append(producer_id)
         return None
 
-    producers = Producers(load)
+    producers = ProducerStateManager(load)
     first = batch(0, sequence=0)
     assert producers.check(first.header) == ACCEPT
     producers.note(first, durable_end=0)
-    assert producers.check(first.header) == Duplicate(0, 0)
+    assert producers.check(first.header) == DuplicateBatch(0, 0)
     for producer_id in (8, 9):
         producers.note(batch(producer_id, producer=producer_id, sequence=0), durable_end=0)
-    assert producers.check(first.header) == Duplicate(0, 0)  # not durable: kept above the bound
+    assert producers.check(first.header) == DuplicateBatch(0, 0)  # not durable: kept above the bound
     producers.note(batch(20, producer=10, sequence=0), durable_end=20)
     assert loaded.count(8) == 1
     assert producers.check(batch(8, producer=8, sequence=0).header) == ACCEPT  # durable: asked of the log again

@@ -11,15 +11,15 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any, ClassVar
 
-from penstock.client.consumer.cursor import Cursor
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import metadata_pb2 as meta_pb
-from penstock.node.partitions.producing import Producers
+from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replication import proposals
-from penstock.node.partitions.replication.events import IsrProposal, PartitionView, Span
+from penstock.node.partitions.replication.events import BatchOffsetRange, IsrProposal, LeaderAndIsr
 from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.raft.metadata import apply_nodes, apply_partitions
-from penstock.raft.metadata.draft import Draft
+from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import (
     NO_LEADER,
     Address,
@@ -29,7 +29,7 @@ from penstock.raft.metadata.image import (
     TopicConfig,
     TopicInfo,
 )
-from penstock.storage.producers import Duplicate, Refusal
+from penstock.storage.producers import DuplicateBatch, SequenceRefusal
 from penstock.v1 import common_pb2, consumer_service_pb2
 from tests.node.partitions.replication import invariants
 from tests.node.partitions.replication.disk import PRODUCERS, Disk, Entry, Write, batch_at, header_of
@@ -47,10 +47,12 @@ COMMANDS = 4
 __all__ = ["LAG_MS", "NODES", "PRODUCERS", "TICK_MS", "Limits", "Node", "Violation", "World"]
 
 
-def spans_of(base: int, entries: Sequence[Entry]) -> list[Span]:
+def spans_of(base: int, entries: Sequence[Entry]) -> list[BatchOffsetRange]:
     """The batches that these records are in."""
     begins = [i for i, entry in enumerate(entries) if not entry.is_joined]
-    return [Span(base + i, base + end, entries[i].leader_epoch) for i, end in pairwise([*begins, len(entries)])]
+    return [
+        BatchOffsetRange(base + i, base + end, entries[i].leader_epoch) for i, end in pairwise([*begins, len(entries)])
+    ]
 
 
 @dataclass
@@ -93,7 +95,7 @@ class World:
         self.wiped: set[int] = set()
         """Nodes whose disk is lost, or went back, and who have not registered since."""
         self.backup: tuple[int, Disk] | None = None
-        self.client = Cursor(TOPIC, TopicPartition("t", 0), 0)
+        self.client = PartitionCursor(TOPIC, TopicPartition("t", 0), 0)
         self.trace: list[Any] = []
         """The steps that were done."""
         self.nodes = {node_id: self.node_type(node_id, self) for node_id in self.node_ids}
@@ -125,7 +127,7 @@ class World:
         return self.image.topics[TOPIC].partitions[0]
 
     def apply_now(self, function: Callable[..., meta_pb.MetadataResult], command: Any) -> meta_pb.MetadataResult:
-        draft = Draft(self.image)
+        draft = MetadataImageBuilder(self.image)
         result = function(draft, command, self.image.version + 1)
         self.image = draft.build(self.image.version + 1)
         self.history.append(self.image)
@@ -145,7 +147,7 @@ class World:
         node.disk.start_ids.append(node.start_id)
         node.core = node.core_type(node.id, node.disk.bounds(), node.disk.acted_epoch, LAG_MS)
         node.memory = list(node.disk.entries)
-        node.producers = Producers(node.disk.producer)
+        node.producers = ProducerStateManager(node.disk.producer)
         node.node_epoch = 0
         node.image = None
         return True
@@ -308,7 +310,7 @@ class World:
         return True
 
     def answer(self, node: Node, core: ReplicaCore, proposal: IsrProposal, refusal: int) -> None:
-        """As Proposals does: what is refused for good is told to the core."""
+        """As AlterPartitionManager does: what is refused for good is told to the core."""
         if refusal not in proposals._BY_VIEW and core.leader is not None:
             node.run(core.leader.on_proposal_refused(proposal))
 
@@ -336,11 +338,11 @@ class World:
         return True
 
     def act(self, node: Node) -> None:
-        """As Replicas.apply does."""
+        """As ReplicaManager.apply does."""
         if node.image is None or node.core is None or not self.includes_registration(node, node.image):
             return
         info = node.image.topics[TOPIC].partitions[0]
-        view = PartitionView(
+        view = LeaderAndIsr(
             info.leader,
             info.leader_epoch,
             info.partition_epoch,
@@ -364,7 +366,7 @@ class World:
         if node.core is None or node.core.leader is None:
             return False
         sequence = 0
-        while isinstance(node.producers.check(header_of(producer, sequence)), Duplicate | Refusal):
+        while isinstance(node.producers.check(header_of(producer, sequence)), DuplicateBatch | SequenceRefusal):
             sequence += 1
             if sequence > self.limits.records:
                 return False
@@ -376,7 +378,7 @@ class World:
         core = node.core
         if core is None or core.append_refusal() is not None or self.used.records >= self.limits.records:
             return False
-        if isinstance(node.producers.check(header_of(producer, sequence)), Duplicate | Refusal):
+        if isinstance(node.producers.check(header_of(producer, sequence)), DuplicateBatch | SequenceRefusal):
             return False
         self.used.records += 1
         assert core.leader is not None
@@ -394,7 +396,7 @@ class World:
         if core is None or core.leader is None:
             return False
         verdict = node.producers.check(header_of(producer, sequence))
-        if not isinstance(verdict, Duplicate) or not core.leader.may_answer_duplicate(verdict.last_offset):
+        if not isinstance(verdict, DuplicateBatch) or not core.leader.may_answer_duplicate(verdict.last_offset):
             return False
         if ((producer, sequence), verdict.base_offset) in self.answered:
             return False

@@ -10,7 +10,7 @@ from hypothesis import event, given, reject, settings
 from hypothesis import strategies as st
 
 from penstock.node.schemas.avro import AvroFormat
-from penstock.node.schemas.format import InvalidSchemaError
+from penstock.node.schemas.format import SchemaParseError
 from tests.node.schemas.avro.generated import change, named_types, value_of
 
 SETTINGS = {"derandomize": True, "deadline": None, "database": None}
@@ -19,7 +19,7 @@ SETTINGS = {"derandomize": True, "deadline": None, "database": None}
 def parsed(change):
     try:
         return [AvroFormat().parse(json.dumps(schema), ()) for schema in change]
-    except InvalidSchemaError:
+    except SchemaParseError:
         reject()  # few: a change put a type into a union that has it
 
 

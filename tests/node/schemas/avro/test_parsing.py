@@ -3,12 +3,12 @@ import json
 import pytest
 
 from penstock.node.schemas.avro import AvroFormat
-from penstock.node.schemas.format import InvalidSchemaError, Reference
+from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
 
 
 def parse(schema, *references):
     text = schema if isinstance(schema, str) else json.dumps(schema)
-    return AvroFormat().parse(text, [Reference(name, json.dumps(other)) for name, other in references])
+    return AvroFormat().parse(text, [ReferencedSchema(name, json.dumps(other)) for name, other in references])
 
 
 def record(*types, name="R", **attributes):
@@ -98,7 +98,7 @@ INVALID = {
 @pytest.mark.parametrize("name", INVALID)
 def test_what_is_no_schema_is_refused_with_its_place(name):
     schema, message = INVALID[name]
-    with pytest.raises(InvalidSchemaError) as error:
+    with pytest.raises(SchemaParseError) as error:
         parse(schema)
     assert message in str(error.value)
 
@@ -156,5 +156,5 @@ def test_defaults_of_their_type_are_accepted(type_, default):
 
 
 def test_an_error_in_a_reference_names_it():
-    with pytest.raises(InvalidSchemaError, match="In the reference L: L: `fields` is missing"):
+    with pytest.raises(SchemaParseError, match="In the reference L: L: `fields` is missing"):
         parse(record("L"), ("L", {"type": "record", "name": "L"}))

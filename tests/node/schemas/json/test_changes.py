@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from penstock.node.schemas.json import JsonFormat
+from penstock.node.schemas.json import JsonSchemaFormat
 
 
 def order(*required, closed=None, **properties):
@@ -182,7 +182,7 @@ CHANGES = {
 @pytest.mark.parametrize("name", CHANGES)
 def test_a_change_is_compatible_or_names_path_and_rule(name):
     old, new, backward, forward = CHANGES[name]
-    formats = JsonFormat()
+    formats = JsonSchemaFormat()
     old, new = (formats.parse(json.dumps(schema), ()) for schema in (old, new))
     assert [(problem.path, problem.rule) for problem in formats.problems(new, old)] == ([backward] if backward else [])
     assert [(problem.path, problem.rule) for problem in formats.problems(old, new)] == ([forward] if forward else [])

@@ -4,20 +4,20 @@ from threading import Thread
 
 import pytest
 
-from penstock.node.schemas.format import InvalidSchemaError, Reference
-from penstock.node.schemas.json import JsonFormat
-from penstock.node.schemas.json.drafts import DRAFTS
+from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
+from penstock.node.schemas.json import JsonSchemaFormat
+from penstock.node.schemas.json.parsing import DRAFTS
 
 DRAFT_2020 = "https://json-schema.org/draft/2020-12/schema"
 
 
 def parse(schema, *references):
     text = schema if isinstance(schema, str) else json.dumps(schema)
-    return JsonFormat().parse(text, [Reference(name, json.dumps(other)) for name, other in references])
+    return JsonSchemaFormat().parse(text, [ReferencedSchema(name, json.dumps(other)) for name, other in references])
 
 
 def rules(reader, writer):
-    return [(problem.path, problem.rule) for problem in JsonFormat().problems(reader, writer)]
+    return [(problem.path, problem.rule) for problem in JsonSchemaFormat().problems(reader, writer)]
 
 
 def test_the_text_loses_only_its_white_space():
@@ -53,7 +53,7 @@ INVALID = {
 @pytest.mark.parametrize("name", INVALID)
 def test_what_is_no_schema_is_refused_with_its_place(name):
     schema, message = INVALID[name]
-    with pytest.raises(InvalidSchemaError) as error:
+    with pytest.raises(SchemaParseError) as error:
         parse(schema)
     assert message in str(error.value)
 
@@ -101,7 +101,7 @@ def test_a_reference_may_have_another_draft():
 
 
 def test_an_error_in_a_reference_names_it():
-    with pytest.raises(InvalidSchemaError, match=r"a\.json#/type: "):
+    with pytest.raises(SchemaParseError, match=r"a\.json#/type: "):
         parse({}, ("a.json", {"type": 5}))
 
 
@@ -125,7 +125,7 @@ def test_nothing_is_fetched():
         for schema in ({"$ref": url}, {"$schema": url}, {"items": {"$schema": url, "$ref": f"{url}#/b"}}, {"$id": url}):
             try:
                 parse(schema)
-            except InvalidSchemaError as error:
+            except SchemaParseError as error:
                 assert url in str(error)  # noqa: PT017 - one of them is valid
         server.shutdown()
         thread.join()

@@ -7,8 +7,8 @@ import jsonschema
 from hypothesis import event, given, reject, settings
 from hypothesis import strategies as st
 
-from penstock.node.schemas.format import InvalidSchemaError
-from penstock.node.schemas.json import JsonFormat
+from penstock.node.schemas.format import SchemaParseError
+from penstock.node.schemas.json import JsonSchemaFormat
 from tests.node.schemas.json.generated import Drawing, change
 
 VALUES = [Drawing(Random(number)).value() for number in range(100)]
@@ -17,11 +17,11 @@ VALUES = [Drawing(Random(number)).value() for number in range(100)]
 @settings(derandomize=True, max_examples=200, deadline=None, database=None)
 @given(st.randoms(use_true_random=True), st.booleans())
 def test_values_of_a_compatible_writer_are_valid(random, forward):
-    formats = JsonFormat()
+    formats = JsonSchemaFormat()
     writer, reader = reversed(change(random)) if forward else change(random)
     try:
         written, read = (formats.parse(json.dumps(schema), ()) for schema in (writer, reader))
-    except InvalidSchemaError:
+    except SchemaParseError:
         reject()  # a reference to itself
     compatible = not formats.problems(read, written)
     event(f"compatible: {compatible}, changed: {writer != reader}")

@@ -8,11 +8,10 @@ import pytest
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto
 
 import penstock.v1
-from penstock.node.schemas.format import InvalidSchemaError, Reference
+from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
 from penstock.node.schemas.protobuf import ProtobufFormat
-from penstock.node.schemas.protobuf.compiling import Compiler
-from penstock.node.schemas.protobuf.known_files import CONFLUENT
-from penstock.node.schemas.protobuf.normal_form import drop_default_json_names
+from penstock.node.schemas.protobuf.compiler import CONFLUENT, ProtoCompiler
+from penstock.node.schemas.protobuf.format import drop_default_json_names
 
 GOOGLE = Path(google.api.annotations_pb2.__file__).parents[2]
 OURS = Path(penstock.v1.__path__[0]).parents[1]
@@ -23,7 +22,7 @@ FILES = {
     if (path.parent / f"{path.stem}_pb2.py").exists()
     and path.stem != "operations_proto"  # its module is another file's
 }
-REFERENCES = [Reference(name, text) for name, text in FILES.items()]
+REFERENCES = [ReferencedSchema(name, text) for name, text in FILES.items()]
 PROTOBUF = [
     f"google/protobuf/{name}.proto"
     for name in ("any", "api", "descriptor", "duration", "empty", "field_mask", "struct", "timestamp", "type")
@@ -45,16 +44,16 @@ def test_there_are_files():
 
 @pytest.mark.parametrize("path", FILES)
 def test_a_file_becomes_the_descriptor_of_protoc(path):
-    compiled = Compiler(REFERENCES).compile(FILES[path], path)
+    compiled = ProtoCompiler(REFERENCES).compile(FILES[path], path)
     assert compiled.file == by_protoc(path)
 
 
 @pytest.mark.parametrize("path", [*FILES, *PROTOBUF])
 def test_a_descriptor_survives_as_text(path):
     file = by_protoc(path)
-    compiler = Compiler(REFERENCES)
+    compiler = ProtoCompiler(REFERENCES)
     text = compiler.print(file)
-    assert Compiler(REFERENCES).compile(text, path).file == file
+    assert ProtoCompiler(REFERENCES).compile(text, path).file == file
 
 
 def test_text_and_descriptor_are_the_same_schema():
@@ -108,18 +107,18 @@ def test_options_of_confluent_and_of_the_file_itself():
 
 def test_references_bring_their_own_imports():
     references = [
-        Reference("c.proto", PROTO3 + "package c; message C {}"),
-        Reference("b.proto", PROTO3 + 'import public "c.proto"; package b; message B { c.C c = 1; }'),
+        ReferencedSchema("c.proto", PROTO3 + "package c; message C {}"),
+        ReferencedSchema("b.proto", PROTO3 + 'import public "c.proto"; package b; message B { c.C c = 1; }'),
     ]
     assert ProtobufFormat().parse(PROTO3 + 'import "b.proto"; message A { b.B b = 1; c.C c = 2; }', references)
-    private = [references[0], Reference("b.proto", references[1].text.replace("public ", ""))]
-    with pytest.raises(InvalidSchemaError, match=r"column 50: `c\.C` is not defined"):
+    private = [references[0], ReferencedSchema("b.proto", references[1].text.replace("public ", ""))]
+    with pytest.raises(SchemaParseError, match=r"column 50: `c\.C` is not defined"):
         ProtobufFormat().parse(PROTO3 + 'import "b.proto"; message A { c.C c = 2; }', private)
 
 
 def test_every_wrong_text_is_refused_in_words():
     for text, message in REFUSED.items():
-        with pytest.raises(InvalidSchemaError) as caught:
+        with pytest.raises(SchemaParseError) as caught:
             ProtobufFormat().parse(text if text.startswith(("syntax", "edition", " ")) else PROTO3 + text, [])
         assert message in str(caught.value), text
 
@@ -168,18 +167,18 @@ REFUSED = {
 
 
 def test_circular_references_are_refused():
-    references = [Reference("b.proto", 'import "c.proto";'), Reference("c.proto", 'import "b.proto";')]
-    with pytest.raises(InvalidSchemaError, match=r"Circular import: default > b.proto > c.proto > b.proto"):
+    references = [ReferencedSchema("b.proto", 'import "c.proto";'), ReferencedSchema("c.proto", 'import "b.proto";')]
+    with pytest.raises(SchemaParseError, match=r"Circular import: default > b.proto > c.proto > b.proto"):
         ProtobufFormat().parse('import "b.proto";', references)
 
 
 def test_a_long_chain_of_references_is_refused():
-    references = [Reference(f"{n}.proto", f'import "{n + 1}.proto";') for n in range(2000)]
-    with pytest.raises(InvalidSchemaError, match="More than 50 files"):
+    references = [ReferencedSchema(f"{n}.proto", f'import "{n + 1}.proto";') for n in range(2000)]
+    with pytest.raises(SchemaParseError, match="More than 50 files"):
         ProtobufFormat().parse('import "0.proto";', references)
 
 
 def test_a_descriptor_cannot_smuggle_in_text():
     file = FileDescriptorProto(message_type=[DescriptorProto(name="A {} message B")])
-    with pytest.raises(InvalidSchemaError, match="is no name"):
-        Compiler([]).print(file)
+    with pytest.raises(SchemaParseError, match="is no name"):
+        ProtoCompiler([]).print(file)

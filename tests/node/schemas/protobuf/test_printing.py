@@ -5,7 +5,7 @@ import itertools
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from penstock.node.schemas.protobuf.compiling import Compiler
+from penstock.node.schemas.protobuf.compiler import ProtoCompiler
 
 FIELDS = [
     "optional int32 f{n} = {n};",
@@ -54,6 +54,6 @@ def messages(draw, numbers, depth=1):
 def test_a_random_file_survives_as_text(data):
     numbers = itertools.count(10)
     body = " ".join(data.draw(messages(numbers)) for _ in range(2))
-    compiler = Compiler([])
+    compiler = ProtoCompiler([])
     file = compiler.compile(HEAD + body, "x").file
-    assert Compiler([]).compile(compiler.print(file), "x").file == file
+    assert ProtoCompiler([]).compile(compiler.print(file), "x").file == file

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from penstock.client.records import Record
-from penstock.node.services.subscriptions.acknowledgements import Acknowledgements
-from penstock.node.services.subscriptions.gathering import MOST_S, STEP_S, gathering_s
+from penstock.node.services.subscriptions.deliveries import MOST_S, STEP_S, gathering_s
+from penstock.node.services.subscriptions.subscription import SubscriberAckHandler
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ class Group:
 
 async def test_the_wait_ends_when_everything_is_acknowledged() -> None:
     group: Any = Group()
-    made = Acknowledgements(group, 10_000, 60_000, lambda: 0)
+    made = SubscriberAckHandler(group, 10_000, 60_000, lambda: 0)
     numbers = [made.sent([Record("orders", 0, offset, 0, None, b"v", (), 1)]) for offset in range(2)]
     assert made.responses == 2
     waiting = asyncio.create_task(made.wait_until_complete(3600))

@@ -7,8 +7,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.json_format import ParseDict
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from penstock.node.services.subscriptions.options import options_of
-from penstock.node.services.subscriptions.position import ResponsePosition
+from penstock.node.services.subscriptions.requests import SubscribeAckToken, options_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb
@@ -66,14 +65,14 @@ def test_what_makes_no_sense_is_refused(fields: dict[str, Any], reason: Reason, 
 
 
 def test_a_position_names_the_response() -> None:
-    position = ResponsePosition("a:b", 3, "5f", 12)
+    position = SubscribeAckToken("a:b", 3, "5f", 12)
     assert str(position) == "a:b:3:5f:12"
-    assert ResponsePosition.parse("a:b:3:5f:12") == position
+    assert SubscribeAckToken.parse("a:b:3:5f:12") == position
 
 
 @pytest.mark.parametrize("text", ["", "g", "g:1:x", ":1:x:1", "g:one:x:1", "g:1:x:-1", f"g:1:x:{'9' * 5000}"])
 def test_other_texts_are_no_positions(text: str) -> None:
     with pytest.raises(PenstockError, match="position") as refused:
-        ResponsePosition.parse(text)
+        SubscribeAckToken.parse(text)
     assert refused.value.reason is Reason.INVALID_ARGUMENT
     assert len(refused.value.message) < 250

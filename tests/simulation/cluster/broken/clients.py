@@ -2,15 +2,15 @@
 
 from typing import Any
 
-from penstock.client.consumer.cursor import Cursor
-from penstock.client.consumer.fetcher import Fetcher
+from penstock.client.consumer.cursor import PartitionCursor
+from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.errors import UnavailableError
-from penstock.client.producer.sequencing import Flight, Settled, Window
+from penstock.client.producer.sequencing import BatchSendResult, InFlightBatch, InFlightBatchWindow
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 
-def mend_with_new_numbers(self: Window[Any, Any]) -> list[Settled[Any, Any]]:
+def mend_with_new_numbers(self: InFlightBatchWindow[Any, Any]) -> list[BatchSendResult[Any, Any]]:
     """A batch that may have been appended is sent again under new numbers."""
     if not self._gap or self.under_way or self._producer is None:
         return []
@@ -20,12 +20,12 @@ def mend_with_new_numbers(self: Window[Any, Any]) -> list[Settled[Any, Any]]:
     return []
 
 
-_lost = Window.lost
+_lost = InFlightBatchWindow.lost
 
 
 def lost_and_renumbered(
-    self: Window[Any, Any], error: PenstockError, now_ms: float, last_read: int | None = None
-) -> list[Settled[Any, Any]]:
+    self: InFlightBatchWindow[Any, Any], error: PenstockError, now_ms: float, last_read: int | None = None
+) -> list[BatchSendResult[Any, Any]]:
     """What the stream took with it goes again under new numbers."""
     settled = _lost(self, error, now_ms, last_read)
     if self._idempotent and not self.under_way:
@@ -35,7 +35,9 @@ def lost_and_renumbered(
     return settled + self._mend()
 
 
-def lost_is_not_sent(self: Window[Any, Any], flight: Flight[Any], error: PenstockError, now_ms: float) -> list[Any]:
+def lost_is_not_sent(
+    self: InFlightBatchWindow[Any, Any], flight: InFlightBatch[Any], error: PenstockError, now_ms: float
+) -> list[Any]:
     """A batch without an answer is taken for one that was not appended."""
     flight.error = error
     self._pause(now_ms)
@@ -47,16 +49,16 @@ def unknown_is_failed(error: PenstockError | None) -> PenstockError:
     return UnavailableError(Reason.NOT_SERVING, f"not appended; last: {error}")
 
 
-_adopt = Window.adopt
+_adopt = InFlightBatchWindow.adopt
 
 
-def adopt_in_reverse(self: Window[Any, Any], producer_id: int, producer_epoch: int) -> None:
+def adopt_in_reverse(self: InFlightBatchWindow[Any, Any], producer_id: int, producer_epoch: int) -> None:
     """In a new producer epoch the last one goes first."""
     self.flights.reverse()
     _adopt(self, producer_id, producer_epoch)
 
 
-async def reset_above_end(self: Fetcher, cursor: Cursor, error: PenstockError) -> bool:
+async def reset_above_end(self: ConsumerFetcher, cursor: PartitionCursor, error: PenstockError) -> bool:
     """Rule 23: above the end is as below the start."""
     offset = await self._offset(cursor, "earliest")
     cursor.skip_to(offset)

@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from penstock.client.consumer.group.commits import Commits
-from penstock.client.consumer.group.holds import Hold
-from penstock.client.consumer.group.positions import Positions
-from penstock.client.consumer.group.starting import Begin, Starting
+from penstock.client.consumer.group.commits import OffsetCommitter
+from penstock.client.consumer.group.member import OwnedPartition
+from penstock.client.consumer.group.positions import ConsumerPositions
+from penstock.client.consumer.group.rebalances import StartPosition, StartPositionResolver
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.protocol.errors import PenstockError
 
@@ -17,16 +17,18 @@ always_valid = property(lambda self: FAR_MS)
 
 
 def all_that_was_given(
-    self: Positions, partitions: Iterable[TopicPartition] | None = None
+    self: ConsumerPositions, partitions: Iterable[TopicPartition] | None = None
 ) -> dict[TopicPartition, CommitPoint]:
     """What was handed out is committed before the application has asked past it."""
     return self.handed_out(partitions)
 
 
-_resolve = Starting.resolve
+_resolve = StartPositionResolver.resolve
 
 
-async def from_the_beginning(self: Starting, holds: Sequence[Hold], first_generation: int) -> dict[Hold, Begin]:
+async def from_the_beginning(
+    self: StartPositionResolver, holds: Sequence[OwnedPartition], first_generation: int
+) -> dict[OwnedPartition, StartPosition]:
     """A member begins at the start of the log, whatever is committed."""
     committed = [hold.committed for hold in holds]
     for hold in holds:
@@ -38,10 +40,10 @@ async def from_the_beginning(self: Starting, holds: Sequence[Hold], first_genera
             hold.committed = point
 
 
-_attempt = Commits._attempt
+_attempt = OffsetCommitter._attempt
 
 
-async def unanswered_is_committed(self: Commits, batch: Any, timeout_ms: float) -> PenstockError | None:
+async def unanswered_is_committed(self: OffsetCommitter, batch: Any, timeout_ms: float) -> PenstockError | None:
     """A commit whose answer did not come is taken for done."""
     error = await _attempt(self, batch, timeout_ms)
     if error is not None:

@@ -4,16 +4,15 @@ from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller import core
-from penstock.node.cluster.controller.core import ControllerCore, Decision
+from penstock.node.cluster.controller.core import ControllerCore, ControllerDecision
 from penstock.raft.metadata import apply_nodes, state
-from penstock.raft.metadata.command import encode
-from penstock.raft.metadata.draft import Draft
+from penstock.raft.metadata.command import CommandRefused, encode, stale
+from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import is_full, with_isr
-from penstock.raft.metadata.refused import Refused, stale
 
 
-def fence_without_shrinking(draft: Draft, command: pb.FenceNode, index: int) -> pb.MetadataResult:
+def fence_without_shrinking(draft: MetadataImageBuilder, command: pb.FenceNode, index: int) -> pb.MetadataResult:
     """The fenced node stays in the ISR, and leads on."""
     del index
     node = apply_nodes._present(draft, command.node_id, command.node_epoch)
@@ -21,7 +20,9 @@ def fence_without_shrinking(draft: Draft, command: pb.FenceNode, index: int) -> 
     return pb.MetadataResult()
 
 
-def note_full_without_shrinking(draft: Draft, command: pb.NoteStoreState, index: int) -> pb.MetadataResult:
+def note_full_without_shrinking(
+    draft: MetadataImageBuilder, command: pb.NoteStoreState, index: int
+) -> pb.MetadataResult:
     """The node whose store is full stays in the ISR, and leads on."""
     del index
     node = apply_nodes._present(draft, command.node_id, command.node_epoch)
@@ -29,7 +30,7 @@ def note_full_without_shrinking(draft: Draft, command: pb.NoteStoreState, index:
     return pb.MetadataResult()
 
 
-def note_full_of_the_last(draft: Draft, command: pb.NoteStoreState, index: int) -> pb.MetadataResult:
+def note_full_of_the_last(draft: MetadataImageBuilder, command: pb.NoteStoreState, index: int) -> pb.MetadataResult:
     """The node whose store is full leaves every ISR, also as the last one."""
     result = apply_nodes.note_store_state(draft, command, index)
     if is_full(draft.nodes, command.node_id):
@@ -41,14 +42,14 @@ def note_full_of_the_last(draft: Draft, command: pb.NoteStoreState, index: int) 
     return result
 
 
-def full_members_join(draft: Draft, node_id: int, node_epoch: int) -> None:
+def full_members_join(draft: MetadataImageBuilder, node_id: int, node_epoch: int) -> None:
     """Whose store is full joins ISRs as anybody does."""
     node = draft.nodes.get(node_id)
     if node is None or node.node_epoch != node_epoch or node.fenced:
-        raise Refused(pb.REFUSAL_INELIGIBLE_MEMBER, "not live in this node_epoch")
+        raise CommandRefused(pb.REFUSAL_INELIGIBLE_MEMBER, "not live in this node_epoch")
 
 
-def same_producer_ids(draft: Draft, command: pb.AllocateProducerIds, index: int) -> pb.MetadataResult:
+def same_producer_ids(draft: MetadataImageBuilder, command: pb.AllocateProducerIds, index: int) -> pb.MetadataResult:
     """Rule 15: a block is given out again and again."""
     return pb.MetadataResult(first_producer_id=draft.next_producer_id)
 
@@ -59,7 +60,7 @@ def complete_early(topic: TopicInfo, info: PartitionInfo) -> bool:
     return bool(info.target) and info.leader != NO_LEADER and len(left) >= topic.config.min_insync_replicas
 
 
-def complete_with_all(draft: Draft, change: pb.ReassignmentCompletion) -> PartitionInfo:
+def complete_with_all(draft: MetadataImageBuilder, change: pb.ReassignmentCompletion) -> PartitionInfo:
     """Who leaves with a reassignment stays in the ISR."""
     info = draft.partition(change.topic_id, change.partition)
     topic = draft.topics.get(change.topic_id)
@@ -69,7 +70,7 @@ def complete_with_all(draft: Draft, change: pb.ReassignmentCompletion) -> Partit
     return with_isr(settled, info.isr, topic.config.min_insync_replicas)
 
 
-def complete_with_the_target(draft: Draft, change: pb.ReassignmentCompletion) -> PartitionInfo:
+def complete_with_the_target(draft: MetadataImageBuilder, change: pb.ReassignmentCompletion) -> PartitionInfo:
     """The target is the ISR, whether or not it has caught up."""
     info = draft.partition(change.topic_id, change.partition)
     topic = draft.topics.get(change.topic_id)
@@ -79,7 +80,7 @@ def complete_with_the_target(draft: Draft, change: pb.ReassignmentCompletion) ->
     return with_isr(settled, info.target, topic.config.min_insync_replicas)
 
 
-def any_isr_change(draft: Draft, change: pb.IsrChange) -> PartitionInfo:
+def any_isr_change(draft: MetadataImageBuilder, change: pb.IsrChange) -> PartitionInfo:
     """An ISR change is applied whoever asks for it, on whatever it was decided, of members that are no replicas."""
     topic, info = draft.topics.get(change.topic_id), draft.partition(change.topic_id, change.partition)
     if topic is None or info is None or info.leader not in change.isr:
@@ -90,7 +91,7 @@ def any_isr_change(draft: Draft, change: pb.IsrChange) -> PartitionInfo:
 _decide = ControllerCore.decide
 
 
-def elect_with_the_fences(self: ControllerCore, image: MetadataImage, now_ms: int) -> Decision:
+def elect_with_the_fences(self: ControllerCore, image: MetadataImage, now_ms: int) -> ControllerDecision:
     """Rule 44: the next leaders are elected for the metadata that the fences will make."""
     decision = _decide(self, image, now_ms)
     if not any(command.HasField("fence_node") for command in decision.commands):
@@ -98,4 +99,4 @@ def elect_with_the_fences(self: ControllerCore, image: MetadataImage, now_ms: in
     for command in decision.commands:
         image = state.apply(image, image.version, encode(command)).image
     self._leaders.update(image, now_ms)
-    return Decision(decision.commands + core._elect(self._leaders.due(now_ms)))
+    return ControllerDecision(decision.commands + core._elect(self._leaders.due(now_ms)))

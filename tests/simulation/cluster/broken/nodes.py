@@ -3,14 +3,14 @@
 from dataclasses import replace
 from typing import Any
 
-from penstock.node.cluster.session.core import SessionCore
-from penstock.node.partitions import Partition, ReadRequest
-from penstock.node.partitions.replicas import Replicas
+from penstock.node.cluster.session.core import BrokerLifecycleCore
+from penstock.node.partitions import Partition, PartitionReadRequest
+from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.events import IsrProposal, Outputs
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.requests import AppendRequest
-from penstock.node.services.locate import Locator
+from penstock.node.requests.locator import PartitionLocator
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import DropLog
@@ -38,10 +38,10 @@ class FormerReplicasCount(LeaderCore):
             self._view = view
 
 
-_propose = Replicas.propose
+_propose = ReplicaManager.propose
 
 
-def propose_node_epochs_of_the_view(self: Replicas, replica: ReplicaShell, proposal: IsrProposal) -> None:
+def propose_node_epochs_of_the_view(self: ReplicaManager, replica: ReplicaShell, proposal: IsrProposal) -> None:
     """Rule 7: what is counted is compared with the view's registration, not with that of the fetch."""
     assert self._image is not None
     nodes = self._image.nodes
@@ -53,10 +53,10 @@ def propose_node_epochs_of_the_view(self: Replicas, replica: ReplicaShell, propo
     _propose(self, replica, changed)
 
 
-_apply = Replicas.apply
+_apply = ReplicaManager.apply
 
 
-def apply_any_view(self: Replicas, image: MetadataImage, node_epoch: int | None, deleted: Any = None) -> None:
+def apply_any_view(self: ReplicaManager, image: MetadataImage, node_epoch: int | None, deleted: Any = None) -> None:
     """Rule 26: the view need not include the command that gave this node its node_epoch."""
     if node_epoch is not None and self.node_id in image.nodes:
         nodes = dict(image.nodes)
@@ -65,7 +65,7 @@ def apply_any_view(self: Replicas, image: MetadataImage, node_epoch: int | None,
     _apply(self, image, node_epoch, deleted)
 
 
-def drop_unknown(self: Replicas, image: MetadataImage, node_epoch: int | None, deleted: Any = None) -> None:
+def drop_unknown(self: ReplicaManager, image: MetadataImage, node_epoch: int | None, deleted: Any = None) -> None:
     """Rule 28: what the image does not have is deleted, however old the image."""
     for key in self.strays():
         if key.topic_id not in image.topics:
@@ -73,10 +73,10 @@ def drop_unknown(self: Replicas, image: MetadataImage, node_epoch: int | None, d
     _apply(self, image, node_epoch, deleted)
 
 
-_release = Replicas._release
+_release = ReplicaManager._release
 
 
-def release_and_drop(self: Replicas, partition: Partition) -> None:
+def release_and_drop(self: ReplicaManager, partition: Partition) -> None:
     """Rule 28: a replica that is removed by a reassignment is deleted."""
     _release(self, partition)
     self.submit(DropLog(partition.key))
@@ -114,7 +114,7 @@ def finish_all_well(self: Partition, reason: Reason, text: str) -> None:
 _readable_end = Partition._readable_end
 
 
-def readable_to_the_log_end(self: Partition, request: ReadRequest) -> int | None:
+def readable_to_the_log_end(self: Partition, request: PartitionReadRequest) -> int | None:
     """Rule 12: what is not committed is read."""
     _readable_end(self, request)
     log = self.shell.leading().log
@@ -124,11 +124,11 @@ def readable_to_the_log_end(self: Partition, request: ReadRequest) -> int | None
 _append = Partition.append_batch
 
 
-_leader_of = Locator.leader_of
+_leader_of = PartitionLocator.leader_of
 _NAMES: dict[bytes, str] = {}
 
 
-def leader_of_the_name(self: Locator, topic_id: bytes, index: int) -> Partition:
+def leader_of_the_name(self: PartitionLocator, topic_id: bytes, index: int) -> Partition:
     """Rule 24: a topic that was made again takes what is meant for its predecessor."""
     topics = self.image.topics
     _NAMES.update((topic.topic_id, topic.name) for topic in topics.values())
@@ -140,7 +140,7 @@ def leader_of_the_name(self: Locator, topic_id: bytes, index: int) -> Partition:
 # ---- sessions
 
 
-def wake_at_the_end_of_the_session(self: SessionCore, now_ms: int) -> int | None:
+def wake_at_the_end_of_the_session(self: BrokerLifecycleCore, now_ms: int) -> int | None:
     """As it was: with a request under way a session that is over is waited for in no time, again and again."""
     times = []
     if not self.is_waiting and not self.left:

@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from penstock.raft.core import MEMBERSHIP
-from penstock.raft.membership import Change, Membership
+from penstock.raft.machine import MEMBERSHIP
+from penstock.raft.membership import VoterSet, VoterSetChange
 
 if TYPE_CHECKING:
     from tests.simulation.consensus.clients import Request
@@ -33,7 +33,7 @@ class Violation(Exception):  # noqa: N818  what a checker finds, not what code d
 class History:
     """What has happened for good, as first seen anywhere."""
 
-    def __init__(self, founders: Membership) -> None:
+    def __init__(self, founders: VoterSet) -> None:
         self.committed: dict[int, tuple[int, bytes]] = {}  # index -> term and command
         self.committed_in: dict[int, int] = {}  # index -> term of the node that was first seen to have committed it
         self.highest = 1  # commit index
@@ -51,9 +51,9 @@ class History:
         if index > self.highest:
             self.highest = index
             if command[:1] == MEMBERSHIP:
-                self.memberships.append((index, self.memberships[-1][1].after(Change.decode(command[1:]))))
+                self.memberships.append((index, self.memberships[-1][1].after(VoterSetChange.decode(command[1:]))))
 
-    def membership_at(self, index: int) -> Membership:
+    def membership_at(self, index: int) -> VoterSet:
         """The configuration as of a committed entry."""
         return next(membership for at, membership in reversed(self.memberships) if at <= index)
 

@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from penstock.raft.core import MEMBERSHIP
-from penstock.raft.membership import Change, Membership
+from penstock.raft.machine import MEMBERSHIP
+from penstock.raft.membership import VoterSet, VoterSetChange
 from tests.simulation.consensus.invariants.base import Invariant
 
 if TYPE_CHECKING:
@@ -23,10 +23,10 @@ class ConfigurationOfLog(Invariant):
         log = node.journal
         first = log[0].index
         base = log.snapshot.index if log.snapshot is not None else first
-        membership: Membership = self.history.membership_at(base)
+        membership: VoterSet = self.history.membership_at(base)
         for entry in log[base + 1 - first :]:
             if entry.command[:1] == MEMBERSHIP:
-                membership = membership.after(Change.decode(entry.command[1:]))
+                membership = membership.after(VoterSetChange.decode(entry.command[1:]))
         if node.membership != membership:
             self.fail(f"node {node.id} has {node.membership.addresses}, its log says {membership.addresses}")
         others = set(node.machine._SyncObj__otherNodes) | {node.id}

@@ -35,7 +35,7 @@ export async function showGroup(main, state) {
     { name: "Member", cell: (one) => h("bdi", { class: "mono" }, one.member_id) },
     { name: "Client", cell: (one) => h("bdi", {}, one.client_id || "–") },
     { name: "Address", class: "mono", cell: (one) => one.host },
-    { name: "Since", cell: (one) => h("span", { title: timeTitle(Number(one.joined_ms)) }, time(Number(one.joined_ms))) },
+    { name: "Since", cell: (one) => (Number(one.joined_ms) ? h("span", { title: timeTitle(Number(one.joined_ms)) }, time(Number(one.joined_ms))) : "") },
     { name: "Partitions", class: "number", cell: (one) => count(one.partitions.length) },
   ], { none: "The group has no members now. Its offsets are kept." });
 

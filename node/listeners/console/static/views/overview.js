@@ -130,7 +130,7 @@ function drawNodes(element, answer, shares, where) {
       {},
       h("th", { scope: "row" }, `Node ${broker.node_id}`, " ", broker.node_id === answer.controller ? badge("controller") : null),
       h("td", {}, state),
-      h("td", { class: "mono" }, `${broker.host}:${broker.port}`),
+      h("td", { class: "mono" }, `${broker.host.includes(":") ? `[${broker.host}]` : broker.host}:${broker.port}`),
       h("td", {}, broker.rack || "–"),
       h("td", { class: "number" }, count(share.leaders)),
       h("td", { class: "number" }, count(share.replicas)),

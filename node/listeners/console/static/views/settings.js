@@ -4,6 +4,7 @@ import { call } from "../lib/api.js";
 import { ask, choice, field } from "../lib/dialog.js";
 import { fill, h, notify } from "../lib/dom.js";
 import { bytes, exactDuration } from "../lib/format.js";
+import { TOPIC_SETTINGS } from "../lib/topic_settings.js";
 
 const UNITS = { ms: 1, s: 1_000, min: 60_000, h: 3_600_000, d: 86_400_000 };
 
@@ -29,30 +30,27 @@ const NUMBER = {
   input: (value) => h("input", { type: "number", min: 0, step: "any", value: String(value) }),
   parse: Number,
 };
-const words = (prefix, options) => ({
-  show: (value) => options[value.replace(prefix, "")] ?? value,
-  input: (value) => choice(Object.entries(options).map(([key, text]) => [prefix + key, text]), { value }),
+const TEXT = {
+  show: (value) => value,
+  input: (value) => h("input", { value, autocomplete: "off" }),
+  parse: (text) => text,
+};
+const words = (options) => ({
+  show: (value) => options[value] ?? value,
+  input: (value) => choice(Object.entries(options), { value }),
   parse: (text) => text,
 });
 
+function kindOf({ name, type, unlimited = "", choices }) {
+  if (type === "DURATION") return duration(unlimited);
+  if (type === "CHOICE") return words(choices);
+  if (type === "BOOLEAN") return TRUTH;
+  if (type === "TEXT") return TEXT;
+  return type === "BYTE_LIMIT" || name.endsWith("_bytes") ? SIZE : NUMBER;
+}
+
 /** By the name in TopicConfig: name in the command line, kind, meaning. */
-const SETTINGS = {
-  cleanup_policy: ["cleanup_policy", words("CLEANUP_POLICY_", { DELETE: "delete", COMPACT: "compact", COMPACT_AND_DELETE: "compact,delete" }), "What happens to old records: the oldest are deleted, or the latest of each key are kept, or both."],
-  retention_time: ["retention_ms", duration("for ever"), "Older records may be deleted."],
-  retention_bytes: ["retention_bytes", SIZE, "Of each partition. The oldest records are deleted when there are more bytes. 0: unlimited."],
-  min_insync_replicas: ["min_insync_replicas", NUMBER, "So many copies must be in sync for a write."],
-  max_batch_bytes: ["max_batch_bytes", SIZE, "Largest batch of records."],
-  timestamp_type: ["timestamp_type", words("TIMESTAMP_TYPE_", { CREATE: "create", APPEND: "append" }), "Whose clock a record's time is by: the producer's, or the leader's."],
-  timestamp_before_max: ["timestamp_before_max_ms", duration("any"), "Records with older times are refused."],
-  timestamp_after_max: ["timestamp_after_max_ms", duration(""), "Records with times further in the future are refused."],
-  delete_retention_time: ["delete_retention_ms", duration(""), "How long a compacted topic shows that a key was deleted."],
-  min_compaction_lag: ["min_compaction_lag_ms", duration(""), "Younger records are not compacted."],
-  max_compaction_lag: ["max_compaction_lag_ms", duration("any"), "Older records are compacted in any case."],
-  min_dirty_ratio: ["min_dirty_ratio", NUMBER, "Share of a log that is new before it is compacted, from 0 to 1."],
-  key_schema_validation: ["key_schema_validation", TRUTH, "Keys must have a schema of the topic."],
-  value_schema_validation: ["value_schema_validation", TRUTH, "Values must have a schema of the topic."],
-  unclean_leader_election: ["unclean_leader_election", TRUTH, "A copy that may lack records may lead if no other is left."],
-};
+const SETTINGS = Object.fromEntries(TOPIC_SETTINGS.map((one) => [one.field, [one.name, kindOf(one), one.summary]]));
 
 function parseDuration(text) {
   const found = /^\s*(\d+(?:\.\d+)?)\s*(ms|s|min|h|d)\s*$/.exec(text);

@@ -10,6 +10,7 @@ import { publish } from "./publish.js";
 import { showRecords } from "./records.js";
 import { showSettings } from "./settings.js";
 
+const INTERNAL = new Set(["__offsets", "__transactions"]);
 const TABS = { records: ["Records", showRecords], partitions: ["Partitions", showPartitions], settings: ["Settings", showSettings] };
 
 /** Return what the caller may do with a resource: names as READ. */
@@ -30,7 +31,7 @@ export async function showTopic(main, state) {
         call("DescribeTopic", { name }, state.signal),
         rightsTo("TOPIC", name, state.signal),
       ]);
-      const isInternal = name.startsWith("__");
+      const isInternal = INTERNAL.has(name);
       const buttons = isInternal
         ? badge("internal")
         : [

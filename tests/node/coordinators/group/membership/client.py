@@ -6,7 +6,7 @@ from penstock.node.coordinators.group.membership.join_request import MembershipR
 from penstock.node.coordinators.group.membership.outputs import MemberAssignment
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupPartition, MemberInfo
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 
 NEVER = 1 << 60
 
@@ -69,7 +69,7 @@ class Client:
 
     def membership_request(self) -> MembershipRequest:
         """Return the request with which it joins."""
-        member = MemberInfo(
+        member = GroupMemberInfo(
             self.member_id,
             self.instance_id,
             topics=self.topics,

@@ -1,13 +1,18 @@
 """Drives one group's core step by step in virtual time, with real metadata."""
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.coordinators.group.membership.core import CoordinatorEpoch, GroupCore
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore, CoordinatorEpoch
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
-from penstock.node.coordinators.group.membership.outputs import EndStream, Output, SendAssignment, SendJoined
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog
+from penstock.node.coordinators.group.membership.outputs import (
+    EndMemberStream,
+    Output,
+    SendAssignment,
+    SendJoinResponse,
+)
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 from tests.node.coordinators.group.membership.metadata import (
     GROUP,
     LIMITS,
@@ -36,14 +41,14 @@ class CoreDriver:
         self.core = self.new_core()
         self._stream = 0
 
-    def new_core(self) -> GroupCore:
+    def new_core(self) -> ConsumerGroupCore:
         """Return the core of a coordinator that takes over now."""
-        catalog = TopicCatalog.of(self.world.image.topics.values())
-        return GroupCore(
+        catalog = SubscribableTopics.of(self.world.image.topics.values())
+        return ConsumerGroupCore(
             group_of(self.world), CoordinatorEpoch(*leadership(self.world)), self.limits, catalog, self.now_ms
         )
 
-    def take_over(self, node_id: int) -> GroupCore:
+    def take_over(self, node_id: int) -> ConsumerGroupCore:
         """Let another node coordinate. Return the former core, which does not know that yet."""
         former = self.core
         move_leadership(self.world, node_id)
@@ -91,11 +96,11 @@ class CoreDriver:
     # ---- metadata
 
     @property
-    def group(self) -> GroupInfo:
+    def group(self) -> ConsumerGroupMetadata:
         """The group's metadata."""
         return group_of(self.world)
 
-    def member(self, member_id: str) -> MemberInfo:
+    def member(self, member_id: str) -> GroupMemberInfo:
         """Return a member's metadata."""
         return self.group.members[member_id]
 
@@ -123,7 +128,7 @@ class CoreDriver:
 
     def show(self) -> None:
         """Show the core the current metadata."""
-        self.core.on_catalog(TopicCatalog.of(self.world.image.topics.values()))
+        self.core.on_catalog(SubscribableTopics.of(self.world.image.topics.values()))
         group = self.world.image.groups.get(GROUP)
         if group is not self.core.group and (group is not None or self.core.exists):
             self.outputs += self.core.on_group(group, self.now_ms)
@@ -141,16 +146,16 @@ class CoreDriver:
 
     def ended(self, stream: int) -> PenstockError | None:
         """Return the error with which a stream ended. It must have ended."""
-        (end,) = [output for output in self.outputs if isinstance(output, EndStream) and output.stream == stream]
+        (end,) = [output for output in self.outputs if isinstance(output, EndMemberStream) and output.stream == stream]
         return end.error
 
     def is_ended(self, stream: int) -> bool:
         """Whether a stream has ended."""
-        return any(isinstance(output, EndStream) and output.stream == stream for output in self.outputs)
+        return any(isinstance(output, EndMemberStream) and output.stream == stream for output in self.outputs)
 
     def is_joined(self, stream: int) -> bool:
         """Whether the stream's JoinStart was answered."""
-        return any(isinstance(output, SendJoined) and output.stream == stream for output in self.outputs)
+        return any(isinstance(output, SendJoinResponse) and output.stream == stream for output in self.outputs)
 
     def take_assigned(self) -> list[int]:
         """Return the streams that got an assignment since the last call."""

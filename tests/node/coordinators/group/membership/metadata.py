@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.coordinators.group.membership.join_request import GroupLimits, MembershipRequest
-from penstock.raft.metadata.image import OFFSETS_TOPIC, GroupInfo, GroupPartition, MemberInfo
+from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 from tests.raft.metadata.metadata_world import World, id16, placement
 
 GROUP = "g"
@@ -61,15 +61,15 @@ def alter(world: World, changes: Sequence[pb.GroupChange]) -> list[pb.ChangeResu
     return list(world.do(alter_groups=pb.AlterGroups(changes=changes)).changes)
 
 
-def group_of(world: World) -> GroupInfo:
+def group_of(world: World) -> ConsumerGroupMetadata:
     """Return the group's metadata."""
-    return world.image.groups.get(GROUP, GroupInfo(GROUP, group_epoch=0))
+    return world.image.groups.get(GROUP, ConsumerGroupMetadata(GROUP, group_epoch=0))
 
 
 def membership_request(member_id: str, *topics: str, generation: int = 0, **fields: object) -> MembershipRequest:
     """Return the request of a process that wants to join."""
     times = {"session_timeout_ms": 10_000, "rebalance_timeout_ms": 60_000}
-    member = MemberInfo(member_id, topics=tuple(sorted(topics or ("t",))), **{**times, **fields})  # type: ignore[arg-type]
+    member = GroupMemberInfo(member_id, topics=tuple(sorted(topics or ("t",))), **{**times, **fields})  # type: ignore[arg-type]
     return MembershipRequest(member, generation)
 
 

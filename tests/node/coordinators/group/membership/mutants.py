@@ -7,20 +7,20 @@ from typing import Any
 from unittest import mock
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.coordinators.group.membership import assignor
 from penstock.node.coordinators.group.membership import core as membership
 from penstock.node.coordinators.group.membership import decision as deciding
-from penstock.node.coordinators.group.membership import targets
 from penstock.node.coordinators.group.membership.assignor import Shares, assign
-from penstock.node.coordinators.group.membership.core import GroupCore
-from penstock.node.coordinators.group.membership.decision import Decision, GroupFacts
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.coordinators.group.membership.decision import RebalanceDecision, RebalanceInputs
 from penstock.node.coordinators.group.membership.decision import decide as real_decide
 from penstock.node.coordinators.group.membership.member_session import MemberSession
-from penstock.node.coordinators.group.offsets.commit_fencing import refusal_of_member
+from penstock.node.coordinators.group.offsets.commit_validation import refusal_of_member
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import apply_groups
-from penstock.raft.metadata.draft import Draft
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 from tests.node.coordinators.group.membership.client import Client
 from tests.node.coordinators.group.membership.schedule import run
 from tests.node.coordinators.group.membership.world import GroupWorld, Violation
@@ -64,37 +64,37 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
 # ---- the bugs
 
 
-def _grant_what_others_own(decision: Decision) -> None:
+def _grant_what_others_own(decision: RebalanceDecision) -> None:
     for member_id, member in decision.members.items():
         missing = {p for p in member.target if p not in member.owned}
         granted = dict(member.owned) | dict.fromkeys(missing, decision.generation)
         decision.members[member_id] = replace(member, owned=granted)
 
 
-def _take_at_once(decision: Decision) -> None:
+def _take_at_once(decision: RebalanceDecision) -> None:
     for member_id, member in decision.members.items():
         kept = {p: granted for p, granted in member.owned.items() if p in member.target}
         decision.members[member_id] = replace(member, owned=kept)
 
 
-def _any_coordinator(draft: Draft, change: pb.GroupChange) -> None:
+def _any_coordinator(draft: MetadataImageBuilder, change: pb.GroupChange) -> None:
     del draft, change
 
 
-def _whatever_is_in_flight(facts: GroupFacts) -> Decision:
+def _whatever_is_in_flight(facts: RebalanceInputs) -> RebalanceDecision:
     return real_decide(replace(facts, committing=()))
 
 
-class SessionsGoOn(GroupCore):
+class SessionsGoOn(ConsumerGroupCore):
     """A new coordinator assumes that all sessions are about to time out."""
 
-    def __init__(self, group: GroupInfo, *args: Any) -> None:
+    def __init__(self, group: ConsumerGroupMetadata, *args: Any) -> None:
         super().__init__(group, *args)
         for member_id, session in self.sessions.items():
             session.heard_ms -= group.members[member_id].session_timeout_ms
 
 
-class AcknowledgesTheCondemned(GroupCore):
+class AcknowledgesTheCondemned(ConsumerGroupCore):
     """A member that is being removed still gets acknowledgements."""
 
     def on_heartbeat(self, member_id: str, polls: int, now_ms: int) -> None:
@@ -103,7 +103,7 @@ class AcknowledgesTheCondemned(GroupCore):
             super().on_heartbeat(member_id, polls, now_ms)
 
 
-class CommitsOfTheCondemned(GroupCore):
+class CommitsOfTheCondemned(ConsumerGroupCore):
     """A member that is being removed can still commit."""
 
     def check_commit(
@@ -115,7 +115,9 @@ class CommitsOfTheCondemned(GroupCore):
         return super().check_commit(member_id, generation, partitions)
 
 
-def _free_at_once(self: MemberSession, member: MemberInfo, cause: str, reason: Reason = Reason.UNKNOWN_MEMBER) -> None:
+def _free_at_once(
+    self: MemberSession, member: GroupMemberInfo, cause: str, reason: Reason = Reason.UNKNOWN_MEMBER
+) -> None:
     del member
     self.leave(cause, 0)
     assert self.removal is not None
@@ -123,13 +125,17 @@ def _free_at_once(self: MemberSession, member: MemberInfo, cause: str, reason: R
 
 
 def _released_or_not(
-    group: GroupInfo, member_id: str, generation: int, partition: GroupPartition, released: Iterable[GroupPartition]
+    group: ConsumerGroupMetadata,
+    member_id: str,
+    generation: int,
+    partition: GroupPartition,
+    released: Iterable[GroupPartition],
 ) -> PenstockError | None:
     del released
     return refusal_of_member(group, member_id, generation, partition, ())
 
 
-def _no_refusal(group: GroupInfo, **facts: object) -> None:
+def _no_refusal(group: ConsumerGroupMetadata, **facts: object) -> None:
     del group, facts
 
 
@@ -156,7 +162,7 @@ class Unfenced(Client):
         return True
 
 
-def _with(core: type[GroupCore]) -> type[GroupWorld]:
+def _with(core: type[ConsumerGroupCore]) -> type[GroupWorld]:
     return type("MutantWorld", (GroupWorld,), {"core_type": core})
 
 
@@ -211,7 +217,7 @@ MUTANTS = (
         ((membership, "refusal_without_member", _no_refusal),),
         first_seed=5,
     ),
-    Mutant("not sticky", "-", ("I5",), ((targets, "assign", _not_sticky),)),
+    Mutant("not sticky", "-", ("I5",), ((assignor, "assign", _not_sticky),)),
     Mutant("blind to topics", "-", ("I7",), ((deciding, "topic_change_causes", _blind_to_topics),), first_seed=6),
     Mutant("client: no fence", "-", ("I1",), world=_of(Unfenced)),
 )

@@ -8,10 +8,10 @@ import pytest
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.coordinators.group.membership.dependencies import MembershipDependencies
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
-from penstock.node.coordinators.group.membership.shell import MembershipShell
+from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 from penstock.v1 import group_service_pb2 as pb
 from tests.node.coordinators.group.membership.metadata import GROUP, alter, leadership
 from tests.raft.metadata.metadata_world import World
@@ -37,14 +37,14 @@ class Offsets:
         self.commits.append((request, answer))
         return answer
 
-    def on_rebalance(self, group: GroupInfo) -> None:
+    def on_rebalance(self, group: ConsumerGroupMetadata) -> None:
         self.generations.append(group.generation)
 
 
 class Stream:
     """A member's side of one Join stream."""
 
-    def __init__(self, members: MembershipShell) -> None:
+    def __init__(self, members: GroupMembershipManager) -> None:
         self.sent: asyncio.Queue[pb.JoinRequest | None] = asyncio.Queue()
         self.received: asyncio.Queue[pb.JoinResponse] = asyncio.Queue()
         self.room = asyncio.Event()
@@ -107,7 +107,7 @@ class Stand:
             lambda: self.is_serving,
             lambda: self.now_ms,
         )
-        self.members = MembershipShell(dependencies, self.offsets, GroupLimits())
+        self.members = GroupMembershipManager(dependencies, self.offsets, GroupLimits())
         self._streams: list[Stream] = []
 
     async def _propose(self, changes: Sequence[metadata_pb2.GroupChange]) -> list[metadata_pb2.ChangeResult]:

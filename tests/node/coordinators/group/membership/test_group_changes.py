@@ -3,9 +3,9 @@
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.coordinators.group.membership.change_in_flight import RETRY_MS, SHOWN_WITHIN_MS
+from penstock.node.coordinators.group.membership.core import RETRY_MS, SHOWN_WITHIN_MS
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.core_driver import CoreDriver, commit_reasons, reason_of
@@ -117,7 +117,7 @@ def test_a_deleted_topic_that_a_condemned_member_alone_subscribes_to_makes_no_en
     driver.join("b", "t")
     driver.settle()
     driver.pass_time(1_000, "a", "b")  # it releases nothing, since it is being removed
-    driver.core.on_catalog(TopicCatalog.of(driver.world.image.topics.values()))
+    driver.core.on_catalog(SubscribableTopics.of(driver.world.image.topics.values()))
     generation = driver.group.generation
     driver.settle()
     driver.settle()

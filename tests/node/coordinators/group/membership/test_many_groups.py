@@ -9,11 +9,11 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.coordinators.group.membership import core
-from penstock.node.coordinators.group.membership.decision import Decision, GroupFacts, decide
-from penstock.node.coordinators.group.membership.group_difference import DifferenceCache
-from penstock.node.coordinators.group.membership.subscription import Subscription, TopicCatalog
-from penstock.node.process.pace import TURN_ITEMS
-from penstock.raft.metadata.image import GroupInfo, MemberInfo
+from penstock.node.coordinators.group.membership.decision import RebalanceDecision, RebalanceInputs, decide
+from penstock.node.coordinators.group.membership.dependencies import GroupMetadataDeltaCache
+from penstock.node.coordinators.group.membership.subscription import MemberSubscription, SubscribableTopics
+from penstock.node.process.scheduling import TURN_ITEMS
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo
 from tests.node.coordinators.group.membership.core_driver import CoreDriver
 from tests.node.coordinators.group.membership.metadata import create, grow, membership_request, metadata, parts
 from tests.node.coordinators.group.membership.stand import Stand, turns
@@ -21,10 +21,12 @@ from tests.node.coordinators.group.membership.stand import Stand, turns
 READERS = 1_000
 
 
-def reader(group_id: str, topic: str) -> GroupInfo:
+def reader(group_id: str, topic: str) -> ConsumerGroupMetadata:
     member, target = membership_request("a", topic).member, parts(topic, 0)
-    owner: MemberInfo = replace(member, owned=dict.fromkeys(target, 1), target=target)
-    return GroupInfo(group_id, 1, generation=1, assignor=1, members={"a": owner}, cause="joined", rebalanced_ms=1)
+    owner: GroupMemberInfo = replace(member, owned=dict.fromkeys(target, 1), target=target)
+    return ConsumerGroupMetadata(
+        group_id, 1, generation=1, assignor=1, members={"a": owner}, cause="joined", rebalanced_ms=1
+    )
 
 
 class Scene:
@@ -36,11 +38,11 @@ class Scene:
         patch.setattr(core, "decide", self._decide)
         world = metadata(t=1, u=1)
         groups = [reader(f"g{number}", "t") for number in range(READERS)]
-        groups += [reader("of u", "u"), GroupInfo("empty", 1, emptied_ms=1)]
+        groups += [reader("of u", "u"), ConsumerGroupMetadata("empty", 1, emptied_ms=1)]
         world.image = replace(world.image, groups={group.group_id: group for group in groups})
         self.stand = Stand(world)
 
-    def _decide(self, facts: GroupFacts) -> Decision:
+    def _decide(self, facts: RebalanceInputs) -> RebalanceDecision:
         self.decided.append((self.turn, facts.group.group_id))
         return decide(facts)
 
@@ -98,9 +100,9 @@ def test_a_topic_that_grows_while_its_reader_is_being_added_is_picked_up() -> No
 
 
 def test_the_difference_of_two_images_is_found_once() -> None:
-    old = {name: GroupInfo(name, 1) for name in ("same", "changed", "deleted")}
-    new = {"same": old["same"], "changed": GroupInfo("changed", 2), "new": GroupInfo("new", 2)}
-    cache = DifferenceCache()
+    old = {name: ConsumerGroupMetadata(name, 1) for name in ("same", "changed", "deleted")}
+    new = {"same": old["same"], "changed": ConsumerGroupMetadata("changed", 2), "new": ConsumerGroupMetadata("new", 2)}
+    cache = GroupMetadataDeltaCache()
     assert cache.of(old, new) == (("changed", "new"), ("deleted",))
     assert cache.of(old, new) is cache.of(old, new)
     assert cache.of(new, old) == (("changed", "deleted"), ("new",))
@@ -111,5 +113,5 @@ def test_the_difference_of_two_images_is_found_once() -> None:
     [("ab?", "a ab"), ("ab|b", "ab b"), ("(?i)AB", "ab"), ("a(?i)B", "ab"), ("ab{0}", "a"), (r"^a\.?b", "ab a.b")],
 )
 def test_a_pattern_is_tried_on_all_names_that_it_may_match(pattern: str, names: str) -> None:
-    catalog = TopicCatalog(ids={name: name.encode() for name in ("a", "ab", "a.b", "b")})
-    assert Subscription(pattern=pattern).selected(catalog) == set(names.encode().split())
+    catalog = SubscribableTopics(ids={name: name.encode() for name in ("a", "ab", "a.b", "b")})
+    assert MemberSubscription(pattern=pattern).selected(catalog) == set(names.encode().split())

@@ -2,14 +2,14 @@
 
 import pytest
 
-from penstock.node.coordinators.group.membership import pauses
+from penstock.node.coordinators.group.membership import dependencies
 
 
 async def test_a_pause_is_told_once_however_many_notice_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level("INFO")
-    told = pauses.Pauses()
+    told = dependencies.ProcessPauseLogger()
     for _ in range(3):
         told.tell(4_800)
     assert len(caplog.messages) == 1

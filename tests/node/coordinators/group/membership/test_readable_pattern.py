@@ -4,33 +4,35 @@ from typing import Any
 
 import pytest
 
-from penstock.node.coordinators.group.membership.readable_pattern import NO_TOPIC, ReadablePattern
-from penstock.node.coordinators.group.membership.subscription import Matching, TopicCatalog
+from penstock.node.coordinators.group.membership.readable_pattern import NO_TOPIC, AuthorizedPatternResolver
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics, TopicPatternMatcher
 from penstock.node.guard.access.audit import NoAuditLog
-from penstock.node.guard.access.authorizer import EVERYTHING, Authorizer, Rights
-from penstock.node.guard.access.identity import Identity
-from penstock.raft.metadata.access_image import AccessTable, Acl
+from penstock.node.guard.access.authorizer import EVERYTHING, Authorizer, CallerPermissions
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.raft.metadata.access import AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 NAMES = ("orders", "orders-eu", "salaries")
-CATALOG = TopicCatalog(ids={name: name.encode() for name in NAMES})
+CATALOG = SubscribableTopics(ids={name: name.encode() for name in NAMES})
 
 
 class User:
     def __init__(self) -> None:
-        self.table = AccessTable()
-        self.rights = Rights(Authorizer(lambda: self.table, (), NoAuditLog()), Identity("alice", "h", "certificate"))
+        self.table = AccessControlImage()
+        self.rights = CallerPermissions(
+            Authorizer(lambda: self.table, (), NoAuditLog()), CallerIdentity("alice", "h", "certificate")
+        )
 
     def may_read(self, *names: str, **fields: Any) -> None:
         kind, operation = v1.RESOURCE_TYPE_TOPIC, v1.OPERATION_READ
-        made = Acl(kind, "", prefixed=False, principal="User:alice", host="*", operation=operation, denies=False)
+        made = AclInfo(kind, "", prefixed=False, principal="User:alice", host="*", operation=operation, denies=False)
         acls = [made._replace(resource_name=name, **fields) for name in names]
-        self.table = AccessTable(acls=self.table.acls.union(acls))
+        self.table = AccessControlImage(acls=self.table.acls.union(acls))
 
 
 @pytest.mark.parametrize("pattern", ["orders.*", ".*", "(orders|salaries).*"])
 def test_what_may_not_be_read_is_left_out(pattern: str) -> None:
-    user, member = User(), ReadablePattern()
+    user, member = User(), AuthorizedPatternResolver()
     assert member.resolve((), pattern, user.rights, CATALOG) == ((), NO_TOPIC)
     user.may_read("orders")
     assert member.resolve((), pattern, user.rights, CATALOG) == (("orders",), "")
@@ -41,19 +43,19 @@ def test_what_may_not_be_read_is_left_out(pattern: str) -> None:
 
 
 def test_the_pattern_stays_where_all_may_be_read() -> None:
-    user, member = User(), ReadablePattern()
+    user, member = User(), AuthorizedPatternResolver()
     user.may_read("orders", prefixed=True)
     assert member.resolve((), "orders.*", user.rights, CATALOG) == ((), "orders.*")
     assert member.resolve((), "salaries", EVERYTHING, CATALOG) == ((), "salaries")
 
 
 def test_new_topics_are_found() -> None:
-    user, member = User(), ReadablePattern()
+    user, member = User(), AuthorizedPatternResolver()
     user.may_read("orders-us", "orders")
     assert member.resolve((), ".*", user.rights, CATALOG) == (("orders",), "")
-    more = TopicCatalog(ids={**CATALOG.ids, "orders-us": b"us"})
+    more = SubscribableTopics(ids={**CATALOG.ids, "orders-us": b"us"})
     assert member.resolve((), ".*", user.rights, more) == (("orders", "orders-us"), "")
 
 
 def test_nothing_matches_the_pattern_for_no_topic() -> None:
-    assert not any(Matching(NO_TOPIC).has(name) for name in ("", "a", *NAMES))
+    assert not any(TopicPatternMatcher(NO_TOPIC).has(name) for name in ("", "a", *NAMES))

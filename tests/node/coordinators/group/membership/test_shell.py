@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Sequence
 
 import pytest
 
-from penstock.node.coordinators.group.membership import member_stream as stream_module
 from penstock.node.coordinators.group.membership import shell as members
+from penstock.node.coordinators.group.membership import streams
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
@@ -138,7 +138,7 @@ async def test_a_coordinator_that_has_too_many_commits_refuses_one_and_keeps_the
 async def test_a_commit_above_what_a_stream_may_have_unanswered_is_not_begun(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream_module, "MAX_COMMITS", 2)
+    monkeypatch.setattr(streams, "MAX_COMMITS", 2)
     stream = await stand.joined("a")
     for sequence in range(3):
         stream.send(commit=pb.MemberCommit(generation=1, sequence=sequence, offsets=[pb.OffsetCommit()]))

@@ -3,9 +3,9 @@
 import pytest
 
 from penstock.node.coordinators.group.membership.subscription import (
-    CatalogCache,
-    Subscription,
-    TopicCatalog,
+    MemberSubscription,
+    SubscribableTopics,
+    SubscribableTopicsCache,
     check_subscription,
     missing_topic,
 )
@@ -17,21 +17,21 @@ from tests.raft.metadata.metadata_world import id16
 
 
 @pytest.fixture(scope="module")
-def catalog() -> TopicCatalog:
-    return TopicCatalog.of(metadata(orders=2, orders_eu=1, clicks=3).image.topics.values())
+def catalog() -> SubscribableTopics:
+    return SubscribableTopics.of(metadata(orders=2, orders_eu=1, clicks=3).image.topics.values())
 
 
 def ids(*names: str) -> frozenset[bytes]:
     return frozenset(id16(f"topic-{name}") for name in names)
 
 
-def test_internal_topics_are_not_there(catalog: TopicCatalog) -> None:
+def test_internal_topics_are_not_there(catalog: SubscribableTopics) -> None:
     assert set(catalog.ids) == {"orders", "orders_eu", "clicks"}
-    assert Subscription(pattern=".*").selected(catalog) == ids("orders", "orders_eu", "clicks")
+    assert MemberSubscription(pattern=".*").selected(catalog) == ids("orders", "orders_eu", "clicks")
 
 
 def test_the_catalog_stays_the_same_object_while_it_says_the_same() -> None:
-    world, catalog_cache = metadata(orders=2), CatalogCache()
+    world, catalog_cache = metadata(orders=2), SubscribableTopicsCache()
     first = catalog_cache.of(world.image.topics)
     assert dict(first.counts) == {id16("topic-orders"): 2}
     move_leadership(world, 2)
@@ -40,17 +40,17 @@ def test_the_catalog_stays_the_same_object_while_it_says_the_same() -> None:
     assert dict(catalog_cache.of(world.image.topics).counts) == {id16("topic-orders"): 3}
 
 
-def test_a_pattern_matches_the_whole_name(catalog: TopicCatalog) -> None:
-    assert Subscription(pattern="orders").selected(catalog) == ids("orders")
-    assert Subscription(pattern="orders.+|c").selected(catalog) == ids("orders_eu")
+def test_a_pattern_matches_the_whole_name(catalog: SubscribableTopics) -> None:
+    assert MemberSubscription(pattern="orders").selected(catalog) == ids("orders")
+    assert MemberSubscription(pattern="orders.+|c").selected(catalog) == ids("orders_eu")
 
 
-def test_names_and_pattern_add_up_and_a_deleted_topic_is_none(catalog: TopicCatalog) -> None:
-    assert Subscription(("clicks", "gone"), "orders").selected(catalog) == ids("clicks", "orders")
+def test_names_and_pattern_add_up_and_a_deleted_topic_is_none(catalog: SubscribableTopics) -> None:
+    assert MemberSubscription(("clicks", "gone"), "orders").selected(catalog) == ids("clicks", "orders")
 
 
 def test_names_are_kept_in_order_and_once() -> None:
-    assert check_subscription(["b", "a", "b"], "") == Subscription(("a", "b"))
+    assert check_subscription(["b", "a", "b"], "") == MemberSubscription(("a", "b"))
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_what_cannot_be_a_subscription(topics: list[str], pattern: str, text: st
     assert caught.value.reason is Reason.INVALID_SUBSCRIPTION
 
 
-def test_only_what_is_newly_named_must_exist(catalog: TopicCatalog) -> None:
+def test_only_what_is_newly_named_must_exist(catalog: SubscribableTopics) -> None:
     wanted = check_subscription(["clicks", "gone"], "")
     error = missing_topic(wanted, (), catalog)
     assert error is not None

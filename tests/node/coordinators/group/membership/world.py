@@ -18,19 +18,19 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.coordinators.group.membership.core import CoordinatorEpoch, GroupCore
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore, CoordinatorEpoch
 from penstock.node.coordinators.group.membership.join_request import GroupLimits, MembershipRequest
 from penstock.node.coordinators.group.membership.outputs import (
-    EndStream,
+    EndMemberStream,
     MemberAssignment,
     Outputs,
     SendAssignment,
-    SendJoined,
+    SendJoinResponse,
 )
-from penstock.node.coordinators.group.membership.subscription import TopicCatalog
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from tests.node.coordinators.group.membership.client import Client
 from tests.node.coordinators.group.membership.metadata import (
     GROUP,
@@ -119,7 +119,7 @@ class CoordinatorTerm:
     """
 
     place: tuple[int, int]
-    core: GroupCore
+    core: ConsumerGroupCore
     ends_ms: int | None = None
     over: bool = False
     paused_ms: int | None = None
@@ -130,7 +130,7 @@ class CoordinatorTerm:
 class GroupWorld:
     """The world, with one method for each kind of step. Only the schedule draws random values."""
 
-    core_type: type[GroupCore] = GroupCore
+    core_type: type[ConsumerGroupCore] = ConsumerGroupCore
     client_type: type[Client] = Client
 
     def __init__(self) -> None:
@@ -154,7 +154,7 @@ class GroupWorld:
         self.trace.append(f"{self.now_ms} " + " ".join(map(str, what)))
 
     @property
-    def group(self) -> GroupInfo:
+    def group(self) -> ConsumerGroupMetadata:
         """The group's metadata."""
         return group_of(self.metadata)
 
@@ -164,9 +164,9 @@ class GroupWorld:
         place = leadership(self.metadata)
         return next((term for term in self.terms if term.place == place and not term.over), None)
 
-    def catalog(self) -> TopicCatalog:
+    def catalog(self) -> SubscribableTopics:
         """Return the catalog of the current topics."""
-        return TopicCatalog.of(self.metadata.image.topics.values())
+        return SubscribableTopics.of(self.metadata.image.topics.values())
 
     # ---- coordinators
 
@@ -278,13 +278,13 @@ class GroupWorld:
             stream = self.streams.get(output.stream)
             if stream is None or not stream.is_known:
                 continue
-            if isinstance(output, SendJoined):
+            if isinstance(output, SendJoinResponse):
                 stream.down.append(Message("joined", output.generation))
             elif isinstance(output, SendAssignment):
                 assigned = term.core.assignment(stream.member_id, self.now_ms)
                 if assigned is not None:
                     stream.down.append(Message("assigned", assigned))
-            elif isinstance(output, EndStream):
+            elif isinstance(output, EndMemberStream):
                 stream.down.append(Message("end", output.error))
                 stream.is_known = False
 
@@ -537,7 +537,7 @@ class GroupWorld:
                 if other != client.member_id:
                     raise Violation(f"I1 {partition} is read by {other} and by {client.member_id}")
 
-    def _check_step(self, before: GroupInfo, after: GroupInfo) -> None:
+    def _check_step(self, before: ConsumerGroupMetadata, after: ConsumerGroupMetadata) -> None:
         for member_id, member in after.members.items():
             former = before.members.get(member_id)
             owned = former.owned if former is not None else {}
@@ -561,7 +561,7 @@ class GroupWorld:
         if client.alive and client.released.get(partition, 0) <= granted:
             raise Violation(f"I4 {partition} is taken from {member_id}, which is to keep it")
 
-    def _check_movement(self, before: GroupInfo, after: GroupInfo) -> None:
+    def _check_movement(self, before: ConsumerGroupMetadata, after: ConsumerGroupMetadata) -> None:
         members = [*before.members.values(), *after.members.values()]
         if len({(member.topics, member.pattern) for member in members}) != 1:
             return

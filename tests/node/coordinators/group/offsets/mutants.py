@@ -8,15 +8,20 @@ from typing import Any
 from unittest import mock
 
 from penstock.node.coordinators.group.offsets import staging_rules
-from penstock.node.coordinators.group.offsets.committer import Committer
-from penstock.node.coordinators.group.offsets.open_transactions import OpenTransactions
-from penstock.node.coordinators.group.offsets.pending_commit import PendingCommit
-from penstock.node.coordinators.group.offsets.records import OffsetsRecord, Staged, StagedRecord
-from penstock.node.coordinators.group.offsets.request_validation import OffsetsRequest
-from penstock.node.coordinators.group.offsets.staged_table import OpenTransaction
-from penstock.node.coordinators.group.offsets.staging import Staging
-from penstock.node.coordinators.group.offsets.staging_rules import OffsetsView
-from penstock.node.coordinators.group.offsets.staging_writes import EndWrite, PendingStaging
+from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest
+from penstock.node.coordinators.group.offsets.committer import OffsetCommitHandler, PendingOffsetCommit
+from penstock.node.coordinators.group.offsets.records import (
+    OffsetsRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
+)
+from penstock.node.coordinators.group.offsets.staging import (
+    PendingTxnOffsetCommit,
+    TransactionalOffsetManager,
+    TransactionEndWrite,
+)
+from penstock.node.coordinators.group.offsets.staging_rules import GroupOffsetsView, GroupTransactionTracker
+from penstock.node.coordinators.group.offsets.table import OpenGroupTransaction
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.offsets import staging_world
 from tests.node.coordinators.group.offsets.staging_world import Violation, run
@@ -59,36 +64,43 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
 # ---- the bugs
 
 
-def _no_fence(place: OpenTransaction, now_ms: int) -> StagedRecord:
+def _no_fence(place: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
     del now_ms
-    return StagedRecord(place.group_id, place.transaction.producer_id, None)
+    return StagedOffsetsRecord(place.group_id, place.transaction.producer_id, None)
 
 
-_admit = Committer._admit
+_admit = OffsetCommitHandler._admit
 
 
-def _admit_any_staging(self: Committer, call: PendingCommit, request: OffsetsRequest, *, beside_members: bool) -> None:
-    if isinstance(call, PendingStaging):
+def _admit_any_staging(
+    self: OffsetCommitHandler, call: PendingOffsetCommit, request: OffsetsRequest, *, beside_members: bool
+) -> None:
+    if isinstance(call, PendingTxnOffsetCommit):
         self.membership.commit_began(call.group_id, call.partitions)
     else:
         _admit(self, call, request, beside_members=beside_members)
 
 
-_staged = Staging.staged
+_staged = TransactionalOffsetManager.staged
 
 
-def _let_go(self: Staging, call: PendingStaging, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
+def _let_go(
+    self: TransactionalOffsetManager,
+    call: PendingTxnOffsetCommit,
+    indexes: Sequence[int],
+    added: Sequence[GroupPartition],
+) -> None:
     _staged(self, call, indexes, added)
     if added:
         self._membership.commit_ended(call.group_id, added)
 
 
-def _only_ask(self: Staging) -> None:
+def _only_ask(self: TransactionalOffsetManager) -> None:
     for place, _ in self._table.open_transactions():
         self._inquire(place)
 
 
-def _only_hold(self: Staging) -> None:
+def _only_hold(self: TransactionalOffsetManager) -> None:
     for place, staged in self._table.open_transactions():
         self._membership.commit_began(place.group_id, sorted(staged.partitions))
 
@@ -100,10 +112,10 @@ def _forget(latest: Mapping[bytes, bytes | None]) -> Any:
 
 
 _build_table = staging_world.build_table
-_build_end = EndWrite.build
+_build_end = TransactionEndWrite.build
 
 
-def _free_when_appended(self: EndWrite, offsets: OffsetsView) -> Sequence[OffsetsRecord]:
+def _free_when_appended(self: TransactionEndWrite, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
     records = _build_end(self, offsets)
     if records:
         self._done(self._freed(), None)
@@ -112,19 +124,30 @@ def _free_when_appended(self: EndWrite, offsets: OffsetsView) -> Sequence[Offset
 
 
 def _abort_nothing(
-    self: OpenTransactions, staged: Iterable[tuple[OpenTransaction, Staged]], removals: object
-) -> list[tuple[OpenTransaction, str]]:
+    self: GroupTransactionTracker,
+    staged: Iterable[tuple[OpenGroupTransaction, StagedTransactionOffsets]],
+    removals: object,
+) -> list[tuple[OpenGroupTransaction, str]]:
     del self, staged, removals
     return []
 
 
 MUTANTS = (
     Mutant("17 staged offsets are not loaded", "17", ("T1", "T2"), ((staging_world, "build_table", _forget),)),
-    Mutant("17 nobody asks about what is loaded", "17", ("T3",), ((Staging, "_take_over", _only_hold),)),
-    Mutant("20 anybody stages", "20", ("T1",), ((Committer, "_admit", _admit_any_staging),)),
-    Mutant("31 moves with staged offsets", "31", ("T1",), ((Staging, "staged", _let_go),)),
-    Mutant("31 moves with loaded offsets", "31", ("T1",), ((Staging, "_take_over", _only_ask),)),
-    Mutant("31 settled when the end is appended", "31", ("T1", "T2"), ((EndWrite, "build", _free_when_appended),)),
+    Mutant(
+        "17 nobody asks about what is loaded", "17", ("T3",), ((TransactionalOffsetManager, "_take_over", _only_hold),)
+    ),
+    Mutant("20 anybody stages", "20", ("T1",), ((OffsetCommitHandler, "_admit", _admit_any_staging),)),
+    Mutant("31 moves with staged offsets", "31", ("T1",), ((TransactionalOffsetManager, "staged", _let_go),)),
+    Mutant("31 moves with loaded offsets", "31", ("T1",), ((TransactionalOffsetManager, "_take_over", _only_ask),)),
+    Mutant(
+        "31 settled when the end is appended",
+        "31",
+        ("T1", "T2"),
+        ((TransactionEndWrite, "build", _free_when_appended),),
+    ),
     Mutant("39 no fence", "39", ("T1",), ((staging_rules, "fence", _no_fence),)),
-    Mutant("42 the removed keep their transaction", "42", ("T3",), ((OpenTransactions, "to_abort", _abort_nothing),)),
+    Mutant(
+        "42 the removed keep their transaction", "42", ("T3",), ((GroupTransactionTracker, "to_abort", _abort_nothing),)
+    ),
 )

@@ -3,20 +3,25 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
-from penstock.node.coordinators.group.membership.commits_in_flight import CommitsInFlight
-from penstock.node.coordinators.group.offsets.committer import Committer
-from penstock.node.coordinators.group.offsets.housekeeping import Housekeeping
-from penstock.node.coordinators.group.offsets.loading import records_of
-from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLog
+from penstock.node.coordinators.group.membership.core import InFlightOffsetCommits
+from penstock.node.coordinators.group.offsets.committer import OffsetCommitHandler
+from penstock.node.coordinators.group.offsets.housekeeping import OffsetHousekeeper
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter, records_of
 from penstock.node.coordinators.group.offsets.records import OffsetsRecord
-from penstock.node.coordinators.group.offsets.staging import Staging
-from penstock.node.coordinators.group.offsets.table import OffsetTable
+from penstock.node.coordinators.group.offsets.staging import TransactionalOffsetManager
+from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable
 from penstock.node.partitions import AppendRequest, AppendResult, Done
-from penstock.node.partitions.transaction_ports import GroupParticipant, Participant, Registrar, Standing, Transaction
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionGroupParticipant,
+    TransactionKey,
+    TransactionRegistrar,
+    TransactionRegistrationStatus,
+)
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MetadataImage, PartitionInfo, TopicInfo
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import LogBatch
 from penstock.v1 import common_pb2
@@ -27,27 +32,32 @@ GROUP = "g"
 APPENDED = AppendResult(0, 7, 0, 0, common_pb2.DURABILITY_COMMIT, duplicate=False)
 INFOS = tuple(PartitionInfo(index, (1,), (1,), (), 1, 7, 0, 1) for index in range(9))
 TOPICS = {topic_id: TopicInfo(topic_id, name, TopicConfig(), INFOS) for topic_id, name in ((TOPIC, "t"), (OTHER, "u"))}
-IMAGE = MetadataImage(topics=TOPICS, groups={GROUP: GroupInfo(GROUP, group_epoch=1)})
+IMAGE = MetadataImage(topics=TOPICS, groups={GROUP: ConsumerGroupMetadata(GROUP, group_epoch=1)})
 
 Answer = asyncio.Future[list[pb.OffsetCommitResult]]
 
 
-class AskedRegistrar(Registrar):
+class AskedRegistrar(TransactionRegistrar):
     """Notes what is asked. The test answers."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[Transaction, Callable[[Standing], None]]] = []
-        self.aborts: list[tuple[Transaction, str]] = []
+        self.asked: list[tuple[TransactionKey, Callable[[TransactionRegistrationStatus], None]]] = []
+        self.aborts: list[tuple[TransactionKey, str]] = []
 
-    def ask(self, transaction: Transaction, participant: Participant, answered: Callable[[Standing], None]) -> None:
-        assert participant == GroupParticipant(GROUP)
+    def ask(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        answered: Callable[[TransactionRegistrationStatus], None],
+    ) -> None:
+        assert participant == TransactionGroupParticipant(GROUP)
         self.asked.append((transaction, answered))
 
-    def abort(self, transaction: Transaction, participant: Participant, cause: str) -> None:
-        assert participant == GroupParticipant(GROUP)
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
+        assert participant == TransactionGroupParticipant(GROUP)
         self.aborts.append((transaction, cause))
 
-    def answer(self, standing: Standing) -> Transaction:
+    def answer(self, standing: TransactionRegistrationStatus) -> TransactionKey:
         """Answer the oldest question, and return which transaction it was about."""
         transaction, answered = self.asked.pop(0)
         answered(standing)
@@ -57,23 +67,25 @@ class AskedRegistrar(Registrar):
 class Stand:
     """A coordinator that has loaded `table`."""
 
-    def __init__(self, table: OffsetTable | None = None, registrar: Registrar | None = None) -> None:
-        self.table = table or OffsetTable()
+    def __init__(
+        self, table: CommittedOffsetTable | None = None, registrar: TransactionRegistrar | None = None
+    ) -> None:
+        self.table = table or CommittedOffsetTable()
         self.registrar = AskedRegistrar()
         self.image = IMAGE
         self.appends: list[tuple[AppendRequest, Done]] = []
         self.refuse_append: PenstockError | None = None
         self.lost: list[PenstockError] = []
-        self.in_flight = CommitsInFlight()
+        self.in_flight = InFlightOffsetCommits()
         self.removed: dict[str, str] = {}
         self.refusals: dict[GroupPartition, PenstockError] = {}
-        self.log = OffsetsLog(self.table, self._append, self.lost.append)
-        self.committer = Committer(self.log, self, lambda: self.image, self._spawn, timeout_ms=30_000)
+        self.log = OffsetsLogWriter(self.table, self._append, self.lost.append)
+        self.committer = OffsetCommitHandler(self.log, self, lambda: self.image, self._spawn, timeout_ms=30_000)
         self.committer.membership = self
-        self.staging = Staging(
+        self.staging = TransactionalOffsetManager(
             self.log, self.table.staged, self.committer, self, registrar or self.registrar, lambda: self.image
         )
-        self.housekeeping = Housekeeping(self.table, self.log)
+        self.housekeeping = OffsetHousekeeper(self.table, self.log)
 
     def _spawn(self, work: object) -> None:
         raise AssertionError("nothing is looked up")
@@ -115,7 +127,7 @@ class Stand:
 
     def stage(
         self,
-        transaction: Transaction,
+        transaction: TransactionKey,
         offsets: dict[int, int],
         *,
         sequence: int = 0,
@@ -145,7 +157,7 @@ class Stand:
             request.offsets.add(topic_id=TOPIC, partition=partition, offset=offset)
         return self.committer.commit(request, "client")
 
-    def end(self, transaction: Transaction, *, committed: bool) -> asyncio.Task[None]:
+    def end(self, transaction: TransactionKey, *, committed: bool) -> asyncio.Task[None]:
         """End a transaction, as its coordinator does."""
         return asyncio.ensure_future(self.staging.end(GROUP, transaction, committed=committed))
 
@@ -158,12 +170,12 @@ class Stand:
         await turn()
         return records_in(request)
 
-    async def staged(self, transaction: Transaction, offsets: dict[int, int], **fields: int) -> None:
+    async def staged(self, transaction: TransactionKey, offsets: dict[int, int], **fields: int) -> None:
         """Stage offsets, and wait until the client knows it."""
         answer = self.stage(transaction, offsets, **fields)
         await self.settle()
         while self.registrar.asked:
-            self.registrar.answer(Standing.REGISTERED)
+            self.registrar.answer(TransactionRegistrationStatus.REGISTERED)
         assert reasons(answer) == [None] * len(offsets)
 
     def committed(self) -> dict[int, int]:

@@ -14,12 +14,17 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from penstock.node.coordinators.group.offsets.loading import build_table
-from penstock.node.coordinators.group.offsets.open_transactions import ASK_AGAIN_MS
-from penstock.node.coordinators.group.offsets.records import CommitRecord
-from penstock.node.coordinators.internal_log.loading import Latest, collect_latest
+from penstock.node.coordinators.group.offsets.offsets_log import build_table
+from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord
+from penstock.node.coordinators.group.offsets.staging_rules import ASK_AGAIN_MS
+from penstock.node.coordinators.internal_log.log import Latest, collect_latest
 from penstock.node.partitions import AppendRequest
-from penstock.node.partitions.transaction_ports import Participant, Registrar, Standing, Transaction
+from penstock.node.partitions.transaction_ports import (
+    Participant,
+    TransactionKey,
+    TransactionRegistrar,
+    TransactionRegistrationStatus,
+)
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -69,7 +74,7 @@ class Program:
     """The generation in which it got the partition, as it knows."""
     is_alive: bool = True
     sequence: int = 0
-    transaction: Transaction | None = None
+    transaction: TransactionKey | None = None
     input: int = 0
     answers: list[Answer] = field(default_factory=list)
 
@@ -79,23 +84,28 @@ class Request:
     """A StageOffsets request on its way. It may be delivered several times."""
 
     program: Program
-    transaction: Transaction
+    transaction: TransactionKey
     grant: int
     sequence: int
     offset: int
 
 
-class WorldRegistrar(Registrar):
+class WorldRegistrar(TransactionRegistrar):
     """Questions to the coordinator of the transactions. They are delivered when the world likes."""
 
     def __init__(self, world: "StagingWorld") -> None:
         self.world = world
 
-    def ask(self, transaction: Transaction, participant: Participant, answered: Callable[[Standing], None]) -> None:
+    def ask(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        answered: Callable[[TransactionRegistrationStatus], None],
+    ) -> None:
         del participant
         self.world.questions.append((transaction, answered))
 
-    def abort(self, transaction: Transaction, participant: Participant, cause: str) -> None:
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
         del participant, cause
         self.world.decide(transaction, committed=False)
 
@@ -133,10 +143,10 @@ class StagingWorld:
         self.has_sequences = rng.random() < 0.5
         self.haste = rng.choice((0.3, 0.6, 0.9))
         self.log: list[LogBatch] = []
-        self.questions: list[tuple[Transaction, Callable[[Standing], None]]] = []
+        self.questions: list[tuple[TransactionKey, Callable[[TransactionRegistrationStatus], None]]] = []
         self.requests: list[Request] = []
         self.ids = {16: Decided(), 32: Decided()}
-        self.ends: list[tuple[Transaction, bool, asyncio.Task[None]]] = []
+        self.ends: list[tuple[TransactionKey, bool, asyncio.Task[None]]] = []
         self.programs = [Program("a", 16), Program("b", 32)]
         self.owner = self.programs[0]
         self.grant = self.owner.grant = 1
@@ -152,7 +162,7 @@ class StagingWorld:
         last = base + request.header.record_count - 1
         self.log.append(LogBatch(base, last, 7, request.now_ms, request.header, request.payload))
         for record in records_in(request):
-            if isinstance(record, CommitRecord) and record.commit is not None:
+            if isinstance(record, OffsetCommitRecord) and record.commit is not None:
                 if record.commit.offset != self.offset + 1:
                     raise Violation(f"T1 offset {record.commit.offset} is committed after {self.offset}")
                 self.offset = record.commit.offset
@@ -190,7 +200,7 @@ class StagingWorld:
             return
         if not program.grant or PARTITION in self.coordinator.in_flight:  # FetchOffsets waits until all is settled
             return
-        program.transaction = Transaction(program.producer_id, known.epoch)
+        program.transaction = TransactionKey(program.producer_id, known.epoch)
         program.input = self.coordinator.committed().get(0, 0)
         program.sequence += 1
         program.answers = []
@@ -236,7 +246,7 @@ class StagingWorld:
 
     # ---- the coordinator of the transactions
 
-    def decide(self, transaction: Transaction, *, committed: bool) -> None:
+    def decide(self, transaction: TransactionKey, *, committed: bool) -> None:
         """The first decision stands."""
         known = self.ids[transaction.producer_id]
         if known.epoch != transaction.producer_epoch or known.decision is not None:
@@ -255,22 +265,26 @@ class StagingWorld:
         transaction, answered = self.questions.pop(at)
         answered(self._standing(transaction))
 
-    def _standing(self, transaction: Transaction) -> Standing:
+    def _standing(self, transaction: TransactionKey) -> TransactionRegistrationStatus:
         known = self.ids[transaction.producer_id]
         if transaction.producer_epoch < known.epoch:
-            return Standing.ABORTED
+            return TransactionRegistrationStatus.ABORTED
         if transaction.producer_epoch > known.epoch:
-            return Standing.UNKNOWN
+            return TransactionRegistrationStatus.UNKNOWN
         if known.decision is None:
             known.is_registered = True
-            return Standing.REGISTERED
-        return Standing.COMMITTED if known.decision and known.is_registered else Standing.ABORTED
+            return TransactionRegistrationStatus.REGISTERED
+        return (
+            TransactionRegistrationStatus.COMMITTED
+            if known.decision and known.is_registered
+            else TransactionRegistrationStatus.ABORTED
+        )
 
     async def tell_end(self, producer_id: int) -> None:
         """Tell the group how a transaction ended, for the first time or again."""
         known = self.ids[producer_id]
         if known.decision is not None:
-            transaction = Transaction(producer_id, known.epoch)
+            transaction = TransactionKey(producer_id, known.epoch)
             ended = self.coordinator.end(transaction, committed=known.decision)
             self.ends.append((transaction, known.decision, ended))
             await turn()

@@ -10,23 +10,29 @@ import pytest
 
 from penstock.node.coordinators.group.offsets import committer
 from penstock.node.coordinators.group.offsets import housekeeping as keeping
-from penstock.node.coordinators.group.offsets.committer import Committer
-from penstock.node.coordinators.group.offsets.housekeeping import Housekeeping
-from penstock.node.coordinators.group.offsets.loading import records_of
-from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLog
+from penstock.node.coordinators.group.offsets.committer import OffsetCommitHandler
+from penstock.node.coordinators.group.offsets.housekeeping import OffsetHousekeeper
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter, records_of
 from penstock.node.coordinators.group.offsets.records import (
-    Commit,
-    CommitRecord,
+    OffsetCommitRecord,
+    OffsetCommitValue,
     OffsetsRecord,
-    Rebalance,
+    RebalanceHistoryEntry,
     RebalanceRecord,
 )
-from penstock.node.coordinators.group.offsets.table import OffsetTable
+from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable
 from penstock.node.partitions import AppendRequest, AppendResult, Done
-from penstock.node.partitions.waiters import NEVER_MS
+from penstock.node.partitions.requests import NEVER_MS
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo, MetadataImage, PartitionInfo, TopicInfo
+from penstock.raft.metadata.image import (
+    ConsumerGroupMetadata,
+    GroupMemberInfo,
+    GroupPartition,
+    MetadataImage,
+    PartitionInfo,
+    TopicInfo,
+)
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import LogBatch
 from penstock.v1 import common_pb2
@@ -44,7 +50,7 @@ class World:
     """A committer with its log. The test plays the partition and the membership."""
 
     def __init__(self) -> None:
-        self.table = OffsetTable()
+        self.table = CommittedOffsetTable()
         self.appends: list[tuple[AppendRequest, Done]] = []
         self.refuse_append: PenstockError | None = None
         self.refused = 0
@@ -56,9 +62,9 @@ class World:
         self.answer_ends = asyncio.Event()
         self.image = IMAGE
         self.tasks: list[asyncio.Task[None]] = []
-        self.log = OffsetsLog(self.table, self._append, self.lost.append)
-        self.housekeeping = Housekeeping(self.table, self.log)
-        self.committer = Committer(
+        self.log = OffsetsLogWriter(self.table, self._append, self.lost.append)
+        self.housekeeping = OffsetHousekeeper(self.table, self.log)
+        self.committer = OffsetCommitHandler(
             self.log,
             self,
             lambda: self.image,
@@ -338,7 +344,7 @@ async def test_a_deleted_groups_offsets_are_gone_at_once_also_those_under_way() 
     anew = world.commit({2: 7})
     await world.settle()
     assert (world.committed(0), world.committed(1)) == (None, None)
-    tombstones = [CommitRecord("g", GroupPartition(TOPIC, partition), None) for partition in (0, 1)]
+    tombstones = [OffsetCommitRecord("g", GroupPartition(TOPIC, partition), None) for partition in (0, 1)]
     assert (await world.settle())[:2] == tombstones
     assert reasons(anew) == [None]
     assert [world.committed(partition) for partition in range(3)] == [None, None, 7]
@@ -362,8 +368,8 @@ async def test_a_deleted_groups_offsets_do_not_come_back_where_their_deletion_ca
     anew = world.commit({2: 7})
     world.log.retry()
     deleted, committed = await world.settle()
-    assert deleted == CommitRecord("g", GroupPartition(TOPIC, 0), None)  # before later writes
-    assert isinstance(committed, CommitRecord)
+    assert deleted == OffsetCommitRecord("g", GroupPartition(TOPIC, 0), None)  # before later writes
+    assert isinstance(committed, OffsetCommitRecord)
     assert reasons(anew) == [None]
     assert [world.committed(partition) for partition in range(3)] == [None, None, 7]
 
@@ -373,7 +379,9 @@ async def test_the_offsets_of_a_deleted_topic_go_in_portions_and_commits_go_on_m
 ) -> None:
     monkeypatch.setattr(keeping, "TOMBSTONES", 2)
     world = World()
-    gone = [CommitRecord("g", GroupPartition(bytes(16), partition), Commit(1)) for partition in range(5)]
+    gone = [
+        OffsetCommitRecord("g", GroupPartition(bytes(16), partition), OffsetCommitValue(1)) for partition in range(5)
+    ]
     for record in gone:
         world.table.apply(record)
     world.housekeeping.delete_topics([bytes(16)])
@@ -401,7 +409,7 @@ async def test_a_deletion_that_is_owed_is_written_as_soon_as_the_log_takes_it_an
     world.refuse_append = None
     world.log.retry()
     world.log.retry()
-    assert await world.settle() == [CommitRecord("g", GroupPartition(TOPIC, 0), None)]
+    assert await world.settle() == [OffsetCommitRecord("g", GroupPartition(TOPIC, 0), None)]
     world.log.retry()
     await turn()
     assert world.appends == []
@@ -427,10 +435,12 @@ async def test_what_waits_behind_a_deletion_that_cannot_be_written_is_refused_an
 
 async def test_a_rebalance_that_was_not_noted_is_noted_once() -> None:
     world = World()
-    group = GroupInfo("g", group_epoch=4, generation=2, cause="because", rebalanced_ms=9)
-    world.table.apply(RebalanceRecord("other", 1, Rebalance(1, "")))
-    world.housekeeping.record_missing_rebalances([group, GroupInfo("other", 3, generation=1), GroupInfo("new", 3)])
-    assert await world.settle() == [RebalanceRecord("g", 2, Rebalance(9, "because"))]
+    group = ConsumerGroupMetadata("g", group_epoch=4, generation=2, cause="because", rebalanced_ms=9)
+    world.table.apply(RebalanceRecord("other", 1, RebalanceHistoryEntry(1, "")))
+    world.housekeeping.record_missing_rebalances(
+        [group, ConsumerGroupMetadata("other", 3, generation=1), ConsumerGroupMetadata("new", 3)]
+    )
+    assert await world.settle() == [RebalanceRecord("g", 2, RebalanceHistoryEntry(9, "because"))]
     world.housekeeping.record_missing_rebalances([group])
     await turn()
     assert world.appends == []
@@ -439,8 +449,8 @@ async def test_a_rebalance_that_was_not_noted_is_noted_once() -> None:
 async def test_what_a_commit_made_young_again_does_not_expire() -> None:
     world = World()
     partition = GroupPartition(TOPIC, 0)
-    world.table.apply(CommitRecord("g", partition, Commit(1, commit_time_ms=1)))
-    group = GroupInfo("g", group_epoch=1, emptied_ms=1)
+    world.table.apply(OffsetCommitRecord("g", partition, OffsetCommitValue(1, commit_time_ms=1)))
+    group = ConsumerGroupMetadata("g", group_epoch=1, emptied_ms=1)
     world.commit({0: 2})
     world.housekeeping.expire(lambda: group, now_ms=5_000, retention_ms=1_000)
     await world.settle()
@@ -451,12 +461,12 @@ async def test_what_a_commit_made_young_again_does_not_expire() -> None:
 
 async def test_what_a_group_has_that_somebody_joined_meanwhile_does_not_expire() -> None:
     world = World()
-    world.table.apply(CommitRecord("g", GroupPartition(TOPIC, 0), Commit(1, commit_time_ms=1)))
-    group = GroupInfo("g", group_epoch=1, emptied_ms=1)
+    world.table.apply(OffsetCommitRecord("g", GroupPartition(TOPIC, 0), OffsetCommitValue(1, commit_time_ms=1)))
+    group = ConsumerGroupMetadata("g", group_epoch=1, emptied_ms=1)
     world.commit({1: 1}, group_id="other")
     await turn()  # in flight: the next batch is not built yet
     world.housekeeping.expire(lambda: group, now_ms=5_000, retention_ms=1_000)
-    group = GroupInfo("g", group_epoch=2, generation=1, members={"m": MemberInfo("m")})
+    group = ConsumerGroupMetadata("g", group_epoch=2, generation=1, members={"m": GroupMemberInfo("m")})
     await world.settle()
     assert world.committed(0) == 1
     assert world.appends == []

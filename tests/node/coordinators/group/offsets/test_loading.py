@@ -1,8 +1,8 @@
 """What a new coordinator reads from __offsets, of which compaction has removed records."""
 
-from penstock.node.coordinators.group.offsets.loading import build_table, records_of
-from penstock.node.coordinators.group.offsets.records import Commit, CommitRecord, encode
-from penstock.node.coordinators.internal_log.loading import Latest, collect_latest
+from penstock.node.coordinators.group.offsets.offsets_log import build_table, records_of
+from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, encode
+from penstock.node.coordinators.internal_log.log import Latest, collect_latest
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.image import GroupPartition
 from penstock.storage import LogBatch
@@ -11,7 +11,7 @@ PARTITION = GroupPartition(bytes(15) + b"1", 0)
 
 
 def log_batch(offset: int, committed: int) -> LogBatch:
-    key, value = encode(CommitRecord("billing", PARTITION, Commit(committed)))
+    key, value = encode(OffsetCommitRecord("billing", PARTITION, OffsetCommitValue(committed)))
     message = build([NewRecord(key, value, 1_000)])
     return LogBatch(offset, offset, 0, 1_000, header_of(message), message.SerializeToString())
 

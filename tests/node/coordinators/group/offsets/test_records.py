@@ -6,25 +6,25 @@ from hypothesis import strategies as st
 
 from penstock.internal.v1 import offsets_pb2 as pb
 from penstock.node.coordinators.group.offsets.records import (
-    Commit,
-    CommitRecord,
-    InvalidRecordError,
+    InvalidOffsetsRecordError,
+    MemberPartitionCount,
+    OffsetCommitRecord,
+    OffsetCommitValue,
     OffsetsRecord,
-    Rebalance,
+    RebalanceHistoryEntry,
     RebalanceRecord,
-    Share,
-    Staged,
-    StagedRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
     decode,
     encode,
     rebalance_of,
 )
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 
 TEXTS = st.text(max_size=20)
 UNSIGNED = st.integers(0, 2**63 - 1)
 COMMITS = st.builds(
-    Commit,
+    OffsetCommitValue,
     UNSIGNED,
     st.none() | st.integers(0, 2**31 - 1),
     TEXTS,
@@ -36,19 +36,22 @@ COMMITS = st.builds(
 )
 PARTITIONS = st.builds(GroupPartition, st.binary(min_size=16, max_size=16), st.integers(0, 2**32 - 1))
 REBALANCES = st.builds(
-    Rebalance, UNSIGNED, TEXTS, st.lists(st.builds(Share, TEXTS, TEXTS, st.integers(0, 99))).map(tuple)
+    RebalanceHistoryEntry,
+    UNSIGNED,
+    TEXTS,
+    st.lists(st.builds(MemberPartitionCount, TEXTS, TEXTS, st.integers(0, 99))).map(tuple),
 )
 STAGED = st.builds(
-    Staged,
+    StagedTransactionOffsets,
     st.integers(0, 32_766),
     st.lists(st.tuples(PARTITIONS, COMMITS), max_size=3).map(tuple),
     st.booleans(),
     st.integers(-(2**63), 2**63 - 1),
 )
 RECORDS = (
-    st.builds(CommitRecord, TEXTS, PARTITIONS, st.none() | COMMITS)
+    st.builds(OffsetCommitRecord, TEXTS, PARTITIONS, st.none() | COMMITS)
     | st.builds(RebalanceRecord, TEXTS, UNSIGNED, st.none() | REBALANCES)
-    | st.builds(StagedRecord, TEXTS, UNSIGNED, st.none() | STAGED)
+    | st.builds(StagedOffsetsRecord, TEXTS, UNSIGNED, st.none() | STAGED)
 )
 
 
@@ -69,18 +72,20 @@ def test_a_kind_of_a_later_version_is_left_out() -> None:
 
 
 def test_what_is_no_record_is_told() -> None:
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidOffsetsRecordError):
         decode(b"\xff\xff", b"")
     key = pb.OffsetsKey(commit=pb.CommitKey(group_id="g", topic_id=bytes(16))).SerializeToString()
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidOffsetsRecordError):
         decode(key, b"\xff\xff")
 
 
 def test_the_history_keeps_who_is_to_have_how_much() -> None:
     members = {
-        name: MemberInfo(name, client_id=f"c-{name}", target=frozenset(GroupPartition(bytes(16), i) for i in range(n)))
+        name: GroupMemberInfo(
+            name, client_id=f"c-{name}", target=frozenset(GroupPartition(bytes(16), i) for i in range(n))
+        )
         for name, n in (("a", 2), ("b", 1))
     }
-    group = GroupInfo("g", group_epoch=9, generation=4, members=members, cause="b joined", rebalanced_ms=77)
-    shares = (Share("a", "c-a", 2), Share("b", "c-b", 1))
-    assert rebalance_of(group) == RebalanceRecord("g", 4, Rebalance(77, "b joined", shares))
+    group = ConsumerGroupMetadata("g", group_epoch=9, generation=4, members=members, cause="b joined", rebalanced_ms=77)
+    shares = (MemberPartitionCount("a", "c-a", 2), MemberPartitionCount("b", "c-b", 1))
+    assert rebalance_of(group) == RebalanceRecord("g", 4, RebalanceHistoryEntry(77, "b joined", shares))

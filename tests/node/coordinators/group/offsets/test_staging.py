@@ -5,15 +5,19 @@ from dataclasses import replace
 import pytest
 
 from penstock.node.coordinators.group.offsets import staging_rules
-from penstock.node.coordinators.group.offsets.open_transactions import ASK_AGAIN_MS, ASK_NAMED_MS
-from penstock.node.coordinators.group.offsets.records import CommitRecord, Staged, StagedRecord
-from penstock.node.partitions.transaction_ports import Standing, Transaction
+from penstock.node.coordinators.group.offsets.records import (
+    OffsetCommitRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
+)
+from penstock.node.coordinators.group.offsets.staging_rules import ASK_AGAIN_MS, ASK_NAMED_MS
+from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.offsets.staging_stand import GROUP, IMAGE, OTHER, TOPIC, Stand, reasons, turn
 
-FIRST, SECOND, THIRD = (Transaction(16, epoch) for epoch in (3, 4, 5))
+FIRST, SECOND, THIRD = (TransactionKey(16, epoch) for epoch in (3, 4, 5))
 FULL = PenstockError(Reason.NOT_ENOUGH_REPLICAS, "no")
 P0, P1 = GroupPartition(TOPIC, 0), GroupPartition(TOPIC, 1)
 
@@ -21,15 +25,17 @@ P0, P1 = GroupPartition(TOPIC, 0), GroupPartition(TOPIC, 1)
 async def test_rule_33_staged_offsets_are_acknowledged_when_they_are_committed_and_the_group_is_registered() -> None:
     stand = Stand()
     first = stand.stage(FIRST, {0: 5})
-    assert stand.registrar.answer(Standing.REGISTERED) == FIRST  # it is asked while the append is under way
+    assert (
+        stand.registrar.answer(TransactionRegistrationStatus.REGISTERED) == FIRST
+    )  # it is asked while the append is under way
     await turn()
     assert not first.done()
     await stand.settle()
     assert reasons(first) == [None]
-    other = stand.stage(Transaction(32, 0), {1: 5})
+    other = stand.stage(TransactionKey(32, 0), {1: 5})
     await stand.settle()
     assert not other.done()
-    stand.registrar.answer(Standing.REGISTERED)
+    stand.registrar.answer(TransactionRegistrationStatus.REGISTERED)
     assert reasons(other) == [None]
     assert stand.committed() == {}
 
@@ -40,11 +46,11 @@ async def test_a_commit_makes_them_plain_commits_and_an_abort_drops_them() -> No
     await stand.staged(FIRST, {1: 6})
     ended = stand.end(FIRST, committed=True)
     *commits, last = await stand.settle()
-    assert [(type(one), one.partition) for one in commits if isinstance(one, CommitRecord)] == [
-        (CommitRecord, P0),
-        (CommitRecord, P1),
+    assert [(type(one), one.partition) for one in commits if isinstance(one, OffsetCommitRecord)] == [
+        (OffsetCommitRecord, P0),
+        (OffsetCommitRecord, P1),
     ]
-    assert isinstance(last, StagedRecord)  # the fence comes last
+    assert isinstance(last, StagedOffsetsRecord)  # the fence comes last
     assert last.staged is not None
     assert (last.staged.ended, last.staged.offsets) == (True, ())
     await ended
@@ -66,7 +72,7 @@ async def test_many_offsets_are_committed_in_parts_and_are_in_flight_until_the_l
     offsets = dict.fromkeys(range(5), 5)
     await stand.staged(FIRST, offsets)
     ended = stand.end(FIRST, committed=True)
-    assert [type(one) for one in await stand.settle()] == [CommitRecord] * 2
+    assert [type(one) for one in await stand.settle()] == [OffsetCommitRecord] * 2
     assert stand.committed() == {0: 5, 1: 5}
     if replaced:
         ended.cancel()
@@ -76,7 +82,7 @@ async def test_many_offsets_are_committed_in_parts_and_are_in_flight_until_the_l
     assert len(await stand.settle()) == 2
     assert all(GroupPartition(TOPIC, partition) in stand.in_flight for partition in offsets)
     assert not ended.done()
-    assert [type(one) for one in await stand.settle()] == [CommitRecord, StagedRecord]
+    assert [type(one) for one in await stand.settle()] == [OffsetCommitRecord, StagedOffsetsRecord]
     await ended
     assert stand.committed() == offsets
     assert not stand.in_flight
@@ -128,7 +134,7 @@ async def test_rule_36_where_nothing_is_staged_only_who_can_still_commit_answers
     """A replaced coordinator lacks what was staged. If it said that there is nothing to end, it would stay staged."""
     stand = Stand()
     await stand.staged(FIRST, {0: 5})
-    unknown = Transaction(48, 0)
+    unknown = TransactionKey(48, 0)
     for transaction in (unknown, unknown._replace(producer_epoch=1)):
         ended = stand.end(transaction, committed=True)
         await turn()
@@ -151,7 +157,7 @@ async def test_an_end_that_cannot_be_written_is_told_and_the_decision_is_asked_f
     assert P0 in stand.in_flight
     stand.refuse_append = None
     stand.tick()
-    assert stand.registrar.answer(Standing.COMMITTED) == FIRST
+    assert stand.registrar.answer(TransactionRegistrationStatus.COMMITTED) == FIRST
     await stand.settle()
     assert stand.committed() == {0: 5}
     assert not stand.in_flight
@@ -165,7 +171,7 @@ async def test_rule_33_a_group_that_the_producer_names_is_not_registered_first()
     stand.tick(ASK_NAMED_MS - 1_000)
     assert not stand.registrar.asked
     stand.tick(ASK_NAMED_MS)  # its program may be gone
-    assert stand.registrar.answer(Standing.ABORTED) == FIRST
+    assert stand.registrar.answer(TransactionRegistrationStatus.ABORTED) == FIRST
     await stand.settle()
     assert not stand.in_flight
 
@@ -183,11 +189,11 @@ async def test_rule_37_the_next_transaction_waits_for_the_end_of_the_former_one(
     stand = Stand()
     await stand.staged(FIRST, {0: 5})
     early = stand.stage(SECOND, {0: 6})
-    assert stand.registrar.answer(Standing.REGISTERED) == SECOND
+    assert stand.registrar.answer(TransactionRegistrationStatus.REGISTERED) == SECOND
     await turn()
     assert reasons(early) == [Reason.TRANSACTION_ENDING]
     stand.tick()
-    assert stand.registrar.answer(Standing.ABORTED) == FIRST  # its end was not told yet
+    assert stand.registrar.answer(TransactionRegistrationStatus.ABORTED) == FIRST  # its end was not told yet
     await stand.settle()
     await stand.staged(SECOND, {0: 6})
 
@@ -206,7 +212,7 @@ async def test_rule_31_staged_offsets_are_in_flight_until_their_end_is_committed
     assert P0 in stand.in_flight
     await stand.settle()
     assert P0 in stand.in_flight
-    stand.registrar.answer(Standing.REGISTERED)
+    stand.registrar.answer(TransactionRegistrationStatus.REGISTERED)
     assert answer.done()
     await stand.staged(FIRST, {0: 6, 1: 1}, sequence=2)
     ended = stand.end(FIRST, committed=True)
@@ -222,13 +228,13 @@ async def test_rule_31_a_coordinator_that_loads_staged_offsets_keeps_them_in_fli
     await former.staged(FIRST, {0: 5})
     stand = Stand(former.table)
     assert P0 in stand.in_flight
-    assert stand.registrar.answer(Standing.UNKNOWN) == FIRST
+    assert stand.registrar.answer(TransactionRegistrationStatus.UNKNOWN) == FIRST
     stand.tick()
-    assert stand.registrar.answer(Standing.REGISTERED) == FIRST
+    assert stand.registrar.answer(TransactionRegistrationStatus.REGISTERED) == FIRST
     stand.tick()
     assert stand.registrar.asked == []
     stand.tick(ASK_AGAIN_MS)  # its end was never told
-    assert stand.registrar.answer(Standing.COMMITTED) == FIRST
+    assert stand.registrar.answer(TransactionRegistrationStatus.COMMITTED) == FIRST
     await stand.settle()
     assert stand.committed() == {0: 5}
     assert not stand.in_flight
@@ -237,7 +243,7 @@ async def test_rule_31_a_coordinator_that_loads_staged_offsets_keeps_them_in_fli
 async def test_a_transaction_that_is_over_is_ended_by_the_answer_to_the_first_question() -> None:
     stand = Stand()
     late = stand.stage(FIRST, {0: 5})
-    stand.registrar.answer(Standing.ABORTED)
+    stand.registrar.answer(TransactionRegistrationStatus.ABORTED)
     assert len(await stand.settle()) == 2
     assert reasons(late) == [Reason.TRANSACTION_OVER]
     assert not stand.in_flight
@@ -263,9 +269,9 @@ async def test_rule_20_what_the_member_does_not_own_is_not_staged() -> None:
     stand.refusals[P1] = PenstockError(Reason.PARTITION_NOT_OWNED, "no")
     answer = stand.stage(FIRST, {0: 5, 1: 5})
     (record,) = await stand.settle()
-    stand.registrar.answer(Standing.REGISTERED)
+    stand.registrar.answer(TransactionRegistrationStatus.REGISTERED)
     assert reasons(answer) == [None, Reason.PARTITION_NOT_OWNED]
-    assert isinstance(record, StagedRecord)
+    assert isinstance(record, StagedOffsetsRecord)
     assert record.staged is not None
     assert record.staged.partitions == {P0}
 
@@ -282,7 +288,7 @@ async def test_rule_42_a_member_that_is_removed_loses_its_transaction() -> None:
     stand.tick(ASK_AGAIN_MS)  # perhaps it was lost with its coordinator
     assert len(stand.registrar.aborts) == 2
     assert P0 in stand.in_flight  # until it has ended: the commit may have been decided before
-    stand.registrar.answer(Standing.COMMITTED)
+    stand.registrar.answer(TransactionRegistrationStatus.COMMITTED)
     await stand.settle()
     assert stand.committed() == {0: 5}
 
@@ -291,7 +297,7 @@ async def test_the_offsets_of_a_deleted_topic_are_left_out_and_the_others_commit
     stand = Stand()
     await stand.staged(FIRST, {0: 5})
     stand.table.apply(
-        StagedRecord(GROUP, 16, stage_more(stand.table.staged.of_producer(GROUP, 16), GroupPartition(OTHER, 0)))
+        StagedOffsetsRecord(GROUP, 16, stage_more(stand.table.staged.of_producer(GROUP, 16), GroupPartition(OTHER, 0)))
     )
     stand.image = replace(IMAGE, topics={TOPIC: IMAGE.topics[TOPIC]})
     stand.in_flight.began([GroupPartition(OTHER, 0)])
@@ -302,7 +308,7 @@ async def test_the_offsets_of_a_deleted_topic_are_left_out_and_the_others_commit
     assert not stand.in_flight
 
 
-def stage_more(staged: Staged | None, partition: GroupPartition) -> Staged:
+def stage_more(staged: StagedTransactionOffsets | None, partition: GroupPartition) -> StagedTransactionOffsets:
     assert staged is not None
     return staged._replace(offsets=(*staged.offsets, (partition, staged.offsets[0][1])))
 
@@ -336,7 +342,7 @@ async def test_a_leadership_that_ends_answers_who_waits_and_the_next_one_goes_on
     stand.staging.close()
     stand.committer.close(gone)
     assert reasons(answer) == [Reason.OUTCOME_UNKNOWN]
-    stand.registrar.answer(Standing.ABORTED)  # too late for this one
+    stand.registrar.answer(TransactionRegistrationStatus.ABORTED)  # too late for this one
     with pytest.raises(PenstockError) as caught:
         await stand.end(FIRST, committed=False)
     assert caught.value.reason is Reason.NOT_COORDINATOR
@@ -348,13 +354,13 @@ async def test_fences_expire() -> None:
     ended = stand.end(FIRST, committed=False)
     (fence,) = await stand.settle()
     await ended
-    assert isinstance(fence, StagedRecord)
+    assert isinstance(fence, StagedOffsetsRecord)
     assert fence.staged is not None
     stand.housekeeping.expire_fences(fence.staged.updated_ms + 999, 1_000)
     await turn()
     assert stand.appends == []
     stand.housekeeping.expire_fences(fence.staged.updated_ms + 1_000, 1_000)
-    assert await stand.settle() == [StagedRecord(GROUP, 16, None)]
+    assert await stand.settle() == [StagedOffsetsRecord(GROUP, 16, None)]
     assert stand.table.staged.of_producer(GROUP, 16) is None
 
 
@@ -363,9 +369,9 @@ async def test_a_group_remembers_so_many_producers(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(staging_rules, "MAX_GROUP_PRODUCERS", 2)
     stand = Stand()
     await stand.staged(FIRST, {0: 5})
-    made_up = Transaction(99, 0)
+    made_up = TransactionKey(99, 0)
     late = stand.stage(made_up, {1: 5})
-    stand.registrar.answer(Standing.ABORTED)
+    stand.registrar.answer(TransactionRegistrationStatus.ABORTED)
     await stand.settle()
     assert reasons(late) == [Reason.TRANSACTION_OVER]
     with pytest.raises(PenstockError) as refused:
@@ -382,6 +388,6 @@ async def test_a_producer_that_names_no_member_may_stage_beside_members_if_the_c
     assert reasons(strict) == [Reason.GROUP_NOT_EMPTY]
     answer = stand.stage(FIRST, {0: 5, 1: 5}, member_id="", generation=0, beside_members=True)
     await stand.settle()
-    stand.registrar.answer(Standing.REGISTERED)
+    stand.registrar.answer(TransactionRegistrationStatus.REGISTERED)
     assert reasons(answer) == [None, Reason.UNKNOWN_GROUP]
     assert P0 in stand.in_flight

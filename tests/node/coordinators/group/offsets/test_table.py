@@ -6,41 +6,43 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.node.coordinators.group.offsets.records import (
-    Commit,
-    CommitRecord,
+    OffsetCommitRecord,
+    OffsetCommitValue,
     OffsetsRecord,
-    Rebalance,
+    RebalanceHistoryEntry,
     RebalanceRecord,
 )
-from penstock.node.coordinators.group.offsets.table import GENERATIONS_KEPT, OffsetTable, is_stale
-from penstock.raft.metadata.image import GroupInfo, GroupPartition, MemberInfo
+from penstock.node.coordinators.group.offsets.table import GENERATIONS_KEPT, CommittedOffsetTable, is_stale
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 
 ONE, OTHER = bytes(15) + b"1", bytes(15) + b"2"
-NOTED = Rebalance(1, "because")
+NOTED = RebalanceHistoryEntry(1, "because")
 
 
-def table_of(records: Iterable[OffsetsRecord]) -> OffsetTable:
-    table = OffsetTable()
+def table_of(records: Iterable[OffsetsRecord]) -> CommittedOffsetTable:
+    table = CommittedOffsetTable()
     for record in records:
         table.apply(record)
     return table
 
 
-def committed(group_id: str, topic_id: bytes, partition: int, offset: int, time_ms: int = 0) -> CommitRecord:
-    return CommitRecord(group_id, GroupPartition(topic_id, partition), Commit(offset, commit_time_ms=time_ms))
+def committed(group_id: str, topic_id: bytes, partition: int, offset: int, time_ms: int = 0) -> OffsetCommitRecord:
+    return OffsetCommitRecord(
+        group_id, GroupPartition(topic_id, partition), OffsetCommitValue(offset, commit_time_ms=time_ms)
+    )
 
 
 @given(
     st.lists(
         st.builds(
-            CommitRecord,
+            OffsetCommitRecord,
             st.sampled_from("ab"),
             st.builds(GroupPartition, st.sampled_from([ONE, OTHER]), st.integers(0, 2)),
-            st.none() | st.builds(Commit, st.integers(0, 9)),
+            st.none() | st.builds(OffsetCommitValue, st.integers(0, 9)),
         )
     )
 )
-def test_the_table_is_the_last_value_of_each_key(records: list[CommitRecord]) -> None:
+def test_the_table_is_the_last_value_of_each_key(records: list[OffsetCommitRecord]) -> None:
     last = {(record.group_id, record.partition): record.commit for record in records}
     table = table_of(records)
     for group_id in "ab":
@@ -49,7 +51,9 @@ def test_the_table_is_the_last_value_of_each_key(records: list[CommitRecord]) ->
         assert all(table.committed(group_id, p) == last.get((group_id, p)) for _, p in last)
     for topic_id in (ONE, OTHER):
         left = {(group, p) for (group, p), commit in last.items() if commit is not None and p.topic_id == topic_id}
-        assert table.tombstones_of_topics({topic_id}) == [CommitRecord(group, p, None) for group, p in sorted(left)]
+        assert table.tombstones_of_topics({topic_id}) == [
+            OffsetCommitRecord(group, p, None) for group, p in sorted(left)
+        ]
 
 
 def test_a_deleted_group_leaves_nothing() -> None:
@@ -65,7 +69,7 @@ def test_a_deleted_group_leaves_nothing() -> None:
     after = table_of([*records, *tombstones])
     assert not after.of_group("a")
     assert not after.generations("a")
-    assert after.committed("b", GroupPartition(ONE, 0)) == Commit(7)
+    assert after.committed("b", GroupPartition(ONE, 0)) == OffsetCommitValue(7)
     assert after.tombstones_of_group("a") == []
 
 
@@ -81,7 +85,7 @@ def test_the_latest_rebalances_stay() -> None:
 
 def test_offsets_of_deleted_topics_go() -> None:
     table = table_of([committed("a", ONE, 0, 5), committed("b", OTHER, 1, 6)])
-    assert table.tombstones_of_topics({OTHER}) == [CommitRecord("b", GroupPartition(OTHER, 1), None)]
+    assert table.tombstones_of_topics({OTHER}) == [OffsetCommitRecord("b", GroupPartition(OTHER, 1), None)]
 
 
 def test_the_table_tells_whose_offsets_it_has() -> None:
@@ -101,8 +105,8 @@ def test_offsets_of_deleted_topics_go_in_portions() -> None:
 
 def test_offsets_expire_after_the_group_became_empty_and_after_their_own_commit() -> None:
     table = table_of([committed("a", ONE, 0, 5, time_ms=100), committed("a", ONE, 1, 6, time_ms=300)])
-    empty = GroupInfo("a", group_epoch=1, emptied_ms=200)
-    first, second = (CommitRecord("a", GroupPartition(ONE, index), None) for index in range(2))
+    empty = ConsumerGroupMetadata("a", group_epoch=1, emptied_ms=200)
+    first, second = (OffsetCommitRecord("a", GroupPartition(ONE, index), None) for index in range(2))
     assert table.expired_offsets(empty, now_ms=1_199, retention_ms=1_000) == []
     assert table.expired_offsets(empty, now_ms=1_200, retention_ms=1_000) == [first]
     assert table.expired_offsets(empty, now_ms=1_300, retention_ms=1_000) == [first, second]
@@ -115,15 +119,15 @@ def test_offsets_expire_after_the_group_became_empty_and_after_their_own_commit(
 
 def test_a_group_with_members_keeps_its_offsets() -> None:
     table = table_of([committed("a", ONE, 0, 5)])
-    members = {"m": MemberInfo("m")}
-    group = GroupInfo("a", group_epoch=1, members=members)
+    members = {"m": GroupMemberInfo("m")}
+    group = ConsumerGroupMetadata("a", group_epoch=1, members=members)
     assert table.expired_offsets(group, now_ms=10**12, retention_ms=1) == []
     assert not table.is_deletable(group, now_ms=10**12, retention_ms=1)
 
 
 def test_a_commit_that_another_one_of_its_member_overtook_is_stale() -> None:
-    def commit(sequence: int, offset: int = 5, member_id: str = "m") -> Commit:
-        return Commit(offset, member_id=member_id, sequence=sequence)
+    def commit(sequence: int, offset: int = 5, member_id: str = "m") -> OffsetCommitValue:
+        return OffsetCommitValue(offset, member_id=member_id, sequence=sequence)
 
     assert is_stale(commit(3), commit(2))
     assert is_stale(commit(3), commit(3, offset=6))

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from penstock.node.coordinators.group.membership.join_request import MembershipRequest
-from penstock.node.listeners.kafka.heartbeat848 import Answer
+from penstock.node.listeners.kafka.groups.reconciliation import HeartbeatResult
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.image import GroupPartition, MemberInfo
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 
 DELAYS_MS = (0, 0, 400, 2_000)
 """How long an application lets its client wait."""
@@ -25,7 +25,7 @@ class Request:
     """A request on its way, at the coordinator, or answered."""
 
     kind: str
-    wanted: MemberInfo
+    wanted: GroupMemberInfo
     """The member as it was when it asked."""
     connection: int
     number: int = 0
@@ -83,7 +83,7 @@ class KafkaClient:
         return f"k{self.number}.{self.incarnation}"
 
     def membership_request(self) -> MembershipRequest:
-        member = MemberInfo(
+        member = GroupMemberInfo(
             self.member_id,
             topics=self.topics,
             pattern=self.pattern,
@@ -254,7 +254,7 @@ class ConsumerClient(KafkaClient):
             self._be_busy(now_ms)
 
     def _take(self, request: Request, now_ms: int) -> None:
-        assert isinstance(request.answer, Answer)
+        assert isinstance(request.answer, HeartbeatResult)
         if request.answer.asks_for_all:
             self.said = None
             return

@@ -18,9 +18,13 @@ from functools import cache
 from typing import NamedTuple
 from unittest import mock
 
-from penstock.node.listeners.kafka import heartbeat848
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember, Heartbeat
-from penstock.node.listeners.kafka.member_view import MemberView, generation_of
+from penstock.node.listeners.kafka.groups import reconciliation
+from penstock.node.listeners.kafka.groups.reconciliation import (
+    ConsumerMember,
+    MemberAssignmentView,
+    MemberHeartbeat,
+    generation_of,
+)
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.world import Violation
 
@@ -168,8 +172,8 @@ class World(NamedTuple):
     """The member's newest connection that the coordinator has seen."""
     epoch: int = 0
     connection: int = 1
-    wire: Heartbeat | Reply | None = None
-    stuck: Heartbeat | None = None
+    wire: MemberHeartbeat | Reply | None = None
+    stuck: MemberHeartbeat | None = None
     b: str = ""
     """What has become of topic b: "made again", "unsubscribing", "unsubscribed"."""
     is_excused: bool = False
@@ -181,7 +185,7 @@ def _coordinator(state, beat, owned, target, is_made_again):
     if beat.epoch == 0:  # as consumer_apis._join
         member = ConsumerMember(owned if member.may_read is None else NONE)
     grants = {one: 1 + (one == NEW_B) for one in owned & target}
-    view = MemberView(1 + is_made_again, grants, owned - target, owned == target)
+    view = MemberAssignmentView(1 + is_made_again, grants, owned - target, owned == target)
     answer = member.on_heartbeat(beat, view, {b"a", b"new b" if is_made_again else b"b"})
     if member.waited >= PATIENCE + 2 * TURN:
         member.waited -= 2 * TURN
@@ -206,7 +210,7 @@ def _serve(world, beat):
 def _talk(world):
     """The next step of a heartbeat."""
     wire, client = world.wire, world.client
-    if isinstance(wire, Heartbeat):
+    if isinstance(wire, MemberHeartbeat):
         world, reply = _serve(world, wire)
         return world._replace(wire=reply)
     if wire is not None and wire.is_error:
@@ -217,7 +221,9 @@ def _talk(world):
         return world
     client, named, is_full = sent
     resubscribes = world.b == "unsubscribing" and (is_full or not isinstance(client, FranzGo))
-    return world._replace(client=client, wire=Heartbeat(world.connection, world.epoch, named, is_full, resubscribes))
+    return world._replace(
+        client=client, wire=MemberHeartbeat(world.connection, world.epoch, named, is_full, resubscribes)
+    )
 
 
 def _work(world, *, is_cached=False):
@@ -257,11 +263,11 @@ def _faults(world):
         moved = world._replace(member=World._field_defaults["member"], newest=0, is_excused=is_excused)
         yield "new coordinator", moved._replace(connection=world.connection + 1)
         return
-    stuck = wire if isinstance(wire, Heartbeat) else world.stuck
+    stuck = wire if isinstance(wire, MemberHeartbeat) else world.stuck
     for is_timeout in (False, True):
         client = world.client.on_error(is_timeout=is_timeout)
         yield "lost", world._replace(client=client, wire=None, stuck=stuck, connection=world.connection + 1)
-    if isinstance(wire, Heartbeat):
+    if isinstance(wire, MemberHeartbeat):
         yield "refused", world._replace(client=world.client.on_error(is_timeout=False), wire=None)
 
 
@@ -318,7 +324,7 @@ def search(client, changes, faults):
     targets = (frozenset({A}), frozenset({A, B}))
     came_by = dict.fromkeys(World(client(), changes, faults, target, target) for target in targets)
     queue, costs = deque(came_by), {}
-    with mock.patch.multiple(heartbeat848, PATIENCE=PATIENCE, TURN=TURN):
+    with mock.patch.multiple(reconciliation, PATIENCE=PATIENCE, TURN=TURN):
         while queue:
             world = queue.popleft()
             try:

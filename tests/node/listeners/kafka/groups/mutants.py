@@ -6,11 +6,15 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.node.listeners.kafka import classic, joining
-from penstock.node.listeners.kafka.classic import ClassicMember
-from penstock.node.listeners.kafka.connection_order import ConnectionOrder
-from penstock.node.listeners.kafka.heartbeat848 import Answer, ConsumerMember, Heartbeat
-from penstock.node.listeners.kafka.member_view import MemberView
+from penstock.node.listeners.kafka.groups import reconciliation
+from penstock.node.listeners.kafka.groups.reconciliation import (
+    ClassicMember,
+    ConsumerMember,
+    HeartbeatResult,
+    MemberAssignmentView,
+    MemberHeartbeat,
+    StaleConnectionFence,
+)
 
 
 @dataclass(frozen=True)
@@ -35,16 +39,20 @@ class Mutant:
 _on_heartbeat = ConsumerMember.on_heartbeat
 
 
-def _says_nothing(member: ConsumerMember, beat: Heartbeat, view: MemberView, topics: Any) -> Answer:
+def _says_nothing(
+    member: ConsumerMember, beat: MemberHeartbeat, view: MemberAssignmentView, topics: Any
+) -> HeartbeatResult:
     return _on_heartbeat(member, beat, view, topics)._replace(released=sorted(view.revoked))
 
 
-def _goes_on_counting(member: ConsumerMember, beat: Heartbeat, view: MemberView, topics: Any) -> Answer:
+def _goes_on_counting(
+    member: ConsumerMember, beat: MemberHeartbeat, view: MemberAssignmentView, topics: Any
+) -> HeartbeatResult:
     answer = _on_heartbeat(member, beat, view, topics)
     return answer._replace(released=sorted(view.revoked - member.named - member.told))
 
 
-def _names_all(member: ConsumerMember, may_read: Any, beat: Heartbeat, named: Any, owned: Any) -> Any:
+def _names_all(member: ConsumerMember, may_read: Any, beat: MemberHeartbeat, named: Any, owned: Any) -> Any:
     member.named, member.connection = named, beat.connection
     return named | member.told
 
@@ -53,18 +61,18 @@ MUTANTS = (
     Mutant(
         "a JoinGroup releases what is still read",
         "I1",
-        joining,
+        reconciliation,
         "released_by_join",
         lambda view, _: sorted(view.revoked),
         4,
     ),
-    Mutant("a JoinGroup releases nothing", "I7", joining, "released_by_join", lambda view, _: [], 4),
+    Mutant("a JoinGroup releases nothing", "I7", reconciliation, "released_by_join", lambda view, _: [], 4),
     Mutant("a heartbeat releases what is still read", "I1", ConsumerMember, "on_heartbeat", _says_nothing, 7),
     Mutant(
         "46 what it said counts after it was told more", "I1", ConsumerMember, "on_heartbeat", _goes_on_counting, 25
     ),
     Mutant("46 a repeat counts as finished", "I1", ConsumerMember, "_narrowed", _names_all, 37),
-    Mutant("46 late requests count", "I1", ConnectionOrder, "admits", lambda *_: True, 450),
+    Mutant("46 late requests count", "I1", StaleConnectionFence, "admits", lambda *_: True, 450),
     Mutant("a heartbeat never calls for a JoinGroup", "I7", ClassicMember, "is_settled", lambda *_: True, 1),
-    Mutant("a new coordinator takes every member for told", "I7", classic, "was_told", lambda *_: True, 120),
+    Mutant("a new coordinator takes every member for told", "I7", reconciliation, "was_told", lambda *_: True, 120),
 )

@@ -14,9 +14,8 @@ from dataclasses import dataclass
 from unittest import mock
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.listeners.kafka import heartbeat848
-from penstock.node.listeners.kafka.joining import Joining
-from penstock.node.listeners.kafka.member_view import generation_of
+from penstock.node.listeners.kafka.groups import reconciliation
+from penstock.node.listeners.kafka.groups.reconciliation import MemberJoinRequest, generation_of
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.metadata import create
 from tests.node.coordinators.group.membership.world import CoordinatorTerm, Violation
@@ -90,11 +89,11 @@ class RemakingWorld(KafkaWorld):
         topic_id = term.image.topic_ids.get(NAME) if partition.topic_id in self.namesakes else partition.topic_id
         return None if topic_id is None else GroupPartition(topic_id, partition.partition)
 
-    def _joining(self, request: Request, term: CoordinatorTerm) -> Joining:
+    def _joining(self, request: Request, term: CoordinatorTerm) -> MemberJoinRequest:
         if request.kind != "join":
             return super()._joining(request, term)
         named = {self._by_name(partition, term) for partition in request.reads or ()}
-        return Joining(request.wanted, frozenset(named - {None}), request.number)
+        return MemberJoinRequest(request.wanted, frozenset(named - {None}), request.number)
 
     def _answer(self, client: KafkaClient, request: Request, term: CoordinatorTerm) -> object:
         if isinstance(client, ConsumerClient) and (term.place, request.member_id) not in self.sides:
@@ -143,7 +142,7 @@ class RemakingSchedule(KafkaSchedule):
 def run_remaking(world: RemakingWorld, seed: int) -> None:
     """Run a world with a seed. Raises Violation, with the seed."""
     try:
-        with mock.patch.object(heartbeat848, "PATIENCE", HEARTBEATS):
+        with mock.patch.object(reconciliation, "PATIENCE", HEARTBEATS):
             RemakingSchedule(world, seed).run()
     except Violation as violation:
         violation.add_note(f"seed {seed}")

@@ -7,18 +7,26 @@ from typing import Any
 
 import pytest
 
-from penstock.node.coordinators.group.opaque.shell import OpaqueGroups
-from penstock.node.coordinators.group.opaque.state import SavedGroup, SavedMember
-from penstock.node.listeners.kafka.api import Connection, Context, DisconnectError
-from penstock.node.listeners.kafka.classic_apis import NO_GENERATION, heartbeat, join_group, leave_group, sync_group
-from penstock.node.listeners.kafka.commits import offset_commit, offset_delete
-from penstock.node.listeners.kafka.committed import offset_fetch
-from penstock.node.listeners.kafka.consumer_apis import consumer_group_heartbeat
-from penstock.node.listeners.kafka.consumer_protocol import read_assignment, write_subscription
-from penstock.node.listeners.kafka.errors import Code
-from penstock.node.listeners.kafka.group_errors import GROUP_SUBSCRIBED_TO_TOPIC
-from penstock.node.listeners.kafka.join_requests import MAX_METADATA_BYTES
-from penstock.node.listeners.kafka.members import KafkaMembers
+from penstock.node.coordinators.group.client_assigned.core import SavedClassicGroup, SavedClassicMember
+from penstock.node.coordinators.group.client_assigned.shell import ClientAssignedGroupManager
+from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
+from penstock.node.listeners.kafka.authorization import open_permissions
+from penstock.node.listeners.kafka.errors import GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode
+from penstock.node.listeners.kafka.groups.classic_apis import (
+    NO_GENERATION,
+    heartbeat,
+    join_group,
+    leave_group,
+    sync_group,
+)
+from penstock.node.listeners.kafka.groups.consumer_apis import consumer_group_heartbeat
+from penstock.node.listeners.kafka.groups.consumer_protocol import (
+    MAX_METADATA_BYTES,
+    read_assignment,
+    write_subscription,
+)
+from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
+from penstock.node.listeners.kafka.groups.offset_apis import offset_commit, offset_delete, offset_fetch
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
@@ -47,9 +55,8 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.rights import open_rights
-from penstock.node.listeners.kafka.staged_commits import txn_offset_commit
-from penstock.node.settings.config import Limits
+from penstock.node.listeners.kafka.transactions import txn_offset_commit
+from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
@@ -59,24 +66,26 @@ from tests.node.coordinators.group.membership.stand import Stand, turns
 RANGE = JoinGroupRequestProtocol("range", write_subscription(["t"], {}))
 JOIN = JoinGroupRequest(GROUP, 10_000, 60_000, "", None, "consumer", [RANGE])
 BEAT = ConsumerGroupHeartbeatRequest(GROUP, "m", 0, subscribed_topic_names=["t"], topic_partitions=[])
-AGAIN = Code.COORDINATOR_LOAD_IN_PROGRESS
+AGAIN = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
 class Client:
     """Sends requests by one connection to the coordinator."""
 
     def __init__(self, stand: Stand, number: int = 1) -> None:
-        self.opaque = OpaqueGroups({}, lambda _, __, ___: None, lambda: stand.now_ms)
-        stand.members.opaque_members = self.opaque.count
-        coordinator = SimpleNamespace(membership=stand.members, opaque=self.opaque, offsets=lambda *_: {})
+        self.client_assigned = ClientAssignedGroupManager({}, lambda _, __, ___: None, lambda: stand.now_ms)
+        stand.members.client_assigned_members = self.client_assigned.count
+        coordinator = SimpleNamespace(
+            membership=stand.members, client_assigned=self.client_assigned, offsets=lambda *_: {}
+        )
         coordinator.leader_epoch, coordinator.began_ms = leadership(stand.world)[1], 0
         coordinator.check_unused = stand.members.check_unused
         coordinators = SimpleNamespace(find=lambda _: coordinator, ensure_topic=self._ensure_topic)
-        groups, config = SimpleNamespace(coordinators=coordinators), SimpleNamespace(limits=Limits())
+        groups, config = SimpleNamespace(coordinators=coordinators), SimpleNamespace(limits=NodeLimits())
         locator = SimpleNamespace(owners=SimpleNamespace(check_transaction=self._check_transaction))
         self._services: Any = SimpleNamespace(groups=groups, config=config, image=stand.world.image, locator=locator)
-        self._services.state = vars(stand).setdefault("state", {})  # of the node, for all its clients
-        self.connection = Connection(number, "127.0.0.1", opened_ms=0)  # it may be older than the term
+        self._services.state = vars(stand).setdefault("state", HandlerState())  # of the node, for all its clients
+        self.connection = ConnectionState(number, "127.0.0.1", opened_ms=0)  # it may be older than the term
 
     async def _ensure_topic(self, group_id: str, timeout_s: float) -> None:
         """It exists."""
@@ -85,12 +94,14 @@ class Client:
         """Everybody may use every transaction."""
 
     async def ask(self, handle: Any, request: object, version: int = 9, api: str = "ConsumerGroupHeartbeat") -> Any:
-        return await handle(request, Context(version, "app", self.connection, self._services, open_rights(api)))
+        return await handle(
+            request, RequestContext(version, "app", self.connection, self._services, open_permissions(api))
+        )
 
     async def join(self, **fields: object) -> JoinGroupResponse:
         """Join with the id that the first answer gives."""
         first = await self.ask(join_group, JOIN._replace(**fields))  # type: ignore[arg-type]
-        assert first.error_code == Code.MEMBER_ID_REQUIRED
+        assert first.error_code == ErrorCode.MEMBER_ID_REQUIRED
         joined: JoinGroupResponse = await self.ask(join_group, JOIN._replace(member_id=first.member_id, **fields))  # type: ignore[arg-type]
         return joined
 
@@ -109,33 +120,33 @@ async def stand() -> AsyncIterator[Stand]:
 async def test_a_member_joins_is_told_its_partitions_and_leaves(stand: Stand) -> None:
     client = Client(stand)
     joined = await client.join()
-    assert (joined.error_code, joined.protocol_name, joined.leader) == (Code.NONE, "range", "")
+    assert (joined.error_code, joined.protocol_name, joined.leader) == (ErrorCode.NONE, "range", "")
     sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id)
     assert read_assignment((await client.ask(sync_group, sync, 5)).assignment) == {"t": [0, 1, 2, 3]}
     beat = HeartbeatRequest(GROUP, joined.generation_id, joined.member_id)
-    assert (await client.ask(heartbeat, beat, 4)).error_code == Code.NONE
+    assert (await client.ask(heartbeat, beat, 4)).error_code == ErrorCode.NONE
     leave = LeaveGroupRequest(GROUP, members=[MemberIdentity(joined.member_id), MemberIdentity("other")])
     results = (await client.ask(leave_group, leave, 5)).members
-    assert [result.error_code for result in results] == [Code.NONE, Code.UNKNOWN_MEMBER_ID]
+    assert [result.error_code for result in results] == [ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID]
     stand.members.check_unused(GROUP)  # who hears that the member has left can delete the group
-    assert (await client.ask(heartbeat, beat, 4)).error_code == Code.UNKNOWN_MEMBER_ID
+    assert (await client.ask(heartbeat, beat, 4)).error_code == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 @pytest.mark.parametrize(
     ("fields", "code"),
     [
-        ({"group_id": "", "session_timeout_ms": 1}, Code.INVALID_GROUP_ID),
-        ({"session_timeout_ms": 1}, Code.INVALID_SESSION_TIMEOUT),
-        ({"session_timeout_ms": 2**31 - 1}, Code.INVALID_SESSION_TIMEOUT),
-        ({"protocols": []}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"protocol_type": ""}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"protocols": [RANGE._replace(metadata=b"\0\0\x7f\xff\xff\xff")]}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"protocols": [RANGE._replace(metadata=bytes(MAX_METADATA_BYTES + 1))]}, Code.INVALID_REQUEST),
-        ({"member_id": "m" * 250}, Code.INVALID_REQUEST),
-        ({"group_instance_id": "i" * 250}, Code.INVALID_REQUEST),
+        ({"group_id": "", "session_timeout_ms": 1}, ErrorCode.INVALID_GROUP_ID),
+        ({"session_timeout_ms": 1}, ErrorCode.INVALID_SESSION_TIMEOUT),
+        ({"session_timeout_ms": 2**31 - 1}, ErrorCode.INVALID_SESSION_TIMEOUT),
+        ({"protocols": []}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocol_type": ""}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocols": [RANGE._replace(metadata=b"\0\0\x7f\xff\xff\xff")]}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocols": [RANGE._replace(metadata=bytes(MAX_METADATA_BYTES + 1))]}, ErrorCode.INVALID_REQUEST),
+        ({"member_id": "m" * 250}, ErrorCode.INVALID_REQUEST),
+        ({"group_instance_id": "i" * 250}, ErrorCode.INVALID_REQUEST),
     ],
 )
-async def test_a_join_that_makes_no_sense_is_refused(stand: Stand, fields: dict[str, Any], code: Code) -> None:
+async def test_a_join_that_makes_no_sense_is_refused(stand: Stand, fields: dict[str, Any], code: ErrorCode) -> None:
     answer = await Client(stand).ask(join_group, JOIN._replace(**{"member_id": "m", **fields}))
     assert answer.error_code == code
     assert not stand.world.image.groups
@@ -154,7 +165,7 @@ async def test_members_must_look_for_another_coordinator_while_this_one_cannot_s
         await client.ask(heartbeat, beat, 4),
         await client.ask(consumer_group_heartbeat, BEAT, 1),
     ]
-    assert [answer.error_code for answer in answers] == [Code.NOT_COORDINATOR] * 4
+    assert [answer.error_code for answer in answers] == [ErrorCode.NOT_COORDINATOR] * 4
 
 
 async def test_a_member_that_joins_while_the_coordinator_moves_keeps_its_id(stand: Stand) -> None:
@@ -166,12 +177,12 @@ async def test_a_member_that_joins_while_the_coordinator_moves_keeps_its_id(stan
         await asyncio.sleep(0)
     stand.members.close(PenstockError(Reason.LEADER_NOT_AVAILABLE, "it has no leader now"))
     joined = await joining
-    assert (joined.error_code, joined.member_id, joined.protocol_name) == (Code.NONE, "m", "range")
+    assert (joined.error_code, joined.member_id, joined.protocol_name) == (ErrorCode.NONE, "m", "range")
     sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id)
-    assert (await client.ask(sync_group, sync, 5)).error_code == Code.NOT_COORDINATOR
+    assert (await client.ask(sync_group, sync, 5)).error_code == ErrorCode.NOT_COORDINATOR
     another = Stand(stand.world)
     try:  # if the group does not have it after all, it joins now
-        assert (await Client(another).ask(sync_group, sync, 5)).error_code == Code.REBALANCE_IN_PROGRESS
+        assert (await Client(another).ask(sync_group, sync, 5)).error_code == ErrorCode.REBALANCE_IN_PROGRESS
     finally:
         await another.close()
 
@@ -185,10 +196,10 @@ async def test_a_static_members_successor_waits_until_the_connection_of_the_form
     assert not waiting.done()
     former.close()
     second = await waiting
-    assert second.error_code == Code.NONE
+    assert second.error_code == ErrorCode.NONE
     assert second.member_id != first.member_id
     beat = HeartbeatRequest(GROUP, first.generation_id, first.member_id, "i")
-    assert (await former.ask(heartbeat, beat, 4)).error_code == Code.FENCED_INSTANCE_ID
+    assert (await former.ask(heartbeat, beat, 4)).error_code == ErrorCode.FENCED_INSTANCE_ID
 
 
 async def test_a_static_member_that_assigns_the_work_itself_waits_for_its_predecessor_too(stand: Stand) -> None:
@@ -198,17 +209,17 @@ async def test_a_static_member_that_assigns_the_work_itself_waits_for_its_predec
     joining = asyncio.create_task(former.ask(join_group, mine))
     for _ in range(50):
         await asyncio.sleep(0)
-    former.opaque.tick(stand.now_ms + 1_000)
+    former.client_assigned.tick(stand.now_ms + 1_000)
     first = await joining
     waiting = asyncio.create_task(successor.ask(join_group, mine))
     for _ in range(50):
         await asyncio.sleep(0)
     beat = HeartbeatRequest(GROUP, first.generation_id, first.member_id, "i")
-    assert (await former.ask(heartbeat, beat, 4)).error_code == Code.NONE
+    assert (await former.ask(heartbeat, beat, 4)).error_code == ErrorCode.NONE
     former.close()
     second = await waiting
-    assert (second.error_code, second.member_id != first.member_id) == (Code.NONE, True)
-    assert (await former.ask(heartbeat, beat, 4)).error_code == Code.FENCED_INSTANCE_ID
+    assert (second.error_code, second.member_id != first.member_id) == (ErrorCode.NONE, True)
+    assert (await former.ask(heartbeat, beat, 4)).error_code == ErrorCode.FENCED_INSTANCE_ID
 
 
 @pytest.mark.parametrize("assignor", ["range", "mine"])
@@ -218,9 +229,9 @@ async def test_a_static_member_that_has_given_up_its_id_was_not_replaced(stand: 
     joining = asyncio.create_task(client.ask(join_group, mine))
     for _ in range(50):
         await asyncio.sleep(0)
-    client.opaque.tick(stand.now_ms + 1_000)
+    client.client_assigned.tick(stand.now_ms + 1_000)
     beat = HeartbeatRequest(GROUP, (await joining).generation_id, "", "i")
-    assert (await client.ask(heartbeat, beat, 4)).error_code == Code.UNKNOWN_MEMBER_ID
+    assert (await client.ask(heartbeat, beat, 4)).error_code == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 READING = RANGE._replace(metadata=write_subscription(["t"], {"t": [0, 1]}))
@@ -234,12 +245,12 @@ async def test_a_member_that_has_given_up_its_id_is_told_to_give_up_its_partitio
     """librdkafka gives them up when it is told a new id, franz-go and kafka-python when it is assigned none."""
     client, join = Client(stand), JOIN._replace(group_instance_id=instance_id)
     told = await client.ask(join_group, join._replace(protocols=[READING]))
-    assert told.error_code == Code.MEMBER_ID_REQUIRED
+    assert told.error_code == ErrorCode.MEMBER_ID_REQUIRED
     join = join._replace(member_id=told.member_id)
     if insists:
         assert await assigned(client, join._replace(protocols=[READING])) == {}
         beat = HeartbeatRequest(GROUP, NO_GENERATION, told.member_id, instance_id)
-        assert (await client.ask(heartbeat, beat, 4)).error_code == Code.REBALANCE_IN_PROGRESS
+        assert (await client.ask(heartbeat, beat, 4)).error_code == ErrorCode.REBALANCE_IN_PROGRESS
     assert not stand.world.image.groups
     await client.ask(join_group, join)
     assert await assigned(client, join._replace(protocols=[READING])) == {"t": [0, 1, 2, 3]}  # now they are its own
@@ -248,10 +259,10 @@ async def test_a_member_that_has_given_up_its_id_is_told_to_give_up_its_partitio
 async def assigned(client: Client, join: JoinGroupRequest, *version: int) -> dict[str, list[int]]:
     """Join, and return what SyncGroup tells."""
     joined = await client.ask(join_group, join, *version)
-    assert joined.error_code == Code.NONE
+    assert joined.error_code == ErrorCode.NONE
     sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id, join.group_instance_id)
     synced = await client.ask(sync_group, sync, 5)
-    assert synced.error_code == Code.NONE
+    assert synced.error_code == ErrorCode.NONE
     return read_assignment(synced.assignment)
 
 
@@ -270,7 +281,7 @@ async def test_a_static_member_that_was_replaced_learns_it_from_the_next_coordin
     another = Stand(stand.world)
     try:
         client = Client(another)
-        for joined, code in ((first, Code.FENCED_INSTANCE_ID), (second, Code.NONE)):
+        for joined, code in ((first, ErrorCode.FENCED_INSTANCE_ID), (second, ErrorCode.NONE)):
             beat = HeartbeatRequest(GROUP, joined.generation_id, joined.member_id, "i")
             assert (await client.ask(heartbeat, beat, 4)).error_code == code
     finally:
@@ -287,14 +298,14 @@ async def test_offsets_in_the_transaction_of_a_static_member_that_was_replaced_a
         joining = asyncio.create_task(client.ask(join_group, JOIN._replace(group_instance_id="i", protocols=protocols)))
         for _ in range(50):
             await asyncio.sleep(0)
-        client.opaque.tick(stand.now_ms + 1_000)
+        client.client_assigned.tick(stand.now_ms + 1_000)
         joined.append(await joining)
     client._services.image = stand.world.image
     former = joined[0]
     topics = [TxnOffsetCommitRequestTopic("t", [TxnOffsetCommitRequestPartition(0, 5)])]
     request = TxnOffsetCommitRequest("id", GROUP, 1, 0, former.generation_id, former.member_id, "i", topics)
     (answer,) = (await client.ask(txn_offset_commit, request, 5, "TxnOffsetCommit")).topics
-    assert [one.error_code for one in answer.partitions] == [Code.FENCED_INSTANCE_ID]
+    assert [one.error_code for one in answer.partitions] == [ErrorCode.FENCED_INSTANCE_ID]
 
 
 async def test_rule_46_a_late_join_by_an_older_connection_gives_nothing_up(stand: Stand) -> None:
@@ -333,8 +344,8 @@ async def test_rule_46_a_late_join_gives_nothing_up_after_the_coordinator_has_be
     assert [(await Client(back, stuck).ask(join_group, join)).error_code for stuck in (1, 2)] == [AGAIN, AGAIN]
     await turns()
     assert back.world.image.groups[GROUP].members["m"].owned.keys() == parts("t", 0, 1, 2, 3)
-    assert [(await Client(back, 3).ask(join_group, join)).error_code for _ in range(2)] == [AGAIN, Code.NONE]
-    assert (await waiting).error_code == Code.NONE
+    assert [(await Client(back, 3).ask(join_group, join)).error_code for _ in range(2)] == [AGAIN, ErrorCode.NONE]
+    assert (await waiting).error_code == ErrorCode.NONE
     assert len(back.world.image.groups[GROUP].members["o"].owned) == 2
     await back.close()
 
@@ -346,7 +357,7 @@ async def test_rule_46_a_join_counts_at_once_by_a_connection_that_was_opened_in_
     back = await _away_and_back(stand)
     client = Client(back, 3)
     client.connection.opened_ms = 1
-    assert (await client.ask(join_group, join)).error_code == Code.NONE
+    assert (await client.ask(join_group, join)).error_code == ErrorCode.NONE
     client.connection.id = 2
     assert (await client.ask(join_group, join)).error_code == AGAIN
     await back.close()
@@ -355,12 +366,14 @@ async def test_rule_46_a_join_counts_at_once_by_a_connection_that_was_opened_in_
 async def test_rule_46_a_late_join_does_not_count_for_a_member_that_assigns_the_work_itself(stand: Stand) -> None:
     """The next generation would begin while it works."""
     client = Client(stand)
-    member = SavedMember("m", "", "app", "127.0.0.1", 10_000, 60_000, b"", b"all")
-    groups = OpaqueGroups({GROUP: SavedGroup(4, "connect", "mine", "m", (member,))}, lambda *_: None, lambda: 0)
-    client._services.groups.coordinators.find(GROUP).opaque = groups
+    member = SavedClassicMember("m", "", "app", "127.0.0.1", 10_000, 60_000, b"", b"all")
+    groups = ClientAssignedGroupManager(
+        {GROUP: SavedClassicGroup(4, "connect", "mine", "m", (member,))}, lambda *_: None, lambda: 0
+    )
+    client._services.groups.coordinators.find(GROUP).client_assigned = groups
     join = JOIN._replace(member_id="m", protocol_type="connect", protocols=[RANGE._replace(name="mine")])
     assert (await client.ask(join_group, join)).error_code == AGAIN
-    assert (await client.ask(heartbeat, HeartbeatRequest(GROUP, 4, "m"), 4)).error_code == Code.NONE
+    assert (await client.ask(heartbeat, HeartbeatRequest(GROUP, 4, "m"), 4)).error_code == ErrorCode.NONE
     assert (await client.ask(join_group, join)).generation_id == 5
 
 
@@ -370,16 +383,16 @@ async def test_rule_46_a_late_first_join_does_not_fence_the_static_member_that_h
     present.close()
     assert (await Client(stand, 1).ask(join_group, join)).error_code == AGAIN
     beat = HeartbeatRequest(GROUP, joined.generation_id, joined.member_id, "i")
-    assert (await Client(stand, 3).ask(heartbeat, beat, 4)).error_code == Code.NONE
+    assert (await Client(stand, 3).ask(heartbeat, beat, 4)).error_code == ErrorCode.NONE
 
 
 async def test_rule_46_a_leave_counts_by_an_older_connection_and_only_for_the_id_that_it_names(stand: Stand) -> None:
     """franz-go leaves by the connection that it has opened first."""
     first = await Client(stand, 2).ask(join_group, JOIN._replace(group_instance_id="i"))
     leave = LeaveGroupRequest(GROUP, members=[MemberIdentity(first.member_id, "i")])
-    assert (await Client(stand, 1).ask(leave_group, leave, 5)).members[0].error_code == Code.NONE
+    assert (await Client(stand, 1).ask(leave_group, leave, 5)).members[0].error_code == ErrorCode.NONE
     second = await Client(stand, 3).ask(join_group, JOIN._replace(group_instance_id="i"))
-    assert (await Client(stand, 1).ask(leave_group, leave, 5)).members[0].error_code == Code.UNKNOWN_MEMBER_ID
+    assert (await Client(stand, 1).ask(leave_group, leave, 5)).members[0].error_code == ErrorCode.UNKNOWN_MEMBER_ID
     assert stand.world.image.groups[GROUP].members.keys() == {second.member_id}
 
 
@@ -388,9 +401,9 @@ async def test_heartbeats_of_the_classic_protocol_may_come_by_another_connection
     joined = await Client(stand, 2).ask(join_group, JOIN._replace(member_id="m"))
     beat = HeartbeatRequest(GROUP, joined.generation_id, "m")
     for number in (1, 3):
-        assert (await Client(stand, number).ask(heartbeat, beat, 4)).error_code == Code.NONE
+        assert (await Client(stand, number).ask(heartbeat, beat, 4)).error_code == ErrorCode.NONE
     sync = SyncGroupRequest(GROUP, joined.generation_id, "m")
-    assert (await Client(stand, 2).ask(sync_group, sync, 5)).error_code == Code.NONE
+    assert (await Client(stand, 2).ask(sync_group, sync, 5)).error_code == ErrorCode.NONE
 
 
 @pytest.mark.parametrize("member_epoch", [0, -1])
@@ -420,16 +433,16 @@ async def test_a_group_is_of_one_kind_while_it_has_members(stand: Stand) -> None
     assigning = asyncio.create_task(client.ask(join_group, mine))
     for _ in range(50):
         await asyncio.sleep(0)
-    assert client.opaque.has_members(GROUP)
+    assert client.client_assigned.has_members(GROUP)
     for handle, request in ((join_group, JOIN._replace(member_id="m")), (consumer_group_heartbeat, BEAT)):
-        assert (await client.ask(handle, request, 1)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+        assert (await client.ask(handle, request, 1)).error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
     stream = stand.stream()
     stream.start("grpc")
     assert (await stream.error()).reason is Reason.GROUP_NOT_EMPTY
-    client.opaque.leave(GROUP, "o")
-    assert (await assigning).error_code == Code.UNKNOWN_MEMBER_ID
-    assert (await client.join()).error_code == Code.NONE
-    assert (await client.ask(join_group, mine)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+    client.client_assigned.leave(GROUP, "o")
+    assert (await assigning).error_code == ErrorCode.UNKNOWN_MEMBER_ID
+    assert (await client.join()).error_code == ErrorCode.NONE
+    assert (await client.ask(join_group, mine)).error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
 @pytest.mark.parametrize("protocol_type", ["consumer", "connect"])
@@ -441,13 +454,13 @@ async def test_offsets_are_not_deleted_under_members_that_assign_the_work_themse
     joining = asyncio.create_task(client.ask(join_group, mine))
     for _ in range(50):
         await asyncio.sleep(0)
-    client.opaque.tick(stand.now_ms + 1_000)
-    assert (await joining).error_code == Code.NONE
+    client.client_assigned.tick(stand.now_ms + 1_000)
+    assert (await joining).error_code == ErrorCode.NONE
     client._services.image = stand.world.image
     topics = [OffsetDeleteRequestTopic("t", [OffsetDeleteRequestPartition(0)])]
     answer = await client.ask(offset_delete, OffsetDeleteRequest(GROUP, topics), 0)
     if protocol_type == "connect":  # nobody but its members knows what they read
-        assert answer.error_code == Code.NON_EMPTY_GROUP
+        assert answer.error_code == ErrorCode.NON_EMPTY_GROUP
     else:
         assert answer.topics[0].partitions[0].error_code == GROUP_SUBSCRIBED_TO_TOPIC
 
@@ -461,7 +474,7 @@ async def test_a_leave_that_names_nobody_removes_nobody(stand: Stand, assignor: 
         await asyncio.sleep(0)
     for version, leave in ((2, LeaveGroupRequest(GROUP)), (5, LeaveGroupRequest(GROUP, members=[MemberIdentity("")]))):
         answer = await client.ask(leave_group, leave, version)
-        assert {answer.error_code, *(one.error_code for one in answer.members)} - {0} == {Code.UNKNOWN_MEMBER_ID}
+        assert {answer.error_code, *(one.error_code for one in answer.members)} - {0} == {ErrorCode.UNKNOWN_MEMBER_ID}
     joining.cancel()
 
 
@@ -472,22 +485,24 @@ async def test_a_member_of_kip_848_joins_and_confirms(stand: Stand) -> None:
     assert list(told.partitions) == [0, 1, 2, 3]
     confirmed = BEAT._replace(member_epoch=joined.member_epoch, topic_partitions=[TopicPartitions(*told)])
     answer = await client.ask(consumer_group_heartbeat, confirmed, 1)
-    assert (answer.error_code, answer.assignment, answer.member_epoch) == (Code.NONE, None, joined.member_epoch)
-    assert (await client.ask(consumer_group_heartbeat, BEAT._replace(member_epoch=-1), 1)).error_code == Code.NONE
+    assert (answer.error_code, answer.assignment, answer.member_epoch) == (ErrorCode.NONE, None, joined.member_epoch)
+    assert (await client.ask(consumer_group_heartbeat, BEAT._replace(member_epoch=-1), 1)).error_code == ErrorCode.NONE
     stand.members.check_unused(GROUP)
 
 
 @pytest.mark.parametrize(
     ("fields", "code"),
     [
-        ({"member_epoch": 5}, Code.UNKNOWN_MEMBER_ID),
-        ({"member_epoch": -1}, Code.UNKNOWN_MEMBER_ID),
-        ({"server_assignor": "mine"}, Code.UNSUPPORTED_ASSIGNOR),
-        ({"subscribed_topic_regex": "(?=x)"}, Code.INVALID_REGULAR_EXPRESSION),
-        ({"member_id": "m" * 250}, Code.INVALID_REQUEST),
+        ({"member_epoch": 5}, ErrorCode.UNKNOWN_MEMBER_ID),
+        ({"member_epoch": -1}, ErrorCode.UNKNOWN_MEMBER_ID),
+        ({"server_assignor": "mine"}, ErrorCode.UNSUPPORTED_ASSIGNOR),
+        ({"subscribed_topic_regex": "(?=x)"}, ErrorCode.INVALID_REGULAR_EXPRESSION),
+        ({"member_id": "m" * 250}, ErrorCode.INVALID_REQUEST),
     ],
 )
-async def test_a_heartbeat_that_makes_no_sense_is_refused(stand: Stand, fields: dict[str, Any], code: Code) -> None:
+async def test_a_heartbeat_that_makes_no_sense_is_refused(
+    stand: Stand, fields: dict[str, Any], code: ErrorCode
+) -> None:
     answer = await Client(stand).ask(consumer_group_heartbeat, BEAT._replace(**fields), 1)
     assert answer.error_code == code
     assert not stand.world.image.groups
@@ -497,7 +512,7 @@ async def test_an_epoch_that_the_group_has_not_reached_is_fenced(stand: Stand) -
     client = Client(stand)
     joined = await client.ask(consumer_group_heartbeat, BEAT, 1)
     ahead = BEAT._replace(member_epoch=joined.member_epoch + 2)
-    assert (await client.ask(consumer_group_heartbeat, ahead, 1)).error_code == Code.FENCED_MEMBER_EPOCH
+    assert (await client.ask(consumer_group_heartbeat, ahead, 1)).error_code == ErrorCode.FENCED_MEMBER_EPOCH
 
 
 async def test_heartbeats_are_well_while_the_group_is_loaded(stand: Stand) -> None:
@@ -510,9 +525,9 @@ async def test_heartbeats_are_well_while_the_group_is_loaded(stand: Stand) -> No
 
     client._services.groups.coordinators.find = loading
     beat = HeartbeatRequest(GROUP, joined.generation_id, joined.member_id)
-    assert (await client.ask(heartbeat, beat, 4)).error_code == Code.NONE
+    assert (await client.ask(heartbeat, beat, 4)).error_code == ErrorCode.NONE
     sync = SyncGroupRequest(GROUP, joined.generation_id, joined.member_id)
-    assert (await client.ask(sync_group, sync, 5)).error_code == Code.REBALANCE_IN_PROGRESS
+    assert (await client.ask(sync_group, sync, 5)).error_code == ErrorCode.REBALANCE_IN_PROGRESS
 
 
 async def test_a_coordinator_with_a_slow_log_is_asked_again_for_offsets(stand: Stand) -> None:
@@ -525,7 +540,7 @@ async def test_a_coordinator_with_a_slow_log_is_asked_again_for_offsets(stand: S
     client._services.groups.coordinators.find("g").settled = settled
     asked = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(GROUP, topics=[])], require_stable=True)
     (group,) = (await client.ask(offset_fetch, asked, 9, "OffsetFetch")).groups
-    assert group.error_code == Code.COORDINATOR_LOAD_IN_PROGRESS
+    assert group.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
 async def test_a_static_member_that_subscribes_again_by_the_same_connection_does_not_wait_for_itself(
@@ -534,7 +549,7 @@ async def test_a_static_member_that_subscribes_again_by_the_same_connection_does
     client = Client(stand)
     first = await client.ask(join_group, JOIN._replace(group_instance_id="i"))
     second = await client.ask(join_group, JOIN._replace(group_instance_id="i"))
-    assert second.error_code == Code.NONE
+    assert second.error_code == ErrorCode.NONE
     assert second.member_id != first.member_id
     sync = SyncGroupRequest(GROUP, second.generation_id, second.member_id)
     assert read_assignment((await client.ask(sync_group, sync, 5)).assignment) == {"t": [0, 1, 2, 3]}
@@ -544,7 +559,7 @@ async def test_what_a_member_does_not_know_yet_it_cannot_have_read(stand: Stand)
     """A commit for a topic that was deleted and made again is not one for the new topic."""
     client = Client(stand)
     joined = await client.ask(consumer_group_heartbeat, BEAT, 1)
-    member = KafkaMembers(stand.members, GROUP)
+    member = KafkaGroupMembers(stand.members, GROUP)
     (session,) = [member._known(joined.member_id)]
     assert session is not None
     topic_id = stand.world.image.topic_ids["t"]
@@ -552,15 +567,19 @@ async def test_what_a_member_does_not_know_yet_it_cannot_have_read(stand: Stand)
     offset = OffsetCommitRequestTopic("t", partitions=[OffsetCommitRequestPartition(0, 100)])
     commit = OffsetCommitRequest(GROUP, joined.member_epoch, joined.member_id, topics=[offset])
     (topic,) = (await client.ask(offset_commit, commit, 9)).topics
-    assert [one.error_code for one in topic.partitions] == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+    assert [one.error_code for one in topic.partitions] == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
 
 
 @pytest.mark.parametrize(
     ("is_classic", "version", "code"),
-    [(True, 8, Code.ILLEGAL_GENERATION), (True, 9, Code.ILLEGAL_GENERATION), (False, 9, Code.STALE_MEMBER_EPOCH)],
+    [
+        (True, 8, ErrorCode.ILLEGAL_GENERATION),
+        (True, 9, ErrorCode.ILLEGAL_GENERATION),
+        (False, 9, ErrorCode.STALE_MEMBER_EPOCH),
+    ],
 )
 async def test_a_new_coordinator_refuses_a_commit_in_the_members_protocol_before_any_heartbeat(
-    stand: Stand, is_classic: bool, version: int, code: Code
+    stand: Stand, is_classic: bool, version: int, code: ErrorCode
 ) -> None:
     """Java's consumers throw at the code of the other protocol."""
     former = Client(stand)

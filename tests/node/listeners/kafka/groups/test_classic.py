@@ -2,9 +2,15 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.classic import HOLD_MS, ClassicMember
-from penstock.node.listeners.kafka.joining import Joining, begin_join
-from penstock.node.listeners.kafka.member_view import MemberView, generation_of, view_of
+from penstock.node.listeners.kafka.groups.reconciliation import (
+    HOLD_MS,
+    ClassicMember,
+    MemberAssignmentView,
+    MemberJoinRequest,
+    begin_join,
+    generation_of,
+    view_of,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.core_driver import CoreDriver
@@ -20,7 +26,7 @@ class Driver(CoreDriver):
         super().__init__()
         self.sides: dict[str, ClassicMember] = {}
 
-    def view(self, member_id: str) -> MemberView:
+    def view(self, member_id: str) -> MemberAssignmentView:
         view = view_of(self.core, member_id, self.now_ms)
         assert view is not None
         return view
@@ -28,7 +34,7 @@ class Driver(CoreDriver):
     def ask(self, member_id: str, reads: frozenset = frozenset(), **fields: object) -> ClassicMember:
         side = self.sides.setdefault(member_id, ClassicMember())
         stream = list(self.sides).index(member_id) + 1
-        joining = Joining(membership_request(member_id, **fields).member, reads)
+        joining = MemberJoinRequest(membership_request(member_id, **fields).member, reads)
         self.outputs += begin_join(self.core, stream, joining, self.now_ms)
         self.settle()
         return side
@@ -161,9 +167,9 @@ def test_a_static_member_does_not_come_back_after_its_successor() -> None:
 def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_deleted_one() -> None:
     """A cooperative member names partitions by the topic's name, and keeps its offsets for what it has again."""
     member, (old,), (new,) = ClassicMember(), parts("t", 0), parts("again", 0)
-    first = MemberView(1, {old: 1}, frozenset(), is_whole=True)
+    first = MemberAssignmentView(1, {old: 1}, frozenset(), is_whole=True)
     assert member.on_sync(member.on_joined(first), first) == {old: 1}
-    second = MemberView(2, {new: 2}, frozenset(), is_whole=True)
+    second = MemberAssignmentView(2, {new: 2}, frozenset(), is_whole=True)
     number = member.on_joined(second, {new})  # it names the deleted one
     assert member.held_back == {new}
     assert member.on_sync(number, second) == {}
@@ -176,9 +182,9 @@ def test_a_topic_that_is_made_again_is_told_when_the_member_has_given_up_the_del
 def test_what_is_held_back_stays_so_at_the_next_coordinator() -> None:
     """The member commits its offset in the deleted topic with this number, and comes with it to JoinGroup."""
     member, (old,), (new,), (other,) = ClassicMember(), parts("t", 0), parts("again", 0), parts("other", 0)
-    first = MemberView(1, {old: 1}, frozenset(), is_whole=True)
+    first = MemberAssignmentView(1, {old: 1}, frozenset(), is_whole=True)
     member.on_sync(member.on_joined(first), first)
-    second = MemberView(3, {new: 2, other: 3}, frozenset(), is_whole=True)
+    second = MemberAssignmentView(3, {new: 2, other: 3}, frozenset(), is_whole=True)
     number = member.on_joined(second, {new})
     assert generation_of(number) == 1
     assert member.on_sync(number, second) == {}, "nothing that it could not commit with that number"
@@ -192,8 +198,10 @@ def test_what_is_held_back_stays_so_at_the_next_coordinator() -> None:
 @pytest.mark.parametrize("named_in", ["a heartbeat before", "a heartbeat after", "JoinGroup"])
 def test_a_new_coordinator_knows_by_the_number_that_the_member_reads_a_deleted_topic(named_in: str) -> None:
     member, (old,), (new,), (other,) = ClassicMember(), parts("t", 0), parts("again", 0), parts("other", 0)
-    first = MemberView(1, {old: 1, other: 1}, frozenset(), is_whole=True)  # as the former coordinator has told it
-    second = MemberView(2, {new: 2, other: 1}, frozenset(), is_whole=True)
+    first = MemberAssignmentView(
+        1, {old: 1, other: 1}, frozenset(), is_whole=True
+    )  # as the former coordinator has told it
+    second = MemberAssignmentView(2, {new: 2, other: 1}, frozenset(), is_whole=True)
     if named_in == "a heartbeat before":
         assert member.is_settled(first.number, first)
     elif named_in == "a heartbeat after":
@@ -209,5 +217,5 @@ def test_a_new_coordinator_knows_by_the_number_that_the_member_reads_a_deleted_t
 @pytest.mark.parametrize("named", [-1, 5])
 def test_a_new_coordinator_takes_nothing_from_a_member_that_may_know_its_partitions(named: int) -> None:
     member, (one,) = ClassicMember(), parts("t", 0)
-    view = MemberView(3, {one: 2}, frozenset(), is_whole=True)
+    view = MemberAssignmentView(3, {one: 2}, frozenset(), is_whole=True)
     assert member.on_sync(member.on_joined(view, {one}, named), view) == {one: 2}

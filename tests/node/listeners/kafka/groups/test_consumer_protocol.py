@@ -2,13 +2,13 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.consumer_protocol import (
+from penstock.node.listeners.kafka.groups.consumer_protocol import (
     read_assignment,
     read_subscription,
     write_assignment,
     write_subscription,
 )
-from penstock.node.listeners.kafka.wire import MalformedError
+from penstock.node.listeners.kafka.wire import KafkaDecodeError
 
 TOPICS = b"\0\0\0\x02\0\x01t\0\x01u\0\0\0\x01x"
 OWNED = b"\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x02"
@@ -40,5 +40,5 @@ def test_what_is_written_is_read() -> None:
 
 @pytest.mark.parametrize("data", [b"", b"\0", b"\xff\xff" + TOPICS, b"\0\0\x7f\xff\xff\xff", b"\0\x01" + TOPICS[:-1]])
 def test_anything_else_is_refused(data: bytes) -> None:
-    with pytest.raises(MalformedError):
+    with pytest.raises(KafkaDecodeError):
         read_subscription(data)

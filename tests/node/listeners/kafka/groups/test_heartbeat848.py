@@ -7,20 +7,20 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.listeners.kafka.api import DisconnectError
-from penstock.node.listeners.kafka.classic_apis import join_group
-from penstock.node.listeners.kafka.commits import offset_commit
-from penstock.node.listeners.kafka.consumer_apis import consumer_group_heartbeat
-from penstock.node.listeners.kafka.errors import Code
-from penstock.node.listeners.kafka.heartbeat848 import (
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.groups.classic_apis import join_group
+from penstock.node.listeners.kafka.groups.consumer_apis import consumer_group_heartbeat
+from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
+from penstock.node.listeners.kafka.groups.offset_apis import offset_commit
+from penstock.node.listeners.kafka.groups.reconciliation import (
     BUSY_INTERVAL_MS,
-    CALM_INTERVAL_MS,
+    IDLE_INTERVAL_MS,
     PATIENCE,
     TURN,
     ConsumerMember,
-    Heartbeat,
+    MemberHeartbeat,
+    generation_of,
 )
-from penstock.node.listeners.kafka.member_view import generation_of
-from penstock.node.listeners.kafka.members import KafkaMembers
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
@@ -105,7 +105,7 @@ class Member:
         self.answer = await self.client.ask(consumer_group_heartbeat, request._replace(**self.all if full else {}), 1)
         await turns()
         if self.answer.error_code:
-            return Code(self.answer.error_code)
+            return ErrorCode(self.answer.error_code)
         self.epoch = self.answer.member_epoch
         if self.answer.assignment is not None:
             self.told = "".join(sorted(self.group.names[one[0]] for one in self.answer.assignment.topic_partitions))
@@ -121,7 +121,7 @@ async def group():
 
 async def test_a_partition_moves_when_its_owner_has_named_the_rest_and_heartbeats_are_frequent_until_then(group):
     first = await group.settled("first", "ab")
-    assert (first.told, first.answer.assignment, first.answer.heartbeat_interval_ms) == ("ab", None, CALM_INTERVAL_MS)
+    assert (first.told, first.answer.assignment, first.answer.heartbeat_interval_ms) == ("ab", None, IDLE_INTERVAL_MS)
     second = await group.joined("second", "b")
     assert (await first.beat(), await first.beat(), await second.beat()) == ("a", "a", "")
     assert first.answer.heartbeat_interval_ms == second.answer.heartbeat_interval_ms == BUSY_INTERVAL_MS
@@ -157,7 +157,7 @@ async def test_a_member_in_its_callback_is_told_nothing_more_so_what_comes_and_g
 async def test_a_new_coordinator_asks_a_silent_member_and_releases_what_it_never_told(group):
     leaving, silent = await group.settled("leaving", "b"), await group.settled("silent", "ab")
     await group.move(leaving, silent)
-    assert [await silent.beat(), await silent.beat()] == ["a", Code.COORDINATOR_NOT_AVAILABLE]
+    assert [await silent.beat(), await silent.beat()] == ["a", ErrorCode.COORDINATOR_NOT_AVAILABLE]
     await leaving.leave()
     heir = await group.joined("heir", "b")
     assert (await silent.beat(), await heir.beat()) == ("a", "b")
@@ -192,7 +192,7 @@ async def test_a_member_that_has_missed_an_answer_and_does_not_say_so_is_told_ag
     await leaving.leave()
     assert await member.beat() == "ab"
     member.told, member.client = "a", group.connect()
-    assert [await member.beat(), await member.beat()] == ["a", Code.COORDINATOR_NOT_AVAILABLE]
+    assert [await member.beat(), await member.beat()] == ["a", ErrorCode.COORDINATOR_NOT_AVAILABLE]
     assert await member.beat("a", full=True) == "ab"
 
 
@@ -211,7 +211,7 @@ async def test_the_rebalance_timeout_begins_when_the_member_is_told_to_give_up(g
     await group.stand.pass_time(REBALANCE_MS - 1)
     assert (await slow.beat(), await heir.beat()) == ("a", "")
     await group.stand.pass_time(1)
-    assert await slow.beat() == Code.UNKNOWN_MEMBER_ID
+    assert await slow.beat() == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 # ---- a topic is made again
@@ -229,11 +229,11 @@ async def test_the_new_topic_is_told_and_takes_commits_when_the_member_has_given
         assert (member.told, member.epoch) == ("ab", epoch)
         await member.beat("ab", full=True)
     assert {await member.beat() for _ in range(PATIENCE + 2)} == {"a"}
-    (held_back,) = KafkaMembers(group.stand.members, GROUP).held_back("member")
+    (held_back,) = KafkaGroupMembers(group.stand.members, GROUP).held_back("member")
     assert (member.epoch, group.names[held_back.topic_id]) == (epoch, "B")
     assert await member.beat("a") == "Ba"
     assert generation_of(member.epoch) == group.stand.world.image.groups[GROUP].generation
-    assert not KafkaMembers(group.stand.members, GROUP).held_back("member")
+    assert not KafkaGroupMembers(group.stand.members, GROUP).held_back("member")
 
 
 async def test_a_commit_for_the_deleted_topic_is_not_called_stale_if_another_member_gets_the_new_one(group):
@@ -243,7 +243,7 @@ async def test_a_commit_for_the_deleted_topic_is_not_called_stale_if_another_mem
     offset = OffsetCommitRequestTopic("b", partitions=[OffsetCommitRequestPartition(0, 100)])
     commit = OffsetCommitRequest(GROUP, member.epoch, member.id, topics=[offset])
     (topic,) = (await member.client.ask(offset_commit, commit, 9)).topics
-    assert [one.error_code for one in topic.partitions] == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+    assert [one.error_code for one in topic.partitions] == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
 
 
 async def test_a_member_that_never_found_the_deleted_topic_gets_the_new_one_in_the_end(group):
@@ -274,7 +274,7 @@ async def test_a_static_member_whose_first_request_at_a_new_coordinator_is_its_l
     await static.leave(-2)
     heir = await asyncio.wait_for(group.joined("heir", "ab", instance_id="one"), 60)
     assert heir.told == "ab"
-    assert await static.join() == Code.FENCED_INSTANCE_ID
+    assert await static.join() == ErrorCode.FENCED_INSTANCE_ID
 
 
 @pytest.mark.parametrize("says", ["join", "join with a new id", "leave"])
@@ -282,7 +282,7 @@ async def test_a_member_that_is_being_removed_ends_the_wait_for_its_session_by_s
     slow, heir = await group.settled("slow", "ab"), await group.joined("heir", "b")
     await slow.beat()
     await group.stand.pass_time(REBALANCE_MS)
-    assert (await slow.beat(), await heir.beat()) == (Code.UNKNOWN_MEMBER_ID, "")
+    assert (await slow.beat(), await heir.beat()) == (ErrorCode.UNKNOWN_MEMBER_ID, "")
     if says == "leave":
         await slow.leave()
     else:
@@ -342,15 +342,15 @@ async def test_none_joins_while_the_change_that_adds_a_consumer_is_under_way_alt
     consumer.cancel()
     await turns()
     refused = await asyncio.wait_for(client.ask(join_group, STREAMS), 60)
-    assert refused.error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+    assert refused.error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
 async def test_a_consumer_that_a_late_change_has_added_beside_them_gets_nothing_and_does_not_shut_them_out(group):
     member = await group.settled("member", "a")
     await group.move(member)
-    group.stand.members.opaque_members = lambda _: 1
-    assert await member.join() == Code.INCONSISTENT_GROUP_PROTOCOL
-    assert group.stand.members.serving_core(GROUP).on_opaque_join() == []
+    group.stand.members.client_assigned_members = lambda _: 1
+    assert await member.join() == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    assert group.stand.members.serving_core(GROUP).on_client_assigned_join() == []
 
 
 async def test_a_settled_member_gets_no_error_for_a_new_connection(group):
@@ -368,7 +368,7 @@ def test_who_names_a_withdrawn_partition_in_either_turn_gets_its_whole_rebalance
     member = ConsumerMember(frozenset({a, b}), frozenset({a}), frozenset({a, b}), connection=1)
     view = SimpleNamespace(partitions={a: 1}, revoked=frozenset({b}), is_whole=True, number=2)
     for _ in range(beats):
-        member.on_heartbeat(Heartbeat(1, 2), view, {b"a", b"b"})
-    naming = Heartbeat(1, 2, frozenset({a, b}))
+        member.on_heartbeat(MemberHeartbeat(1, 2), view, {b"a", b"b"})
+    naming = MemberHeartbeat(1, 2, frozenset({a, b}))
     assert member.on_heartbeat(naming, view, {b"a", b"b"}).revokes == {b}
     assert member.on_heartbeat(naming, view, {b"a", b"b"}).revokes == set()

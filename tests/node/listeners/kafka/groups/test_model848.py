@@ -1,12 +1,12 @@
-"""The table of heartbeat848.py in every state within small bounds, and what happens without each of its rules."""
+"""The table of `ConsumerMember` in every state within small bounds, and what happens without each of its rules."""
 
 import inspect
 from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka import heartbeat848
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember
+from penstock.node.listeners.kafka.groups import reconciliation
+from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
 from tests.node.coordinators.group.membership.world import Violation
 from tests.node.listeners.kafka.groups.model848 import FranzGo, Java, Librdkafka, search
 
@@ -68,7 +68,7 @@ def test_a_rule_taken_away_is_missed(name):
     text, substitute, client, changes, faults, invariant = MUTANTS[name]
     source, scope = inspect.getsource(ConsumerMember), {}
     assert source.count(text) == 1
-    exec(source.replace(text, substitute), vars(heartbeat848), scope)
+    exec(source.replace(text, substitute), vars(reconciliation), scope)
     methods = {key: value for key, value in vars(scope["ConsumerMember"]).items() if inspect.isfunction(value)}
     with mock.patch.multiple(ConsumerMember, **methods), pytest.raises(Violation, match=f"^({invariant})"):
         search(client, changes, faults)

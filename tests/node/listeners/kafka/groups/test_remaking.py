@@ -4,8 +4,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka.classic import ClassicMember
-from penstock.node.listeners.kafka.member_view import MemberView
+from penstock.node.listeners.kafka.groups.reconciliation import ClassicMember, MemberAssignmentView
 from tests.node.coordinators.group.membership.world import Violation
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
 
@@ -15,7 +14,12 @@ BUDGET = 200
 _untold = ClassicMember._untold
 
 MUTANTS = {
-    "the number goes on": (MemberView, "number", property(lambda view: 2 * view.generation + view.is_whole), 0),
+    "the number goes on": (
+        MemberAssignmentView,
+        "number",
+        property(lambda view: 2 * view.generation + view.is_whole),
+        0,
+    ),
     "revoked partitions do not count": (
         ClassicMember,
         "_untold",

@@ -2,15 +2,15 @@
 
 import pytest
 
-from penstock.node.coordinators.group.membership.subscription import Subscription, TopicCatalog
-from penstock.node.listeners.kafka.subscriptions import kafka_subscription
+from penstock.node.coordinators.group.membership.subscription import MemberSubscription, SubscribableTopics
+from penstock.node.listeners.kafka.groups.consumer_protocol import kafka_subscription
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 
-def catalog(*names: str) -> TopicCatalog:
+def catalog(*names: str) -> SubscribableTopics:
     ids = {name: name.encode() for name in names}
-    return TopicCatalog(ids, {topic_id: name for name, topic_id in ids.items()}, dict.fromkeys(ids.values(), 1))
+    return SubscribableTopics(ids, {topic_id: name for name, topic_id in ids.items()}, dict.fromkeys(ids.values(), 1))
 
 
 def test_a_topic_that_does_not_exist_yet_is_read_once_it_is_created() -> None:
@@ -22,8 +22,8 @@ def test_a_topic_that_does_not_exist_yet_is_read_once_it_is_created() -> None:
 def test_the_same_subscription_stays_the_same_after_its_topic_is_created() -> None:
     wanted = kafka_subscription(["a", "b"], "", catalog("a"), None)
     assert kafka_subscription(["a", "b"], "", catalog("a", "b"), wanted) is wanted
-    assert kafka_subscription(["b"], "", catalog("a", "b"), wanted) == Subscription(("b",))
-    assert kafka_subscription(["a", "b"], "x", catalog("a", "b"), wanted) == Subscription(("a", "b"), "x")
+    assert kafka_subscription(["b"], "", catalog("a", "b"), wanted) == MemberSubscription(("b",))
+    assert kafka_subscription(["a", "b"], "x", catalog("a", "b"), wanted) == MemberSubscription(("a", "b"), "x")
 
 
 def test_names_and_an_expression_select_together() -> None:

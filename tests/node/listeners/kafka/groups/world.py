@@ -7,12 +7,21 @@ do not stop by themselves, as gRPC members do.
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from penstock.node.coordinators.group.membership.outputs import EndStream, Outputs
-from penstock.node.listeners.kafka.classic import ClassicMember
-from penstock.node.listeners.kafka.connection_order import ConnectionOrder
-from penstock.node.listeners.kafka.heartbeat848 import ConsumerMember, Heartbeat
-from penstock.node.listeners.kafka.joining import Joining, attach, begin_join, is_admitted, release
-from penstock.node.listeners.kafka.member_view import MemberView, generation_of, view_of
+from penstock.node.coordinators.group.membership.outputs import EndMemberStream, Outputs
+from penstock.node.listeners.kafka.groups.reconciliation import (
+    ClassicMember,
+    ConsumerMember,
+    MemberAssignmentView,
+    MemberHeartbeat,
+    MemberJoinRequest,
+    StaleConnectionFence,
+    attach,
+    begin_join,
+    generation_of,
+    is_admitted,
+    release,
+    view_of,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.schedule import SESSION_MS, Schedule
@@ -27,7 +36,7 @@ class Side:
     stream: int
     classic: ClassicMember = field(default_factory=ClassicMember)
     consumer: ConsumerMember = field(default_factory=ConsumerMember)
-    order: ConnectionOrder = field(default_factory=ConnectionOrder)
+    order: StaleConnectionFence = field(default_factory=StaleConnectionFence)
 
 
 class VoidError(Exception):
@@ -57,7 +66,7 @@ class KafkaWorld(GroupWorld):
 
     def perform(self, term: CoordinatorTerm, outputs: Outputs) -> None:
         super().perform(term, outputs)
-        self.ended |= {output.stream: output.error for output in outputs if isinstance(output, EndStream)}
+        self.ended |= {output.stream: output.error for output in outputs if isinstance(output, EndMemberStream)}
 
     def serve(self, client: KafkaClient, term: CoordinatorTerm) -> None:
         """The coordinator works on the client's request."""
@@ -121,7 +130,7 @@ class KafkaWorld(GroupWorld):
             self.sides[key] = Side(self._numbers)
         return self.sides[key]
 
-    def _view(self, term: CoordinatorTerm, member_id: str) -> MemberView:
+    def _view(self, term: CoordinatorTerm, member_id: str) -> MemberAssignmentView:
         view = view_of(term.core, member_id, self.now_ms)
         assert view is not None
         return view
@@ -169,10 +178,10 @@ class KafkaWorld(GroupWorld):
         assert view is not None
         return WAITS if side.classic.hold_ms(view, self.now_ms) else self._joined(side, view, request, term)
 
-    def _joining(self, request: Request, term: CoordinatorTerm) -> Joining:
-        return Joining(request.wanted, request.reads or ())
+    def _joining(self, request: Request, term: CoordinatorTerm) -> MemberJoinRequest:
+        return MemberJoinRequest(request.wanted, request.reads or ())
 
-    def _joined(self, side: Side, view: MemberView, request: Request, term: CoordinatorTerm) -> int:
+    def _joined(self, side: Side, view: MemberAssignmentView, request: Request, term: CoordinatorTerm) -> int:
         joining = self._joining(request, term)
         return side.classic.on_joined(view, joining.reads, joining.number)
 
@@ -188,7 +197,7 @@ class KafkaWorld(GroupWorld):
         term.core.on_heartbeat(request.member_id, 0, self.now_ms)
         view = self._view(term, request.member_id)
         before = view.revoked
-        beat = Heartbeat(request.connection, request.number, request.reads, request.is_repeat)
+        beat = MemberHeartbeat(request.connection, request.number, request.reads, request.is_repeat)
         answer = side.consumer.on_heartbeat(beat, view, (term.image or self.metadata.image).topics)
         release(term.core, request.member_id, view, answer.released)
         self._note_released(client, term, before)

@@ -1,0 +1,227 @@
+"""The cluster and its brokers, for `Admin`: requests, and the descriptions made of their answers."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
+from penstock.client.admin.descriptions import (
+    BrokerDescription,
+    BrokerUsage,
+    ClusterDescription,
+    HealthProblem,
+    HealthReport,
+    PartitionDescription,
+    StoreRoom,
+    TopicDescription,
+    VoterChange,
+)
+from penstock.client.admin.reassignments import DowntimeCheck
+from penstock.client.admin.topic_requests import topic_of
+from penstock.client.errors import InvalidRequestError
+from penstock.client.network.addressee import for_node
+from penstock.client.network.failures import UnknownCallError
+from penstock.protocol.address import address_text
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.topology import ClusterTopology
+from penstock.protocol.versions import NodeVersion
+from penstock.v1 import cluster_service_pb2, common_pb2
+
+USAGE_TIMEOUT_MS = 5_000
+"""How long a node may take to report its usage. Then it counts as not answering."""
+_DURABILITY = {
+    common_pb2.DURABILITY_COMMIT: "commit",
+    common_pb2.DURABILITY_INTERVAL: "interval",
+    common_pb2.DURABILITY_OS: "os",
+}
+_STORE_STATES = {
+    common_pb2.STORE_STATE_OK: "ok",
+    common_pb2.STORE_STATE_NEARLY_FULL: "nearly-full",
+    common_pb2.STORE_STATE_FULL: "full",
+}
+
+
+async def describe_cluster(caller: AdminCaller) -> ClusterDescription:
+    """See `Admin.describe_cluster`."""
+    answer = await caller.read(
+        lambda c: c.cluster.GetMetadata,
+        cluster_service_pb2.GetMetadataRequest(min_metadata_version=caller.version),
+        cluster_service_pb2.GetMetadataResponse,
+    )
+    metadata = answer.metadata
+    return ClusterDescription(
+        metadata.cluster_id,
+        metadata.metadata_version,
+        metadata.controller if metadata.HasField("controller") else None,
+        metadata.feature_level,
+        tuple(_broker(broker) for broker in metadata.brokers),
+        tuple(topic_of(topic) for topic in metadata.topics),
+        change_of(metadata),
+        metadata.cluster_uuid,
+    )
+
+
+async def list_brokers(caller: AdminCaller) -> list[BrokerDescription]:
+    """See `Admin.list_brokers`."""
+    brokers: list[BrokerDescription] = []
+    token = ""
+    while True:
+        answer = await caller.read(
+            lambda c: c.cluster.ListBrokers,
+            cluster_service_pb2.ListBrokersRequest(page_size=PAGE_SIZE, page_token=token),
+            cluster_service_pb2.ListBrokersResponse,
+        )
+        brokers += [_broker(broker) for broker in answer.brokers]
+        token = answer.next_page_token
+        if not token:
+            return brokers
+
+
+async def health(caller: AdminCaller) -> HealthReport:
+    """See `Admin.health`."""
+    answer = await caller.read(
+        lambda c: c.cluster.GetHealth,
+        cluster_service_pb2.GetHealthRequest(min_metadata_version=caller.version),
+        cluster_service_pb2.GetHealthResponse,
+    )
+    problems, warnings = (tuple(map(HealthProblem.of, found)) for found in (answer.problems, answer.warnings))
+    return HealthReport(answer.healthy, problems, answer.metadata_version, warnings)
+
+
+async def undrain_broker(caller: AdminCaller, node_id: int, address: str, *, validate_only: bool) -> bool:
+    """See `Admin.undrain_broker`."""
+    request = cluster_service_pb2.UndrainBrokerRequest(
+        node_id=node_id, validate_only=validate_only, min_metadata_version=caller.version
+    )
+    try:
+        answer = await caller.open_session().caller.once(
+            for_node(node_id, lambda c: c.cluster.UndrainBroker),
+            request,
+            cluster_service_pb2.UndrainBrokerResponse,
+            address,
+            caller.timeout_ms,
+            write=not validate_only,
+        )
+    except UnknownCallError:
+        text = f"the version of node {node_id} cannot do this: start the node again, which also ends its drain"
+        raise UnknownCallError(Reason.UNSUPPORTED, text) from None
+    caller.version = max(caller.version, answer.metadata_version)
+    return answer.was_draining
+
+
+def address_of(brokers: Iterable[BrokerDescription], node_id: int) -> str:
+    """Return the address of a node. Raises InvalidRequestError for an unknown one."""
+    by_id = {broker.node_id: broker for broker in brokers}
+    if node_id not in by_id:
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"no node {node_id} is registered, only {sorted(by_id)}")
+    return address_text(by_id[node_id].host, by_id[node_id].port)
+
+
+async def compact_store(caller: AdminCaller, node_id: int, address: str, *, validate_only: bool) -> StoreRoom:
+    """See `Admin.compact_store`."""
+    answer = await caller.open_session().caller.once(
+        for_node(node_id, lambda c: c.cluster.CompactStore),
+        cluster_service_pb2.CompactStoreRequest(validate_only=validate_only),
+        cluster_service_pb2.CompactStoreResponse,
+        address,
+        caller.timeout_ms,
+        write=not validate_only,
+    )
+    return StoreRoom(answer.node_id, answer.used_bytes, answer.disk_bytes)
+
+
+async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsage:
+    """Ask a node what its process uses. If it does not answer, the result has an `error`."""
+    try:
+        answer = await caller.open_session().caller.once(
+            for_node(broker.node_id, lambda c: c.cluster.GetBrokerUsage),
+            cluster_service_pb2.GetBrokerUsageRequest(),
+            cluster_service_pb2.GetBrokerUsageResponse,
+            address_text(broker.host, broker.port),
+            min(caller.timeout_ms, USAGE_TIMEOUT_MS),
+        )
+    except PenstockError as error:
+        return BrokerUsage(broker.node_id, None, None, None, error)
+    used = BrokerUsage(broker.node_id, answer.cpu_time_ms, answer.resident_bytes, answer.uptime_ms)
+    if answer.store_state == common_pb2.STORE_STATE_UNSPECIFIED:  # an older version
+        return used
+    return replace(
+        used,
+        store_state=_STORE_STATES.get(answer.store_state, str(answer.store_state)),
+        store_used_bytes=answer.store_used_bytes,
+        store_capacity_bytes=answer.store_capacity_bytes,
+        store_disk_bytes=answer.store_disk_bytes,
+        disk_free_bytes=answer.disk_free_bytes,
+        retention_paused=answer.retention_paused,
+    )
+
+
+async def change_voters(caller: AdminCaller, node_id: int, *, voter: bool, validate_only: bool) -> None:
+    """Begin to make a node a voter, or to take its vote."""
+    await caller.change(
+        lambda c: c.cluster.ChangeVoters,
+        cluster_service_pb2.ChangeVotersRequest(node_id=node_id, voter=voter, validate_only=validate_only),
+        cluster_service_pb2.ChangeVotersResponse,
+        repeatable=True,
+    )
+
+
+def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
+    version, commit = NodeVersion.of(broker.version)  # an older node passes on what a newer one has registered
+    return BrokerDescription(
+        node_id=broker.node_id,
+        host=broker.host,
+        port=broker.port,
+        rack=broker.rack,
+        machine=broker.machine,
+        node_epoch=broker.node_epoch,
+        fenced=broker.fenced,
+        durability=_DURABILITY.get(broker.durability, str(broker.durability)),
+        voter=broker.voter,
+        version=version,
+        store_state=_STORE_STATES.get(broker.store_state),
+        draining=broker.draining,
+        commit=broker.commit or commit or None,
+    )
+
+
+def nodes_on_machine(cluster: ClusterDescription, machine: str) -> list[int]:
+    """Return the ids of a machine's nodes. Raises InvalidRequestError if it has none."""
+    topology = ClusterTopology.of(cluster.brokers)
+    node_ids = topology.nodes_on(machine)
+    if not node_ids:
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, topology.unknown_machine_text(machine))
+    return node_ids
+
+
+def change_of(metadata: cluster_service_pb2.ClusterMetadata) -> VoterChange | None:
+    """Return the change of a voter that is in progress."""
+    if not metadata.HasField("voter_change"):
+        return None
+    return VoterChange(metadata.voter_change.node_id, metadata.voter_change.voter)
+
+
+def judged(cluster: ClusterDescription, health: HealthReport, node_id: int) -> DowntimeCheck:
+    """Return the check. It is stricter than that of a node: each problem of the cluster is a reason to wait.
+
+    Raises InvalidRequestError for an unknown node.
+    """
+    known = [broker.node_id for broker in cluster.brokers]
+    if node_id not in known:
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"no node {node_id} is registered, only {sorted(known)}")
+    short = [
+        f"{name} would have fewer than {topic.config.min_insync_replicas} in-sync replicas"
+        for topic, one, name in _in_sync_on(cluster, node_id)
+        if len(one.replicas) > 1 and len(one.isr) <= topic.config.min_insync_replicas
+    ]
+    alone = [name for _, one, name in _in_sync_on(cluster, node_id) if len(one.replicas) == 1]
+    return DowntimeCheck(node_id, (*(problem.message for problem in health.problems), *short), tuple(alone))
+
+
+def _in_sync_on(
+    cluster: ClusterDescription, node_id: int
+) -> Iterator[tuple[TopicDescription, PartitionDescription, str]]:
+    for topic in cluster.topics:
+        for one in topic.partitions:
+            if node_id in one.isr:
+                yield topic, one, f"partition {one.partition} of {topic.name!r}"

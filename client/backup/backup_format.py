@@ -1,0 +1,378 @@
+"""The format of a backup: segments with the batches of the logs, and a manifest that lists them. Pure.
+
+Owns how both are encoded and decoded, also where a segment is damaged.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from hashlib import sha256
+from itertools import chain
+from typing import Any, NamedTuple
+
+import google_crc32c
+from google.protobuf.message import DecodeError
+
+from penstock.client.backup.errors import DamagedObjectError
+from penstock.internal.v1 import data_pb2
+from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.empty_batch import EMPTY_PAYLOAD
+from penstock.protocol.payload import check_payload
+
+# ---- Segments: the batches of a part of a log, as one object of a backup.
+#
+# A segment is a serialized RestoreBatchesRequest with nothing but batches. Where it ends depends on its content, so
+# that a log that is read again gives the same segments as before, except where it has changed.
+
+MIN_SEGMENT_BYTES = 2 * 1024 * 1024
+MEAN_SEGMENT_BYTES = 8 * 1024 * 1024
+"""How many bytes follow on average until a segment above MIN_SEGMENT_BYTES ends."""
+MAX_SEGMENT_BYTES = 16 * 1024 * 1024
+"""A segment ends with the batch that exceeds this."""
+MAX_SPAN = 2**31
+"""Offsets of a batch."""
+
+
+class BackupSegment(NamedTuple):
+    """A segment's entry in a manifest. `name` is the SHA-256 of its content."""
+
+    name: str
+    start: int
+    end: int
+    leader_epoch: int
+    """Of the last batch."""
+    size: int
+
+
+class SegmentWithContent(NamedTuple):
+    """A finished segment and its bytes, ready to be stored."""
+
+    segment: BackupSegment
+    content: bytes
+
+
+def name_of(content: bytes) -> str:
+    """Return the name of an object with this content."""
+    return sha256(content).hexdigest()
+
+
+def batches_in(content: bytes) -> Sequence[data_pb2.StoredBatch]:
+    """Return the batches of a segment. Raises DecodeError."""
+    return data_pb2.RestoreBatchesRequest.FromString(content).batches
+
+
+class BackupSegmentBuilder:
+    """A builder of segments from the batches of one log, which must continue each other."""
+
+    def __init__(self) -> None:
+        self._parts: list[bytes] = []
+        self._size = 0
+        self._start = 0
+        self._last: data_pb2.StoredBatch | None = None
+
+    def add(self, batch: data_pb2.StoredBatch) -> SegmentWithContent | None:
+        """Take the next batch. Return the segment that ends before it."""
+        last = self._last
+        if last is not None and _are_one(last, batch):
+            last.last_offset = batch.last_offset
+            return None
+        cut = None
+        if last is not None:
+            payload = last.kafka_batch or last.batch
+            self._keep(last)
+            if self._size >= MAX_SEGMENT_BYTES or (
+                self._size >= MIN_SEGMENT_BYTES and google_crc32c.value(payload) % MEAN_SEGMENT_BYTES < len(payload)
+            ):
+                cut = self._cut(last)
+        if not self._parts:
+            self._start = batch.base_offset
+        self._last = batch
+        return cut
+
+    def finish(self) -> SegmentWithContent | None:
+        """Return the rest."""
+        last, self._last = self._last, None
+        if last is None:
+            return None
+        self._keep(last)
+        return self._cut(last)
+
+    def _keep(self, batch: data_pb2.StoredBatch) -> None:
+        self._parts.append(data_pb2.RestoreBatchesRequest(batches=[batch]).SerializeToString(deterministic=True))
+        self._size += len(self._parts[-1])
+
+    def _cut(self, last: data_pb2.StoredBatch) -> SegmentWithContent:
+        content = b"".join(self._parts)
+        self._parts, self._size = [], 0
+        segment = BackupSegment(name_of(content), self._start, last.last_offset + 1, last.leader_epoch, len(content))
+        return SegmentWithContent(segment, content)
+
+
+def _are_one(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
+    """Whether two empty batches are one. How many there are depends on how the log was read."""
+    return (
+        former.batch == batch.batch == EMPTY_PAYLOAD
+        and former.leader_epoch == batch.leader_epoch
+        and batch.last_offset - former.base_offset < MAX_SPAN
+    )
+
+
+# ---- The manifest: what a backup consists of.
+#
+# It is written last, so a backup without one does not exist. It is JSON with a checksum of its own, and names all
+# other objects by their SHA-256.
+
+FORMAT = 1
+FOLDER = "backups/"
+SUFFIX = ".json"
+SEGMENTS = "segments/"
+METADATA = "metadata/"
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionBackup:
+    """The log of a partition from `log_start` to `end`. Its first segment may begin below that."""
+
+    log_start: int
+    end: int
+    segments: tuple[BackupSegment, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicBackup:
+    """A topic in a manifest, with its settings and partitions."""
+
+    name: str
+    topic_id: str
+    """In hexadecimal digits. A topic that was created again has another one."""
+    replication_factor: int
+    config: Mapping[str, Any]
+    """The fields of TopicConfig."""
+    partitions: tuple[PartitionBackup, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupOffsetBackup:
+    """The committed offset of a group. It is never above the end of the partition in the backup."""
+
+    group: str
+    topic: str
+    partition: int
+    offset: int
+    metadata: str
+
+
+@dataclass(frozen=True, slots=True)
+class BackupManifest:
+    """The table of contents of one backup: its metadata, topics and committed offsets."""
+
+    name: str
+    created_ms: int
+    cluster_id: str
+    metadata: str
+    """Name of the object with users, ACLs, limits and schemas."""
+    topics: tuple[TopicBackup, ...]
+    offsets: tuple[GroupOffsetBackup, ...]
+
+    @property
+    def segments(self) -> Iterator[BackupSegment]:
+        """All segments. One may appear several times."""
+        for topic in self.topics:
+            for partition in topic.partitions:
+                yield from partition.segments
+
+    @property
+    def size(self) -> int:
+        """Bytes of all segments."""
+        return sum(segment.size for segment in self.segments)
+
+    @property
+    def objects(self) -> dict[str, int | None]:
+        """The names of all other objects, with their sizes where those are known."""
+        return {METADATA + self.metadata: None} | {SEGMENTS + one.name: one.size for one in self.segments}
+
+
+def name_at(created_ms: int) -> str:
+    """Return the name of a backup, which sorts by time."""
+    return datetime.fromtimestamp(created_ms / 1000, UTC).strftime("%Y-%m-%dT%H-%M-%S.%f")[:-3] + "Z"
+
+
+def path_of(name: str) -> str:
+    """Return where the manifest of a backup is."""
+    return FOLDER + name + SUFFIX
+
+
+def encode_manifest(manifest: BackupManifest) -> bytes:
+    """Return the stored form."""
+    backup = _text(asdict(manifest))
+    return f'{{"format":{FORMAT},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
+
+
+def decode_manifest(path: str, data: bytes) -> BackupManifest:
+    """Read the stored form. Raises DamagedObjectError."""
+    try:
+        document = json.loads(data)
+        if document["format"] != FORMAT:
+            raise DamagedObjectError(path, f"its format is {document['format']}, this version reads {FORMAT}: upgrade")
+        backup = document["backup"]
+        if name_of(_text(backup).encode()) != document["sha256"]:
+            raise DamagedObjectError(path, "its checksum is wrong")
+        return _manifest(backup)
+    except (ValueError, KeyError, TypeError) as error:
+        raise DamagedObjectError(path, "it is not the manifest of a backup") from error
+
+
+def _text(backup: Any) -> str:
+    return json.dumps(backup, sort_keys=True, separators=(",", ":"))
+
+
+def _manifest(backup: dict[str, Any]) -> BackupManifest:
+    topics, offsets = backup.pop("topics"), backup.pop("offsets")
+    return BackupManifest(
+        **backup, topics=tuple(map(_topic, topics)), offsets=tuple(GroupOffsetBackup(**offset) for offset in offsets)
+    )
+
+
+def _topic(topic: dict[str, Any]) -> TopicBackup:
+    partitions = topic.pop("partitions")
+    return TopicBackup(**topic, partitions=tuple(map(_partition, partitions)))
+
+
+def _partition(partition: dict[str, Any]) -> PartitionBackup:
+    segments = partition.pop("segments")
+    return PartitionBackup(**partition, segments=tuple(BackupSegment(*segment) for segment in segments))
+
+
+# ---- What is left of a damaged segment, and which offsets are lost with the rest.
+#
+# The SHA-256 of a segment says only that something is wrong in it. Its batches have checksums of their own, which
+# tell the whole ones. These do not cover the offsets, so a batch must also fit to its neighbours.
+
+_HEAD = re.compile(rb"\x22([\x80-\xff]{0,3}[\x00-\x7f])")
+"""What is before each batch in a segment: the tag of the field, and the length of the batch."""
+_LATER_HEAD = re.compile(_HEAD.pattern + rb"\x08")
+"""The same, and the tag of a base offset above 0. Fewer other bytes look like it."""
+
+
+class OffsetGap(NamedTuple):
+    """Offsets without a batch. `end` is not included."""
+
+    start: int
+    end: int
+
+
+class LostOffsets(NamedTuple):
+    """Offsets of a partition that a backup should have, and does not. Both are included."""
+
+    topic: str
+    partition: int
+    first_offset: int
+    last_offset: int
+
+    def __str__(self) -> str:
+        return f"{self.topic}, partition {self.partition}, offsets {self.first_offset} to {self.last_offset}"
+
+
+def whole_batches(segment: BackupSegment, content: bytes) -> list[data_pb2.StoredBatch]:
+    """Return the batches that are whole. `content`: what is left of the segment."""
+    pieces = [*_readable(content)]
+    is_cut = len(content) < segment.size
+    ends = [segment.start, *(None if one is None else one.last_offset + 1 for one in pieces)]
+    starts = [*(None if one is None else one.base_offset for one in pieces), None if is_cut else segment.end]
+    found: list[data_pb2.StoredBatch] = []
+    lowest = segment.start
+    for batch, former_end, next_start in zip(pieces, ends, starts[1:], strict=False):
+        if batch is None or not lowest <= batch.base_offset <= batch.last_offset < segment.end:
+            continue
+        if former_end in {None, batch.base_offset} and next_start in {None, batch.last_offset + 1}:
+            found.append(batch)
+            lowest = batch.last_offset + 1
+    return found if gaps(segment, found) else []  # the damage is where no checksum shows it
+
+
+def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
+    """Yield the batches with a right checksum, in order, and None for damage between them."""
+    at = 0
+    while at < len(content):
+        batch, end = _batch_at(content, at)
+        if batch is None:
+            later = chain([end], (head.start() for head in _LATER_HEAD.finditer(content, at + 1)))
+            end = next((start for start in later if _batch_at(content, start)[0] is not None), len(content))
+        yield batch
+        at = end
+
+
+def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int]:
+    """Return the batch that begins here, or None if it is damaged, and where the next one should begin."""
+    head = _HEAD.match(content, at)
+    if head is None:
+        return None, len(content)
+    end = head.end() + sum((byte & 0x7F) << 7 * place for place, byte in enumerate(head[1]))
+    if end > len(content):
+        return None, len(content)
+    try:
+        batch = data_pb2.StoredBatch.FromString(content[head.end() : end])
+        header = check_payload(batch.kafka_batch or batch.batch)
+    except (DecodeError, InvalidBatchError):
+        return None, end
+    return (batch if header.record_count <= batch.last_offset + 1 - batch.base_offset else None), end
+
+
+def gaps(segment: BackupSegment, batches: Iterable[data_pb2.StoredBatch], log_end: int = 0) -> list[OffsetGap]:
+    """Return the offsets from `log_end` on that the segment should have, and these batches do not."""
+    found, expected = [], max(segment.start, log_end)
+    for batch in batches:
+        if batch.base_offset > expected:
+            found.append(OffsetGap(expected, batch.base_offset))
+        expected = max(expected, batch.last_offset + 1)
+    return [*found, OffsetGap(expected, segment.end)] if expected < segment.end else found
+
+
+def empty_batches(gap: OffsetGap) -> Iterator[data_pb2.StoredBatch]:
+    """Yield batches without records for these offsets. Kafka's clients limit how many one may cover."""
+    for base in range(gap.start, gap.end, MAX_SPAN):
+        last = min(base + MAX_SPAN, gap.end) - 1
+        yield data_pb2.StoredBatch(base_offset=base, last_offset=last, batch=EMPTY_PAYLOAD)
+
+
+def without_gaps(
+    segment: BackupSegment, batches: Sequence[data_pb2.StoredBatch], log_end: int
+) -> list[data_pb2.StoredBatch]:
+    """Return the batches for a log that ends at `log_end`, with empty ones where some are missing."""
+    added = [batch for gap in gaps(segment, batches, log_end) for batch in empty_batches(gap)]
+    return sorted([*batches, *added], key=lambda batch: batch.base_offset)
+
+
+def lost_in(topic: str, partition: int, log_start: int, found: Iterable[OffsetGap]) -> list[LostOffsets]:
+    """Return what gaps in a log mean for its readers, who see nothing below `log_start`."""
+    return [
+        LostOffsets(topic, partition, max(gap.start, log_start), gap.end - 1) for gap in found if gap.end > log_start
+    ]
+
+
+def lost_with(
+    segment: BackupSegment, found: Sequence[OffsetGap], manifests: Iterable[BackupManifest]
+) -> list[LostOffsets]:
+    """Return what gaps in a segment mean for all partitions that have it."""
+    return merged(
+        lost
+        for manifest in manifests
+        for topic in manifest.topics
+        for index, partition in enumerate(topic.partitions)
+        if segment in partition.segments
+        for lost in lost_in(topic.name, index, partition.log_start, found)
+    )
+
+
+def merged(found: Iterable[LostOffsets]) -> list[LostOffsets]:
+    """Return the same offsets in order, and as few ranges as possible."""
+    result: list[LostOffsets] = []
+    for one in sorted(found):
+        last = result[-1] if result else None
+        if last is not None and last[:2] == one[:2] and one.first_offset <= last.last_offset + 1:
+            result[-1] = last._replace(last_offset=max(last.last_offset, one.last_offset))
+        else:
+            result.append(one)
+    return result

@@ -1,0 +1,281 @@
+"""Makes a backup: reads the cluster, writes what the repository does not have yet, and the manifest last.
+
+The order gives the backup its meaning. Committed offsets of groups are read first, then the ends of all partitions at
+about the same time, then the schemas, and the records at last. So each record up to its partition's end is in the
+backup, and so is its schema. A transaction that is open at that moment ends its partition before its first record.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import aclosing
+from dataclasses import asdict, dataclass, field
+
+from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup.backup_format import (
+    METADATA,
+    SEGMENTS,
+    BackupManifest,
+    BackupSegment,
+    BackupSegmentBuilder,
+    GroupOffsetBackup,
+    PartitionBackup,
+    SegmentWithContent,
+    TopicBackup,
+    encode_manifest,
+    name_at,
+    name_of,
+    path_of,
+)
+from penstock.client.backup.backup_plan import (
+    IncrementalBackupPlan,
+    ResumePosition,
+    chosen,
+    former_partitions,
+    takeover,
+)
+from penstock.client.backup.cluster import BackupAdmin, LogChangedError
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.errors import UnknownGroupError
+from penstock.client.records import TopicPartition
+from penstock.v1 import backup_service_pb2
+
+PARTITIONS_AT_ONCE = 4
+"""Each has one segment in memory."""
+GROUPS_AT_ONCE = 16
+ATTEMPTS = 10
+"""To read a log that changes behind the reader."""
+
+
+@dataclass(slots=True)
+class BackupProgress:
+    """The records and bytes that a backup has read and written so far."""
+
+    read_records: int = 0
+    """Offsets that were read."""
+    read_bytes: int = 0
+    written_bytes: int = 0
+    written_objects: int = 0
+    total_records: int = 0
+    """Offsets to be read, as far as is known."""
+    notes: list[str] = field(default_factory=list)
+    """What the operator should know."""
+
+
+@dataclass(frozen=True, slots=True)
+class _PartitionRange:
+    """The offsets of a partition that go into the backup."""
+
+    topic: TopicDescription
+    partition: int
+    log_start: int
+    end: int
+
+
+class BackupJob:
+    """The job that makes one backup."""
+
+    def __init__(
+        self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
+    ) -> None:
+        """`now_ms`: monotonic time."""
+        self.progress = BackupProgress()
+        self._cluster = cluster
+        self._repository = place
+        self._limiter = pace
+        self._now_ms = now_ms
+        self._present: dict[str, int] = {}
+        """Names and sizes of the objects that the repository has."""
+
+    async def run(self, patterns: Sequence[str]) -> BackupManifest:
+        """Make the backup. `patterns`: which topics. Raises BackupError and PenstockError."""
+        await self._cluster.check_administrator()
+        cluster_id = (await self._cluster.describe_cluster()).cluster_id
+        former = await self._former(cluster_id)
+        topics = self._topics(await self._cluster.list_topics(), patterns)
+        committed = await self._committed({topic.name for topic in topics})
+        extents = await self._extents(topics)
+        entries = await self._cluster.read_metadata()
+        metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
+        self._present = await self._readable(former)
+        await self._write(METADATA + name_of(metadata), metadata)
+        saved = await self._save(topics, extents, former)
+        ends = {(topic.name, at): one.end for topic in saved for at, one in enumerate(topic.partitions)}
+        offsets = tuple(_clamped(one, ends[one.topic, one.partition]) for one in committed)
+        created_ms = self._cluster.now_ms()
+        manifest = BackupManifest(name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets)
+        await self._check_complete(manifest)
+        await self._repository.store.write(path_of(manifest.name), encode_manifest(manifest))
+        return manifest
+
+    async def _former(self, cluster_id: str) -> BackupManifest | None:
+        """Return the last backup that can be read. A damaged one must not prevent new ones."""
+        names = await self._repository.names()
+        for name in reversed(names):
+            try:
+                former = await self._repository.manifest(name)
+            except DamagedObjectError as error:
+                self.progress.notes.append(f"backup {name} cannot be read: {error}")
+                continue
+            if former.cluster_id != cluster_id:
+                address = self._repository.address
+                text = f"{address} has backups of cluster {former.cluster_id!r}, and this is {cluster_id!r}"
+                raise BackupError(f"{text}: use another folder or prefix")
+            return former
+        if names:
+            raise BackupError(f"{self.progress.notes[0]}. No other can be read: use another folder or prefix")
+        return None
+
+    async def _readable(self, former: BackupManifest | None) -> dict[str, int]:
+        """Return the sizes of the objects that the new backup can take over."""
+        present = await self._repository.objects()
+        archived = set(await self._repository.archived(present if former is None else former.objects, present))
+        if archived:
+            text = f"the store has archived {len(archived):,} of the objects; what this backup needs is written again"
+            self.progress.notes.append(f"{text}. Remove the bucket's rules by age, and use --keep")
+        return {name: one.size for name, one in present.items() if name not in archived}
+
+    def _topics(self, present: Sequence[TopicDescription], patterns: Sequence[str]) -> list[TopicDescription]:
+        names = set(chosen([topic.name for topic in present], patterns))
+        if patterns and not names:
+            raise BackupError(f"no topic matches {' or '.join(patterns)}")
+        restoring = [topic.name for topic in present if topic.name in names and topic.config.restoring]
+        self.progress.notes += [f"topic {name} is left out: it is being restored itself" for name in restoring]
+        return [topic for topic in present if topic.name in names and not topic.config.restoring]
+
+    async def _committed(self, topics: set[str]) -> list[GroupOffsetBackup]:
+        """Return the committed offsets of all groups."""
+        groups, at_once = await self._cluster.list_groups(), asyncio.Semaphore(GROUPS_AT_ONCE)
+
+        async def of(group_id: str) -> list[GroupOffsetBackup]:
+            async with at_once:
+                try:
+                    found = await self._cluster.group_offsets(group_id)
+                except UnknownGroupError:  # it was deleted meanwhile
+                    return []
+            return [
+                GroupOffsetBackup(group_id, topic, partition, one.offset, one.metadata)
+                for (topic, partition), one in sorted(found.items())
+                if topic in topics
+            ]
+
+        return [one for found in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in found]
+
+    async def _extents(self, topics: Sequence[TopicDescription]) -> list[_PartitionRange]:
+        """Return what each partition has now. What comes later is for the next backup."""
+        partitions = {topic.name: len(topic.partitions) for topic in topics}
+        marks = await self._cluster.offsets(partitions, "latest", "read_uncommitted")
+        ends = await self._cluster.offsets(partitions, "latest", "read_committed")
+        starts = await self._cluster.offsets(partitions, "earliest", "read_committed")
+        open_in = {place.topic for place, mark in marks.items() if mark > ends[place]}
+        text = "a transaction is open: the next backup has what follows its beginning"
+        self.progress.notes += [f"topic {name}: {text}" for name in sorted(open_in)]
+        return [
+            _PartitionRange(topic, at, starts[place], max(starts[place], ends[place]))
+            for topic in topics
+            for at in range(len(topic.partitions))
+            for place in [TopicPartition(topic.name, at)]
+        ]
+
+    # ---- records
+
+    async def _save(
+        self, topics: Sequence[TopicDescription], extents: Sequence[_PartitionRange], former: BackupManifest | None
+    ) -> tuple[TopicBackup, ...]:
+        """Save all partitions, a few at a time. The first error ends it."""
+        whole = {
+            segment.name
+            for segment in (former.segments if former is not None else ())
+            if self._present.get(SEGMENTS + segment.name) == segment.size
+        }
+        plans = [(extent, _takeover(extent, former, whole)) for extent in extents]
+        self.progress.total_records = sum(extent.end - plan.position.offset for extent, plan in plans)
+        saved: dict[TopicPartition, PartitionBackup] = {}
+
+        async def save(planned: tuple[_PartitionRange, IncrementalBackupPlan]) -> None:
+            extent, plan = planned
+            saved[TopicPartition(extent.topic.name, extent.partition)] = await self._save_partition(extent, plan)
+
+        await for_each(plans, save, PARTITIONS_AT_ONCE)
+        return tuple(
+            TopicBackup(
+                topic.name,
+                topic.topic_id.hex(),
+                topic.replication_factor,
+                asdict(topic.config),
+                tuple(saved[TopicPartition(topic.name, at)] for at in range(len(topic.partitions))),
+            )
+            for topic in topics
+        )
+
+    async def _save_partition(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
+        log_start = extent.log_start
+        for _ in range(ATTEMPTS):
+            try:
+                segments = [*plan.segments, *await self._read(extent, plan.position)]
+            except LogChangedError:
+                place = {extent.topic.name: len(extent.topic.partitions)}
+                starts = await self._cluster.offsets(place, "earliest", "read_committed")
+                log_start = starts[TopicPartition(extent.topic.name, extent.partition)]
+                plan = IncrementalBackupPlan((), ResumePosition(log_start))
+                continue
+            end = segments[-1].end if segments else max(extent.end, log_start)
+            return PartitionBackup(log_start, end, tuple(segments))
+        text = f"partition {extent.partition} of {extent.topic.name!r} changes faster than it can be read"
+        raise BackupError(f"{text}: its retention is too short for a backup")
+
+    async def _read(self, extent: _PartitionRange, position: ResumePosition) -> list[BackupSegment]:
+        """Read a log up to its end, and write the segments."""
+        segments: list[BackupSegment] = []
+        reader = self._cluster.reader(TopicPartition(extent.topic.name, extent.partition), extent.topic.topic_id)
+        builder = BackupSegmentBuilder()
+        async with aclosing(reader.read(position, extent.end)) as batches:
+            async for batch in batches:
+                size, records = len(batch.kafka_batch or batch.batch), batch.last_offset + 1 - batch.base_offset
+                self.progress.read_bytes += size
+                self.progress.read_records += records
+                await self._write_segment(builder.add(batch), segments)
+                wait_ms = self._limiter.wait_ms(size, self._now_ms())
+                if wait_ms:
+                    await asyncio.sleep(wait_ms / 1000)
+        await self._write_segment(builder.finish(), segments)
+        return segments
+
+    async def _write_segment(self, cut: SegmentWithContent | None, segments: list[BackupSegment]) -> None:
+        if cut is not None:
+            await self._write(SEGMENTS + cut.segment.name, cut.content)
+            segments.append(cut.segment)
+
+    async def _write(self, path: str, content: bytes) -> None:
+        """Write an object, unless the repository has it."""
+        if self._present.get(path) == len(content):
+            return
+        await self._repository.store.write(path, content)
+        self._present[path] = len(content)
+        self.progress.written_bytes += len(content)
+        self.progress.written_objects += 1
+
+    async def _check_complete(self, manifest: BackupManifest) -> None:
+        """Somebody may have pruned the repository meanwhile."""
+        present = await self._repository.objects()
+        missing = [name for name in manifest.objects if name not in present]
+        if missing:
+            raise BackupError(f"{len(missing)} objects were deleted meanwhile, as {missing[0]}: run it again")
+
+
+def _takeover(
+    extent: _PartitionRange, former: BackupManifest | None, present: Collection[str]
+) -> IncrementalBackupPlan:
+    topic = extent.topic
+    known = former_partitions(former, topic.topic_id.hex(), compacts="compact" in topic.config.cleanup_policy)
+    partition = known[extent.partition] if extent.partition < len(known) else None
+    return takeover(partition, extent.log_start, extent.end, present)
+
+
+def _clamped(committed: GroupOffsetBackup, end: int) -> GroupOffsetBackup:
+    """Return an offset for which the backup has all records below."""
+    if committed.offset <= end:
+        return committed
+    return GroupOffsetBackup(committed.group, committed.topic, committed.partition, end, committed.metadata)

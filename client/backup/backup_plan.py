@@ -1,0 +1,112 @@
+"""What a new backup can take over from the one before, and which objects no backup needs. Pure."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from penstock.client.backup.backup_format import (
+    MIN_SEGMENT_BYTES,
+    BackupManifest,
+    BackupSegment,
+    PartitionBackup,
+    TopicBackup,
+    path_of,
+)
+
+KEPT_MS = 24 * 3_600_000
+"""An object that no backup needs stays for so long: a backup that is being made may need it."""
+MIN_ARCHIVED_BYTES = 128 * 1024
+"""By default, Amazon's rules leave smaller objects where they are."""
+
+
+class StoredObjectInfo(NamedTuple):
+    """The size and modification time of an object in a store."""
+
+    size: int
+    modified_ms: int
+
+
+def first_to_be_archived(stored: Mapping[str, StoredObjectInfo]) -> set[str]:
+    """Return the objects that a rule by age takes first: the oldest, and the oldest that is not too small for it."""
+    by_age = sorted(stored, key=lambda name: stored[name].modified_ms)
+    oldest = (next((name for name in by_age if stored[name].size >= size), None) for size in (1, MIN_ARCHIVED_BYTES))
+    return {name for name in oldest if name is not None}
+
+
+class ResumePosition(NamedTuple):
+    """The offset at which reading continues. `leader_epoch`, of the record before, reveals a log that has changed."""
+
+    offset: int
+    leader_epoch: int | None = None
+
+
+class IncrementalBackupPlan(NamedTuple):
+    """Segments of the last backup that stay as they are, and what is to be read."""
+
+    segments: tuple[BackupSegment, ...]
+    position: ResumePosition
+
+
+def takeover(
+    former: PartitionBackup | None, log_start: int, end: int, present: Collection[str]
+) -> IncrementalBackupPlan:
+    """Return what a log from `log_start` to `end` has in common with the last backup.
+
+    `present`: the segments that the store has. A small last segment is read again, if there is more: so there are never
+    many small ones.
+    """
+    kept: list[BackupSegment] = []
+    for segment in former.segments if former is not None else ():
+        if segment.end <= log_start:
+            continue
+        if segment.end > end or segment.name not in present or (not kept and segment.start > log_start):
+            break
+        kept.append(segment)
+    if kept and kept[-1].end < end and kept[-1].size < MIN_SEGMENT_BYTES:
+        kept.pop()
+    if not kept:
+        return IncrementalBackupPlan((), ResumePosition(log_start))
+    return IncrementalBackupPlan(tuple(kept), ResumePosition(kept[-1].end, kept[-1].leader_epoch))
+
+
+def former_partitions(manifest: BackupManifest | None, topic_id: str, *, compacts: bool) -> Sequence[PartitionBackup]:
+    """Return a topic's partitions in the last backup, as far as they can be continued.
+
+    A compacted log changes everywhere: a tombstone may be gone, and without it older records would be valid again. So
+    it is read from its start. Segments that are the same are not written again.
+    """
+    found = next((one for one in manifest.topics if one.topic_id == topic_id), None) if manifest is not None else None
+    return () if found is None or compacts or _compacts(found) else found.partitions
+
+
+def _compacts(topic: TopicBackup) -> bool:
+    return "compact" in topic.config["cleanup_policy"]
+
+
+def chosen(names: Iterable[str], patterns: Sequence[str]) -> list[str]:
+    """Return the names that match one of the patterns, in order. Without patterns: all."""
+    return [name for name in names if not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)]
+
+
+class BackupPrunePlan(NamedTuple):
+    """The objects to delete: first the manifests, then the rest, so that no backup is ever incomplete."""
+
+    backups: tuple[str, ...]
+    manifests: tuple[str, ...]
+    objects: tuple[str, ...]
+
+
+def pruning(
+    manifests: Sequence[BackupManifest], keep: int, stored: Mapping[str, StoredObjectInfo], now_ms: int
+) -> BackupPrunePlan:
+    """Keep the last `keep` backups, and all that they need.
+
+    `stored`: all other objects. What is younger than KEPT_MS stays.
+    """
+    ordered = sorted(manifests, key=lambda manifest: manifest.name)
+    first = max(0, len(ordered) - keep)
+    gone, left = ordered[:first], ordered[first:]
+    needed = {name for manifest in left for name in manifest.objects}
+    unneeded = [name for name, one in stored.items() if name not in needed and one.modified_ms <= now_ms - KEPT_MS]
+    names = tuple(manifest.name for manifest in gone)
+    return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))

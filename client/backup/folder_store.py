@@ -1,0 +1,109 @@
+"""A folder as a store. Only its owner can read it, because backups have what proves passwords."""
+
+import asyncio
+import errno
+import os
+import secrets
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from penstock import _system
+from penstock.client.backup.backup_plan import StoredObjectInfo
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+
+UNFINISHED = ".unfinished"
+"""Ends the names of files that are being written. One that was left by an interruption is an object without a use."""
+
+
+class FolderObjectStore:
+    """An `ObjectStore` in a folder, which is created with the first object."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
+        """See ObjectStore."""
+        return await asyncio.to_thread(self._list, prefix)
+
+    def _list(self, prefix: str) -> dict[str, StoredObjectInfo]:
+        with _named(self._root):
+            found = {}
+            for path in (self._root / prefix).glob("*"):
+                with suppress(FileNotFoundError):  # it was deleted meanwhile
+                    known = path.stat()
+                    found[prefix + path.name] = StoredObjectInfo(known.st_size, int(known.st_mtime * 1000))
+            return found
+
+    async def read(self, name: str) -> bytes:
+        """See ObjectStore."""
+        return await asyncio.to_thread(self._read, name)
+
+    def _read(self, name: str) -> bytes:
+        try:
+            return (self._root / name).read_bytes()
+        except FileNotFoundError as error:
+            raise DamagedObjectError(name, "it is missing") from error
+        except OSError as error:
+            if error.errno == errno.EIO:  # the disk has lost this part
+                raise DamagedObjectError(name, "the disk cannot read it") from error
+            raise _named_error(self._root, error) from error
+
+    async def is_archived(self, name: str) -> bool:
+        """See ObjectStore. A folder has no archive."""
+        del name
+        return False
+
+    async def write(self, name: str, content: bytes) -> None:
+        """See ObjectStore."""
+        await asyncio.to_thread(self._write, name, content)
+
+    def _write(self, name: str, content: bytes) -> None:
+        path = self._root / name
+        unfinished = path.with_name(f"{path.name}-{secrets.token_hex(4)}{UNFINISHED}")
+        with _named(self._root):
+            self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            try:
+                with os.fdopen(descriptor, "wb") as file:
+                    file.write(content)
+                    file.flush()
+                    _system.sync_file(descriptor)
+                unfinished.replace(path)
+            except BaseException:
+                unfinished.unlink(missing_ok=True)
+                raise
+            _sync_folder(path.parent)
+
+    async def delete(self, names: Collection[str]) -> None:
+        """See ObjectStore."""
+        await asyncio.to_thread(self._delete, names)
+
+    def _delete(self, names: Collection[str]) -> None:
+        with _named(self._root):
+            for name in names:
+                (self._root / name).unlink(missing_ok=True)
+
+
+def _sync_folder(folder: Path) -> None:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        _system.sync_file(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def _named(root: Path) -> Iterator[None]:
+    """Name the folder in errors, except where a file does not exist."""
+    try:
+        yield
+    except FileNotFoundError:
+        raise
+    except OSError as error:
+        raise _named_error(root, error) from error
+
+
+def _named_error(root: Path, error: OSError) -> BackupError:
+    return BackupError(f"folder {root}: {error.strerror or error}: {error.filename or ''}".rstrip(": "))

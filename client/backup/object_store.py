@@ -1,0 +1,46 @@
+"""What a store must do, and which one an address names."""
+
+from collections.abc import Collection
+from pathlib import Path
+from typing import Protocol
+
+from penstock.client.backup.backup_plan import StoredObjectInfo
+from penstock.client.backup.errors import BackupError
+
+
+class ObjectStore(Protocol):
+    """A store of objects by name. The names have slashes. All methods raise BackupError."""
+
+    async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
+        """Return the objects whose names begin with `prefix`, a name that ends with a slash."""
+        ...
+
+    async def read(self, name: str) -> bytes:
+        """Return the content of an object. Raises DamagedObjectError if there is none, or it is archived."""
+        ...
+
+    async def is_archived(self, name: str) -> bool:
+        """Return whether an object that is listed cannot be read until the store has restored it from an archive."""
+        ...
+
+    async def write(self, name: str, content: bytes) -> None:
+        """Write an object durably. Nobody ever sees a part of it."""
+        ...
+
+    async def delete(self, names: Collection[str]) -> None:
+        """Delete objects. Those that do not exist are ignored."""
+        ...
+
+
+def open_store(address: str) -> ObjectStore:
+    """Open `s3://BUCKET/PREFIX` or a folder. Connects to nothing yet. Raises BackupError."""
+    scheme, separator, _ = address.partition("://")
+    if scheme == "s3" and separator:
+        from penstock.client.backup.s3_store import S3ObjectStore  # noqa: PLC0415  needs an extra
+
+        return S3ObjectStore(address)
+    if separator:
+        raise BackupError(f"{address!r} is neither a folder nor s3://BUCKET/PREFIX")
+    from penstock.client.backup.folder_store import FolderObjectStore  # noqa: PLC0415  both import this module
+
+    return FolderObjectStore(Path(address))

@@ -1,0 +1,296 @@
+"""Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
+
+Schemas and users come first, then the records, then the committed offsets of groups. A topic takes records of producers
+only when all of that is done. So what tells an unfinished restore is the topic's setting `restoring`.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup.backup_format import (
+    METADATA,
+    SEGMENTS,
+    BackupManifest,
+    BackupSegment,
+    GroupOffsetBackup,
+    LostOffsets,
+    batches_in,
+    gaps,
+    lost_in,
+    merged,
+    without_gaps,
+)
+from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository, incomplete
+from penstock.client.backup.restore_plan import (
+    PartitionToRestore,
+    TopicToRestore,
+    config_of,
+    fillers,
+    logs_of,
+    mark_of,
+    missing,
+    offsets_for,
+    requests,
+    targets,
+)
+from penstock.client.records import CommitPoint, TopicPartition
+from penstock.internal.v1 import data_pb2
+from penstock.protocol.topology import ClusterTopology
+from penstock.v1 import backup_service_pb2
+
+NAMED = 5
+"""So many ranges of offsets are in an error. `verify` lists all."""
+
+
+class BackupReader:
+    """A reader of one backup for a restore. All methods raise BackupError.
+
+    Damage ends the restore, or is left out and listed, as the operator wants.
+    """
+
+    def __init__(self, place: BackupRepository, manifest: BackupManifest, *, skips_damaged: bool) -> None:
+        self.lost: list[LostOffsets] = []
+        """What was left out so far."""
+        self.lacks_metadata = False
+        self._repository = place
+        self._manifest = manifest
+        self._skips_damaged = skips_damaged
+
+    async def check(self, logs: Sequence[PartitionToRestore]) -> None:
+        """Look for segments that are missing, cut or archived. Other damage shows when they are read."""
+        wanted = {SEGMENTS + one.name: one.size for log in logs for one in log.saved.segments}
+        present = {name: one for name, one in (await self._repository.objects()).items() if name in wanted}
+        damaged = incomplete(wanted, present)
+        damaged += map(ArchivedObjectError, await self._repository.archived(wanted, present))
+        if damaged and not self._skips_damaged:
+            damaged = damaged[: NAMED + 1]
+        names = {error.name for error in damaged}
+        for log in logs if names else ():
+            for segment in log.saved.segments:
+                if SEGMENTS + segment.name in names:
+                    self._note(await self._lost(log, segment))
+        if damaged and not self._skips_damaged:
+            raise await self._refusal(damaged[0], self.lost)
+
+    async def metadata(self) -> Sequence[bytes]:
+        """Return the entries for users, ACLs, limits and schemas."""
+        try:
+            content = await self._repository.read(METADATA + self._manifest.metadata)
+        except DamagedObjectError as error:
+            if not self._skips_damaged:
+                raise await self._refusal(error, ["users, ACLs, limits and schemas"]) from error
+            self.lacks_metadata = True
+            return ()
+        return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
+
+    async def batches(
+        self, log: PartitionToRestore, segment: BackupSegment, log_end: int
+    ) -> Sequence[data_pb2.StoredBatch]:
+        """Return the batches of a segment for a log that ends at `log_end`.
+
+        Lost offsets get batches without records, so that the records behind them keep theirs.
+        """
+        try:
+            return batches_in(await self._repository.read(SEGMENTS + segment.name))
+        except DamagedObjectError as error:
+            lost = await self._lost(log, segment)
+            if not self._skips_damaged:
+                raise self._damaged(error, lost) from error
+            self._note(lost)
+            return without_gaps(segment, await self._repository.whole_batches(segment), log_end)
+
+    async def _lost(self, log: PartitionToRestore, segment: BackupSegment) -> list[LostOffsets]:
+        found = gaps(segment, await self._repository.whole_batches(segment))
+        return lost_in(log.topic, log.partition, log.saved.log_start, found)
+
+    def _note(self, lost: Iterable[LostOffsets]) -> None:
+        self.lost = merged([*self.lost, *lost])
+
+    async def _refusal(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
+        """Return the error for damage that was found before anything was changed."""
+        older = await self._repository.newest_complete(self._manifest.name, without=error.name)
+        other = "" if older is None else f". Or restore an older backup, which has all its objects: --backup {older}"
+        return BackupError(f"{self._damaged(error, lost)}. Nothing was changed{other}")
+
+    def _damaged(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
+        missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
+        text = f"backup {self._manifest.name} is damaged: {error}. Missing: {missing or 'no record'}"
+        return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")
+
+
+PARTITIONS_AT_ONCE = 4
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreOptions:
+    """The operator's choices: which topics are restored, under which names and settings, and what may be skipped."""
+
+    topics: Sequence[str] = ()
+    """Patterns. Empty: all."""
+    renames: Mapping[str, str] = field(default_factory=dict)
+    """New names of topics."""
+    config: Mapping[str, str] = field(default_factory=dict)
+    """Settings that differ from those in the backup."""
+    replication_factor: int | None = None
+    with_metadata: bool = True
+    """Also users, ACLs, limits and schemas."""
+    skips_existing: bool = False
+    skips_damaged: bool = False
+    """Restore the rest of a damaged backup."""
+
+
+@dataclass(slots=True)
+class RestoreProgress:
+    """The records, topics and groups restored so far, and the offsets that are lost."""
+
+    records: int = 0
+    """Offsets that the cluster has."""
+    total_records: int = 0
+    topics: list[str] = field(default_factory=list)
+    groups: int = 0
+    notes: list[str] = field(default_factory=list)
+    lost: Sequence[LostOffsets] = ()
+    """Records that the backup has lost."""
+    lacks_metadata: bool = False
+    """It has also lost users, ACLs, limits and schemas."""
+
+
+class RestoreJob:
+    """The job that restores one backup."""
+
+    def __init__(
+        self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
+    ) -> None:
+        """`now_ms`: monotonic time."""
+        self.result = RestoreProgress()
+        self._cluster = cluster
+        self._repository = place
+        self._limiter = pace
+        self._now_ms = now_ms
+
+    async def run(self, manifest: BackupManifest, wishes: RestoreOptions, *, validate_only: bool) -> None:
+        """Restore a backup. Raises BackupError and PenstockError."""
+        present = {topic.name: topic for topic in await self._cluster.list_topics()}
+        found = _targets(manifest, wishes, present)
+        groups = offsets_for(manifest.offsets, found)
+        self.result.topics = [target.name for target in found]
+        self.result.groups = len(groups)
+        self.result.total_records = sum(one.end - one.log_start for target in found for one in target.topic.partitions)
+        source = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
+        await source.check(logs_of(found))
+        if wishes.with_metadata:
+            await self._restore_metadata(source, validate_only=validate_only)
+        mark = mark_of(manifest.name, skips_damaged=wishes.skips_damaged)
+        await self._create(
+            [target for target in found if target.name not in present], mark, wishes, validate_only=validate_only
+        )
+        if not validate_only:
+            for _, name in found:
+                if name in present and present[name].config.restoring != mark:
+                    await self._cluster.alter_topic(name, {"restoring": mark})
+            await self._fill(found, mark, source, wishes)
+            for group, offsets in groups.items():
+                await self._commit(group, offsets)
+            for target in found:
+                await self._cluster.alter_topic(target.name, reset=["restoring"])
+        self.result.lost = source.lost
+
+    async def _restore_metadata(self, source: BackupReader, *, validate_only: bool) -> None:
+        kept = await self._cluster.restore_metadata(await source.metadata(), validate_only=validate_only)
+        self.result.lacks_metadata = source.lacks_metadata
+        self.result.notes += [f"{what}: exists, and stays as it is" for what in kept]
+
+    async def _create(
+        self, found: Sequence[TopicToRestore], mark: str, options: RestoreOptions, *, validate_only: bool
+    ) -> None:
+        brokers = await self._cluster.list_brokers()
+        machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
+        for topic, name in found:
+            factor = options.replication_factor or min(topic.replication_factor, machines)
+            if factor < topic.replication_factor and options.replication_factor is None:
+                self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
+            config = config_of(topic, factor, options.config, mark)
+            await self._cluster.create_topic(name, len(topic.partitions), factor, config, validate_only=validate_only)
+
+    # ---- records
+
+    async def _fill(
+        self, found: Sequence[TopicToRestore], mark: str, source: BackupReader, options: RestoreOptions
+    ) -> None:
+        ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
+
+        async def fill(log: PartitionToRestore) -> None:
+            writer = self._cluster.writer(TopicPartition(log.topic, log.partition), ids[log.topic], mark)
+            await self._fill_partition(writer, log, source, reads_all=options.skips_damaged)
+
+        await for_each(logs_of(found), fill, PARTITIONS_AT_ONCE)
+        for target in found:
+            starts = {at: one.log_start for at, one in enumerate(target.topic.partitions) if one.log_start}
+            errors = (
+                [one.error for one in await self._cluster.trim_topic(target.name, starts) if one.error]
+                if starts
+                else ()
+            )
+            for error in errors:
+                raise error
+
+    async def _fill_partition(
+        self, writer: RestoreLogWriter, log: PartitionToRestore, source: BackupReader, *, reads_all: bool
+    ) -> None:
+        """Append what the log does not have yet.
+
+        `reads_all`: also read what it has, because an interrupted restore may have left out a part of that.
+        """
+        partition = log.saved
+        end = await writer.write([])
+        for filler in fillers(partition, end):
+            end = await writer.write([filler])
+        self.result.records += max(0, end - partition.log_start)
+        for segment in partition.segments if reads_all else missing(partition, end):
+            for portion in requests(await source.batches(log, segment, end), end):
+                before = max(end, partition.log_start)
+                end = await writer.write(portion)
+                self.result.records += max(0, end - before)
+                size = sum(len(batch.kafka_batch or batch.batch) for batch in portion)
+                wait_ms = self._limiter.wait_ms(size, self._now_ms())
+                if wait_ms:
+                    await asyncio.sleep(wait_ms / 1000)
+        if end != partition.end:
+            raise BackupError(f"a log ends at {end} instead of {partition.end}: delete the topic, and restore it again")
+
+    # ---- groups
+
+    async def _commit(self, group: str, offsets: Sequence[GroupOffsetBackup]) -> None:
+        points = {
+            TopicPartition(one.topic, one.partition): CommitPoint(one.offset, metadata=one.metadata) for one in offsets
+        }
+        errors = [one.error for one in await self._cluster.alter_offsets(group, points) if one.error is not None]
+        if errors:
+            self.result.notes.append(f"group {group} keeps its offsets: {errors[0]}")
+
+
+def _targets(
+    manifest: BackupManifest, options: RestoreOptions, present: Mapping[str, TopicDescription]
+) -> list[TopicToRestore]:
+    """Return the topics to be restored. Those of an interrupted restore of this backup are among them."""
+    found = targets(manifest, options.topics, options.renames)
+    begun = {name: topic.config.restoring for name, topic in present.items()}
+    marks = [mark_of(manifest.name, skips_damaged=skips) for skips in (False, True)]
+    existing = [name for _, name in found if name in begun and begun[name] not in marks]
+    if existing and not options.skips_existing:
+        some = ", ".join(existing[:5]) + (f" and {len(existing) - 5} more" if len(existing) > 5 else "")
+        text = f"nothing is overwritten, but these topics exist: {some}"
+        raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
+    left = [target for target in found if target.name not in existing]
+    for topic, name in left:
+        if begun.get(name) == marks[True] and not options.skips_damaged:
+            raise BackupError(f"the restore of topic {name} was begun with --skip-damaged: use that again")
+        if name in present and len(present[name].partitions) != len(topic.partitions):
+            raise BackupError(f"topic {name} has another number of partitions than in the backup: delete it")
+    return left

@@ -1,0 +1,122 @@
+"""What is restored, under which names, and in which steps a log comes back. Pure."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from penstock.client.backup.backup_format import (
+    BackupManifest,
+    BackupSegment,
+    GroupOffsetBackup,
+    OffsetGap,
+    PartitionBackup,
+    TopicBackup,
+    empty_batches,
+)
+from penstock.client.backup.backup_plan import chosen
+from penstock.client.backup.errors import BackupError
+from penstock.internal.v1 import data_pb2
+from penstock.protocol.health_advice import SKIPPING as SKIPPING
+from penstock.protocol.payload import plain
+
+MAX_REQUEST_BYTES = 4 * 1024 * 1024
+"""Of batches in one request. A single batch may exceed it."""
+
+
+class TopicToRestore(NamedTuple):
+    """A topic that is restored, and the name that it gets."""
+
+    topic: TopicBackup
+    name: str
+
+
+class PartitionToRestore(NamedTuple):
+    """A partition that is restored. `topic`: its new name."""
+
+    topic: str
+    partition: int
+    saved: PartitionBackup
+
+
+def logs_of(found: Iterable[TopicToRestore]) -> list[PartitionToRestore]:
+    """Return all partitions of the topics."""
+    return [PartitionToRestore(name, index, one) for topic, name in found for index, one in enumerate(topic.partitions)]
+
+
+def mark_of(backup: str, *, skips_damaged: bool) -> str:
+    """Return the setting `restoring` of a topic until it is complete.
+
+    It says how the restore was begun: with another option, the rest of it would not tell what was left out before.
+    """
+    return backup + SKIPPING if skips_damaged else backup
+
+
+def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[str, str]) -> list[TopicToRestore]:
+    """Return the topics to be restored: those that match a pattern or are renamed, or all. Raises BackupError."""
+    names = [topic.name for topic in manifest.topics]
+    unknown = [name for name in renames if name not in names]
+    if unknown:
+        raise BackupError(f"backup {manifest.name} has no topic {unknown[0]!r}")
+    found = {*chosen(names, [*patterns, *renames])}
+    if patterns and not chosen(names, patterns):
+        raise BackupError(f"no topic of backup {manifest.name} matches {' or '.join(patterns)}")
+    result = [
+        TopicToRestore(topic, renames.get(topic.name, topic.name)) for topic in manifest.topics if topic.name in found
+    ]
+    new = [target.name for target in result]
+    if len(set(new)) < len(new):
+        raise BackupError(f"two topics would be named {next(name for name in new if new.count(name) > 1)!r}")
+    return result
+
+
+def config_of(topic: TopicBackup, replication_factor: int, changes: Mapping[str, str], mark: str) -> dict[str, Any]:
+    """Return the settings of a new topic that is to be restored with so many replicas. `mark`: see `mark_of`."""
+    config = {name: value for name, value in topic.config.items() if value is not None}
+    config["min_insync_replicas"] = min(config["min_insync_replicas"], replication_factor)
+    return config | dict(changes) | {"restoring": mark}
+
+
+def offsets_for(
+    offsets: Sequence[GroupOffsetBackup], found: Sequence[TopicToRestore]
+) -> dict[str, list[GroupOffsetBackup]]:
+    """Return the committed offsets for restored topics by group, with the new names of the topics."""
+    names = {target.topic.name: target.name for target in found}
+    groups: dict[str, list[GroupOffsetBackup]] = {}
+    for one in offsets:
+        if one.topic in names:
+            named = GroupOffsetBackup(one.group, names[one.topic], one.partition, one.offset, one.metadata)
+            groups.setdefault(one.group, []).append(named)
+    return groups
+
+
+def fillers(partition: PartitionBackup, log_end: int) -> Iterator[data_pb2.StoredBatch]:
+    """Yield empty batches from the end of the log to where the first segment begins.
+
+    They are removed at the end, so that the log starts where it did.
+    """
+    return empty_batches(OffsetGap(log_end, partition.segments[0].start if partition.segments else partition.end))
+
+
+def missing(partition: PartitionBackup, log_end: int) -> list[BackupSegment]:
+    """Return the segments that a log with this end does not have completely."""
+    return [segment for segment in partition.segments if segment.end > log_end]
+
+
+def requests(batches: Sequence[data_pb2.StoredBatch], log_end: int) -> Iterator[list[data_pb2.StoredBatch]]:
+    """Yield the batches from the end of the log on, as they are sent: without their producers, and in portions."""
+    portion: list[data_pb2.StoredBatch] = []
+    size = 0
+    for stored in batches:
+        if stored.last_offset < log_end:
+            continue
+        if stored.kafka_batch:
+            stored.kafka_batch = plain(stored.kafka_batch)
+        else:
+            stored.batch = plain(stored.batch)
+        batch_size = len(stored.kafka_batch or stored.batch)
+        if portion and size + batch_size > MAX_REQUEST_BYTES:
+            yield portion
+            portion, size = [], 0
+        portion.append(stored)
+        size += batch_size
+    if portion:
+        yield portion

@@ -1,0 +1,438 @@
+"""A bucket of an S3-compatible store, by the library obstore. The usual environment variables configure it.
+
+Requests are repeated here, not by the library: it knows only statuses, and S3 says `400 RequestTimeout`. Each request
+can be repeated safely. Checksums and deleting in bulk are used until a store refuses them.
+"""
+
+import asyncio
+import html
+import logging
+import os
+import random
+import re
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import urlsplit
+
+from penstock._extras import install_command
+from penstock.client.backup.backup_plan import StoredObjectInfo
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.protocol.printable import printable
+from penstock.protocol.text_files import FileError, read_pem
+
+# ---- Checks the environment variables of S3 before the library reads them. Pure.
+#
+# The library takes the first source of credentials that is complete, and otherwise asks an address that exists only
+# at Amazon. And it panics at values that cannot be a part of a request. Messages never show a secret.
+
+_KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+_TASK, _POD, _MACHINE = (
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_METADATA_ENDPOINT",
+)
+_ROLES = (("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"), (_TASK,), (_POD, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"))
+"""In the order of the library: after the keys, and before the machine."""
+_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_REGIONS = ("AWS_REGION", "AWS_DEFAULT_REGION")
+_SECRETS = ("AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_SSE_CUSTOMER_KEY_BASE64")
+_SET_KEYS = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+_URL = re.compile(r"(?i:https?)://(?:[\w.-]+|\[[0-9a-fA-F:.]+\])(?::\d+)?(?:/[\w.~%/-]*)?", re.ASCII)
+
+
+def check_address(address: str) -> None:
+    """Raise BackupError if a port or a user is beside the bucket's name. The library would pass over them."""
+    if re.match(r"s3://[^/]*[:@]", address):
+        text = "s3://BUCKET/PREFIX has no server, port or keys: name the server in AWS_ENDPOINT_URL"
+        raise BackupError(f"{text}, and {_SET_KEYS}")
+
+
+def check_credentials(environment: Mapping[str, str]) -> None:
+    """Raise BackupError unless the environment says completely where credentials come from."""
+    if any(name in environment for name in _KEYS):
+        _check_source(environment, _KEYS)
+        return
+    for names in _ROLES:
+        if all(name in environment for name in names):  # to the library, an empty one is set
+            _check_source(environment, names)
+            return
+    for names in _ROLES:
+        if any(environment.get(name) for name in names):
+            _check_source(environment, names)
+    if not environment.get(_MACHINE):
+        text = f"no credentials for S3: {_SET_KEYS}"
+        raise BackupError(f"{text}; for the role of a machine, set {_MACHINE}=http://169.254.169.254")
+    if environment.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
+        raise BackupError(f"no credentials for S3: AWS_EC2_METADATA_DISABLED forbids to ask {_MACHINE}; {_SET_KEYS}")
+    _check_url(environment, _MACHINE)
+
+
+def endpoint_of(environment: Mapping[str, str]) -> str:
+    """Return the server. Empty: Amazon's. Raises BackupError if it or the region cannot be used."""
+    endpoint = next((name for name in _ENDPOINTS if name in environment), None)
+    for name in _REGIONS:
+        if not re.fullmatch(r"[\w.-]+" if endpoint is None else r"[ -~]*", environment.get(name, "none"), re.ASCII):
+            raise BackupError(f"{name} is {environment[name]!r}, not a region like eu-central-1")
+        if name in environment:
+            break
+    if endpoint is None:
+        return ""
+    _check_url(environment, endpoint)
+    return environment[endpoint]
+
+
+def secrets_in(environment: Mapping[str, str]) -> list[str]:
+    """Return what no message may show."""
+    return [environment[name] for name in _SECRETS if environment.get(name)]
+
+
+def _check_source(environment: Mapping[str, str], names: tuple[str, ...]) -> None:
+    for name in names:
+        if not environment.get(name):
+            problem = f"{name} is {'empty' if name in environment else 'not set'}"
+            raise BackupError(f"the credentials for S3 are incomplete, as {problem}: set {' and '.join(names)}")
+    for name in (*names, "AWS_SESSION_TOKEN"):
+        if not environment.get(name, "").isprintable():
+            raise BackupError(f"{name} has a character that cannot be seen, as the end of a line in a file of Windows")
+    if _TASK in names and not environment[_TASK].startswith("/"):
+        raise BackupError(f"{_TASK} must begin with a slash")
+
+
+def _check_url(environment: Mapping[str, str], name: str) -> None:
+    url = environment[name]
+    if not url:
+        raise BackupError(f"{name} is empty: unset it, or name a server, as https://minio.example:9000")
+    if "@" in url or "?" in url:
+        raise BackupError(f"{name} must name only a server, without a user, a password or a query")
+    if _is_url(f"https://{url}") and "://" not in url:
+        raise BackupError(f"{name} has no scheme: write https://{url}, or http://{url} for a server without TLS")
+    if not _is_url(url):
+        raise BackupError(f"{name} is {url!r}, not an address like https://minio.example:9000")
+
+
+def _is_url(text: str) -> bool:
+    try:
+        return _URL.fullmatch(text) is not None and urlsplit(text).port != 0
+    except ValueError:  # of the port, or of an IPv6 address
+        return False
+
+
+# ---- What a failed request to S3 means: whether it may succeed later, and what to tell the user. Pure.
+#
+# The library has nothing but text for it: a summary with the store's answer, and then its causes as Rust prints them.
+# What comes from a store is shown as one short line, without control characters and secrets.
+
+MAX_SHOWN = 300
+"""Characters of a store's own words."""
+MAX_READ = 1 << 16
+"""Characters of a store's answer that are looked at."""
+_CAUSES_BEGIN = "\n\nDebug source:\n"
+_ANSWER = re.compile(r"Server returned (?:non-2xx status code: ((\d{3})[^:]*)|error response): (.*)", re.DOTALL)
+_NOT_DELETED = re.compile(r"DeleteObjects request failed for key (.*) \(code: (\w*)\)", re.DOTALL)
+_SIGNED = re.compile(r"(?i)((?:signature|security-token|WebIdentityToken)[=:] ?)[\w%+/=.-]{16,}")
+
+_PASSING_STATUSES = {408, 429, *range(500, 600)} - {501, 505, 507}
+_PASSING_CODES = {
+    *("RequestTimeout", "RequestTimeoutException", "IncompleteBody", "BadDigest", "OperationAborted", "InternalError"),
+    *("SlowDown", "ServiceUnavailable", "Throttling", "ThrottlingException", "IDPCommunicationError"),
+}
+_REGION = "set AWS_REGION to the bucket's region"
+_ADVICE = {
+    "AuthorizationHeaderMalformed": _REGION,
+    "IllegalLocationConstraintException": _REGION,
+    "ExpiredToken": "renew the credentials",
+    "InvalidAccessKeyId": "check AWS_ACCESS_KEY_ID",
+    "SignatureDoesNotMatch": "check AWS_SECRET_ACCESS_KEY",
+    "RequestTimeTooSkewed": "set this machine's clock",
+}
+_LASTING_CAUSES = {
+    "UnknownIssuer": "its certificate is of an unknown CA (UnknownIssuer); name the CA's file in AWS_CA_BUNDLE",
+    "NotValidForName": "its certificate is for another name (NotValidForName)",
+    "Expired": "its certificate has expired",
+    "InvalidContentType": "it does not speak TLS; perhaps its address begins with http://",
+}
+_PASSING_CAUSES = {
+    "kind: Timeout": "the request timed out",
+    "IncompleteMessage": "it closed the connection without an answer",
+    "IncompleteBody": "its answer broke off",
+}
+
+
+class S3Failure(NamedTuple):
+    """The cause of a failed request, and whether a retry may succeed."""
+
+    text: str
+    may_pass: bool = False
+    status: int = 0
+    """Of HTTP. 0: the store gave none."""
+    code: str = ""
+    """The store's own name for it."""
+
+
+def failure_of(error: str, server: str, secrets: Iterable[str]) -> S3Failure:
+    """Interpret the text of the library's exception."""
+    for secret in secrets:
+        error = re.sub(rf"(?<![A-Za-z]){re.escape(secret)}(?![A-Za-z])", "(hidden)", error)
+    summary, _, causes = error.rpartition(_CAUSES_BEGIN) if _CAUSES_BEGIN in error else (error, "", "")
+    if answer := _ANSWER.search(summary):
+        return _answered(answer[1] or "", int(answer[2] or 0), answer[3][:MAX_READ])
+    if refused := _NOT_DELETED.search(summary):
+        text = f"the store does not delete {_shown(refused[1])} ({refused[2]})"
+        return S3Failure(text, refused[2] in _PASSING_CODES, code=refused[2])
+    if "BareRedirect" in causes:
+        return S3Failure(f"the bucket is in another region: {_REGION}")
+    if "HttpError" in causes:
+        asked = re.search(r"Error performing \w+ (https?://[^/ ]+)", summary)  # perhaps a source of credentials
+        cause, may_pass = _cause(causes[causes.index("HttpError") :])
+        return S3Failure(f"the connection to {asked[1] if asked else server} failed: {cause}", may_pass)
+    return S3Failure(_shown(summary.removeprefix("Generic S3 error: ")))
+
+
+def _answered(status_line: str, status: int, body: str) -> S3Failure:
+    code, message = _element("Code", body), _element("Message", body)
+    words = ": ".join(filter(None, (code, message))) or _shown(re.sub(r"<[^<>]*>", " ", body))
+    text = f"the store answers {status_line or 'with an error'}" + (f", {words.removesuffix('.')}" if words else "")
+    if code == "NoSuchBucket" or (status == 404 and not code):
+        text = f"there is no such bucket; {text}"
+    elif status == 403 and code in {"", "AccessDenied"}:
+        text = f"the store refuses the credentials, or does not allow them this; {text}"
+    elif code in _ADVICE:
+        text += f"; {_ADVICE[code]}"
+    return S3Failure(text, status in _PASSING_STATUSES or code in _PASSING_CODES, status, code)
+
+
+def _cause(causes: str) -> tuple[str, bool]:
+    """Return the innermost cause, and whether it may pass."""
+    if tls := re.search(r"(InvalidCertificate|InvalidMessage|AlertReceived|PeerIncompatible)\(\s*(\w+)", causes):
+        if "CaUsedAsEndEntity" in causes:
+            return "its certificate is that of a CA (CaUsedAsEndEntity); give it one with CA:FALSE", False
+        known = (text for name, text in _LASTING_CAUSES.items() if tls[2].startswith(name))
+        return next(known, f"TLS: {tls[1]} ({tls[2]})"), False
+    if "kind: Builder" in causes:
+        return "its address cannot be used", False
+    if "Parse(" in causes:
+        return "its answer is not HTTP; perhaps its address begins with https://", False
+    if said := re.findall(r'(?:message|error): "(.*)"', causes):
+        return _shown(said[-1]), True
+    known = (text for sign, text in _PASSING_CAUSES.items() if sign in causes)
+    return next(known, " ".join(re.findall(r"\w+", causes)[-4:])), True
+
+
+def _element(name: str, body: str) -> str:
+    found = re.search(rf"<{name}>([^<]*)</{name}>", body)
+    return _shown(found[1]) if found else ""
+
+
+def _shown(text: str) -> str:
+    line = _SIGNED.sub(r"\1(hidden)", " ".join(html.unescape(text).split()))
+    return printable(line if len(line) <= MAX_SHOWN else f"{line[:MAX_SHOWN]}…")
+
+
+# ---- The store and its requests.
+
+REQUEST_TIMEOUT = timedelta(minutes=5)
+"""For one request with its answer, so also for an object of the largest size on a slow connection."""
+RETRY_TIMEOUT = timedelta(minutes=1)
+"""For how long a request is repeated, from its first failure on."""
+FIRST_CONTACT_S = 2.0
+"""The same for a store that has never answered: its address is probably wrong."""
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0
+NAMES_A_DELETE = 1_000
+"""S3's limit."""
+DELETES_AT_ONCE = 8
+"""In a store that deletes one object a request."""
+_ARCHIVED = "InvalidObjectState"
+
+_LOG = logging.getLogger("penstock.client")
+_T = TypeVar("_T")
+
+
+class _S3RequestError(BackupError):
+    """A request has failed for good."""
+
+    def __init__(self, address: str, failure: S3Failure, *, is_missing: bool = False) -> None:
+        super().__init__(f"{address}: {failure.text}")
+        self.failure = failure
+        self.is_missing = is_missing
+        """The bucket exists as far as is known, but the object does not."""
+
+
+class S3ObjectStore:
+    """An `ObjectStore` in a bucket of S3."""
+
+    def __init__(
+        self,
+        address: str,
+        now_s: Callable[[], float] = time.monotonic,
+        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    ) -> None:
+        """Raises BackupError if a setting is wrong or missing, or the library is."""
+        check_address(address)
+        check_credentials(os.environ)
+        self._endpoint = endpoint_of(os.environ)
+        self._address = address
+        self._now_s, self._sleep = now_s, sleep
+        self._has_answered = self._has_warned = False
+        self._deletes_in_bulk = True
+        self._bucket = self._open(checksum_algorithm="sha256")  # Object Lock demands one
+
+    def _open(self, **config: str) -> Any:
+        try:
+            from obstore.exceptions import BaseError  # noqa: PLC0415  an extra
+            from obstore.store import S3Store as Bucket  # noqa: PLC0415  an extra
+        except ImportError as error:
+            text = f"s3:// needs the library obstore: {install_command('s3')}"
+            raise BackupError(text) from error
+        options = {"timeout": REQUEST_TIMEOUT, "allow_http": self._endpoint.lower().startswith("http://")}
+        settings: Any = {"config": config, "client_options": options | _authorities()}
+        try:
+            return Bucket.from_url(self._address, retry_config={"max_retries": 0}, **settings)
+        except (BaseError, ValueError) as error:
+            if "root_certificate" in settings["client_options"] and "builder error" in str(error):
+                raise BackupError(f"AWS_CA_BUNDLE: {os.environ['AWS_CA_BUNDLE']} has a damaged certificate") from error
+            raise _S3RequestError(self._address, self._failure(error)) from error
+
+    async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
+        """See ObjectStore. After a failure it goes on where it was, unless the store lists in no order."""
+        found: dict[str, StoredObjectInfo] = {}
+        stream = None
+
+        async def portion() -> Any:
+            nonlocal stream
+            running, stream = stream, None
+            if running is None:
+                last = max(found) if found and [*found] == sorted(found) else None
+                running = self._bucket.list(prefix.rstrip("/"), offset=last)
+            async for items in running:  # `anext` with a default fails with the library's iterator
+                stream = running
+                return items
+            return ()
+
+        while items := await self._repeated(portion):
+            found |= {
+                one["path"]: StoredObjectInfo(one["size"], int(one["last_modified"].timestamp() * 1000))
+                for one in items
+            }
+        return found
+
+    async def read(self, name: str) -> bytes:
+        """See ObjectStore."""
+
+        async def get() -> bytes:
+            return bytes(await (await self._bucket.get_async(name)).bytes_async())
+
+        try:
+            return await self._repeated(get)
+        except _S3RequestError as error:
+            if error.failure.code == _ARCHIVED:
+                raise ArchivedObjectError(name) from error
+            if error.is_missing:
+                raise DamagedObjectError(name, "it is missing") from error
+            raise
+
+    async def is_archived(self, name: str) -> bool:
+        """See ObjectStore. It asks for one byte: listings, as the library has them, do not say it."""
+        try:
+            await self._repeated(lambda: self._bucket.get_range_async(name, start=0, end=1))
+        except _S3RequestError as error:
+            if error.failure.may_pass:
+                raise
+            return error.failure.code == _ARCHIVED
+        return False
+
+    async def write(self, name: str, content: bytes) -> None:
+        """See ObjectStore."""
+        try:
+            await self._repeated(partial(self._bucket.put_async, name, content, use_multipart=False))
+        except _S3RequestError as error:
+            if error.failure.may_pass or not error.failure.status:
+                raise
+            plain = self._open()  # stores have no common way to say that they know no checksums
+            try:
+                await self._repeated(partial(plain.put_async, name, content, use_multipart=False))
+            except _S3RequestError as other:
+                if other.failure.text != error.failure.text:
+                    raise BackupError(f"{error}. Without a checksum: {other.failure.text}") from other
+                raise
+            self._bucket = plain
+
+    async def delete(self, names: Collection[str]) -> None:
+        """See ObjectStore."""
+        every = [*names]
+        for start in range(0, len(every), NAMES_A_DELETE):
+            some = every[start : start + NAMES_A_DELETE]
+            if not (self._deletes_in_bulk and await self._deleted_in_bulk(some)):
+                self._deletes_in_bulk = False
+                await for_each(some, partial(self._delete, self._open(disable_bulk_delete="true")), DELETES_AT_ONCE)
+
+    async def _deleted_in_bulk(self, names: Sequence[str]) -> bool:
+        """Return False if the store does not know the call, or takes a missing object for an error."""
+        try:
+            await self._repeated(partial(self._bucket.delete_async, names))
+        except _S3RequestError as error:
+            failure = error.failure
+            if failure.may_pass or not (failure.status in {400, 403, 404, 405, 501} or failure.code == "NoSuchKey"):
+                raise
+            return False
+        return True
+
+    async def _delete(self, bucket: Any, name: str) -> None:
+        try:
+            await self._repeated(partial(bucket.delete_async, name))
+        except _S3RequestError as error:
+            if not error.is_missing:
+                raise
+
+    async def _repeated(self, request: Callable[[], Awaitable[_T]]) -> _T:
+        """Make a request until it succeeds, fails for a reason that lasts, or has failed for RETRY_TIMEOUT."""
+        patience_s, pause_s = RETRY_TIMEOUT.total_seconds(), FIRST_PAUSE_S
+        since_s = None
+        while True:
+            try:
+                result = await request()
+            except Exception as error:  # the library has no common class, and a panic of Rust is one more
+                failure = self._failure(error)
+                self._has_answered |= bool(failure.status or failure.code)
+                if not failure.may_pass:
+                    is_missing = isinstance(error, FileNotFoundError) and failure.code != "NoSuchBucket"
+                    raise _S3RequestError(self._address, failure, is_missing=is_missing) from error
+                since_s = self._now_s() if since_s is None else since_s
+                if end := self._end_of_patience(self._now_s() - since_s):
+                    raise _S3RequestError(self._address, failure._replace(text=f"{failure.text}; {end}")) from error
+            else:
+                self._has_answered = True
+                return result
+            if self._has_answered and not self._has_warned:
+                self._has_warned = True
+                _LOG.warning("%s: %s; trying again for up to %.0f s", self._address, failure.text, patience_s)
+            await self._sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311  only so that requests are spread
+            pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+
+    def _end_of_patience(self, failing_s: float) -> str:
+        """Say why a request is not repeated any more. Empty: it is."""
+        if self._has_answered:
+            patience_s = RETRY_TIMEOUT.total_seconds()
+            return f"it was tried again for {patience_s:.0f} s" if failing_s >= patience_s else ""
+        setting = "AWS_ENDPOINT_URL" if self._endpoint else "AWS_REGION, or set AWS_ENDPOINT_URL for another store"
+        return f"it has never answered: check {setting}" if failing_s >= FIRST_CONTACT_S else ""
+
+    def _failure(self, error: Exception) -> S3Failure:
+        return failure_of(str(error), self._endpoint or "Amazon's S3", secrets_in(os.environ))
+
+
+def _authorities() -> dict[str, Any]:
+    """Return the option for the CAs in AWS_CA_BUNDLE. They count beside those of the machine."""
+    if not (name := os.environ.get("AWS_CA_BUNDLE")):
+        return {}
+    try:
+        pem = read_pem(Path(name))
+    except FileError as error:
+        raise BackupError(f"AWS_CA_BUNDLE: {error}") from error
+    if b"-----BEGIN CERTIFICATE-----" not in pem:
+        raise BackupError(f"AWS_CA_BUNDLE: {name} has no certificate in the format PEM")
+    return {"root_certificate": pem}

@@ -1,1 +1,0 @@
-"""Where backups are kept: a folder, or a bucket of an S3-compatible store."""

@@ -1,0 +1,139 @@
+"""The base of the blocking clients.
+
+A client that needs no broker to open starts with its first call. So a client that was opened before a fork and not used
+works in the new processes: each has its own thread and connections. One that was used before says so there.
+"""
+
+import os
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from penstock.client.blocking.loop_thread import EventLoopThread, refuse_reentry
+from penstock.client.checks import not_open
+from penstock.client.network.forks import check, in_child, keep, made_elsewhere, notice
+from penstock.protocol.errors import PenstockError
+
+T = TypeVar("T")
+
+
+class BlockingClient:
+    """The base of the blocking clients: runs the coroutines of an asyncio client on the background thread."""
+
+    def __init__(self) -> None:
+        self._thread: EventLoopThread | None = None
+        self._opening: Callable[[], Coroutine[Any, Any, None]] | None = None
+        """Opens the client with its first call."""
+        self._starting = threading.RLock()
+        self._former: int | None = None
+        """The process that used this client when it forked this one."""
+
+    def _start(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        notice()
+        _started.add(self)
+        self._thread, self._former = EventLoopThread.acquire(), None
+        try:
+            self._thread.run(opening())
+        except BaseException:
+            self._release()
+            raise
+        self._started_on(self._thread)
+
+    def _start_later(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._thread is None:
+            self._opening, self._former = opening, None
+
+    def _begin(self) -> None:
+        """Start now if the client is open and has not started."""
+        notice()
+        if self._thread is None and self._opening is not None:
+            refuse_reentry(self._starting)
+        with self._starting:  # nobody waits for the loop here: its callbacks may use this client, too
+            if self._thread is not None or self._opening is None:
+                return
+            check()
+            _started.add(self)
+            thread, self._former = EventLoopThread.acquire(), None
+            thread.call_soon(partial(_run_at_once, self._opening))  # before all that is done with the client
+            self._started_on(thread)
+            self._thread = thread
+
+    def _started_on(self, thread: EventLoopThread) -> None:
+        """Called in the application's thread when the client has started."""
+
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        try:
+            self._begin()
+        except BaseException:
+            coroutine.close()
+            raise
+        if self._thread is None:
+            coroutine.close()
+            raise self._not_open()
+        return self._thread.run(coroutine)
+
+    def _check_may_wait(self) -> None:
+        """Raise RuntimeError inside a callback. Call it before a change that ends with a wait."""
+        notice()
+        if self._thread is not None:
+            self._thread.check_may_wait()
+
+    def _not_open(self) -> PenstockError:
+        name = type(self).__name__
+        return not_open(name, is_async=False) if self._former is None else made_elsewhere(name, self._former)
+
+    def _leave(self, pid: int) -> None:
+        """Become unusable in a process that `pid` has forked: the thread and the connections are over there."""
+        self._thread = self._opening = None
+        self._starting = threading.RLock()  # a thread that is not here may have held the lock
+        self._former = pid
+
+    def _share(self, other: "BlockingClient") -> None:
+        """Run on the thread of another client, until `_release`: also when that one is closed meanwhile."""
+        thread = EventLoopThread.acquire()
+        if thread is not other._thread:  # noqa: SLF001 - of the same class
+            thread.release()
+            raise other._not_open()  # noqa: SLF001 - of the same class
+        _started.add(self)
+        self._thread = thread
+
+    def _stop(self) -> None:
+        self._opening = None
+        self._release()
+
+    def _release(self) -> None:
+        thread, self._thread = self._thread, None
+        _started.discard(self)
+        if thread is not None:
+            thread.release()
+
+
+_started: WeakSet[BlockingClient] = WeakSet()
+"""The clients that run in this process."""
+
+
+def _after_fork_in_child() -> None:
+    started = list(_started)
+    if started:
+        keep(*[dict(vars(client)) for client in started])
+    EventLoopThread.forget()
+    for client in started:
+        client._leave(os.getppid())  # noqa: SLF001 - applications must not call it
+    _started.clear()
+
+
+in_child(_after_fork_in_child)
+
+
+def _run_at_once(opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Run a coroutine that waits for nothing, on the loop."""
+    with suppress(StopIteration):
+        opening().send(None)
+
+
+async def soon(act: Callable[[], T]) -> T:
+    """Call a function on the event loop: for code that no other thread may run."""
+    return act()

@@ -1,0 +1,99 @@
+"""Completes futures whose lock an application's thread may keep, without holding up the background thread.
+
+`concurrent.futures.wait` and `as_completed` lock all their futures, in Python code. A signal handler that waits there
+keeps the locks until it returns, and one that raises (sys.exit, Ctrl-C) leaves them locked.
+"""
+
+# ruff: noqa: SLF001 - no public method of a future has a timeout for its lock
+
+import sys
+import threading
+import time
+import traceback
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, TypeVar
+
+LOCKED_S = 1.0
+"""How long the background thread waits for the lock of a future."""
+RETRY_S = 0.2
+"""How often the locks are tried after that."""
+
+T = TypeVar("T")
+
+
+class FutureCompleter:
+    """The completer of one client's futures. Locked ones get a thread: the client may close before they are free."""
+
+    def __init__(self) -> None:
+        self._locked: dict[Future[Any], tuple[object, BaseException | None]] = {}
+        """Whoever has a future's lock and takes it out of here completes it."""
+        self._is_retrying = False
+        self._starting = threading.Lock()
+
+    def complete(self, future: Future[T], result: T | None, error: BaseException | None) -> None:
+        """Give a future its result or its error, unless it was cancelled. Called on the background thread."""
+        if future._condition.acquire(timeout=0 if self._locked else LOCKED_S):
+            if _set_and_unlock(future, result, error):
+                future._invoke_callbacks()  # type: ignore[attr-defined]  # the stubs leave it out
+            return
+        with self._starting, suppress(RuntimeError):  # no thread starts while the interpreter ends
+            self._locked[future] = result, error
+            if not self._is_retrying:
+                threading.Thread(target=self._retry, name="penstock-futures", daemon=True).start()
+                self._is_retrying = True
+
+    def recover(self) -> None:
+        """Complete the futures that an exception has left locked by this thread. Called by the application."""
+        if not self._locked or _is_inside_a_wait():
+            return
+        for future in self._locked.copy():
+            condition: Any = future._condition
+            if condition._is_owned():
+                condition._release_save()
+        self._complete_free()
+
+    def _retry(self) -> None:
+        while True:
+            time.sleep(RETRY_S)
+            self._complete_free()
+            with self._starting:
+                if not self._locked:
+                    self._is_retrying = False
+                    return
+
+    def _complete_free(self) -> None:
+        """Callbacks come last, because one may wait for another of these futures."""
+        done: list[Any] = []
+        for future in self._locked.copy():
+            if future._condition.acquire(timeout=0):
+                if (outcome := self._locked.pop(future, None)) is None:
+                    future._condition.release()
+                elif _set_and_unlock(future, *outcome):
+                    done.append(future)
+        for each in done:
+            with suppress(SystemExit):  # as on the background thread
+                each._invoke_callbacks()
+
+
+def _is_inside_a_wait() -> bool:
+    """Whether a signal handler has interrupted code of `concurrent.futures`, which then still needs its locks."""
+    frames = traceback.walk_stack(sys._getframe())
+    return any(frame.f_globals.get("__name__") == Future.__module__ for frame, _ in frames)
+
+
+def _set_and_unlock(future: Any, result: object, error: BaseException | None) -> bool:
+    """Complete a locked future without calling its callbacks, which must run unlocked. False: it was cancelled."""
+    callbacks = future._done_callbacks
+    try:
+        if not future.set_running_or_notify_cancel():
+            return False
+        future._done_callbacks = []
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)
+        return True
+    finally:
+        future._done_callbacks = callbacks
+        future._condition.release()

@@ -1,0 +1,450 @@
+"""The methods of the blocking clients that take records: of a Producer, and of its transactions.
+
+A bounded queue passes the records to the background thread, many at a time.
+"""
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
+from itertools import repeat, starmap
+from typing import Any, Generic, TypeAlias
+
+from penstock.client import green, uwsgi
+from penstock.client.blocking.base import BlockingClient
+from penstock.client.blocking.futures import FutureCompleter
+from penstock.client.blocking.loop_thread import EventLoopThread, protect, shared_condition, unlocked
+from penstock.client.clock import real_monotonic_s
+from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError
+from penstock.client.producer import record_sender
+from penstock.client.producer.options import OnDelivery
+from penstock.client.producer.record_sender import ending
+from penstock.client.producer.record_types import check_record, refusal_of
+from penstock.client.records import Delivery, Headers, K, V
+from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
+from penstock.client.tasks import let_grpc_catch_up
+from penstock.client.tracing import RecordTracer
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+_LOG = logging.getLogger("penstock.client")
+HANDOVER_RECORDS = 10_000
+"""The most records in the queue to the background thread."""
+HANDOVER_BYTES = 8 * 1024 * 1024
+"""The queue takes no more records at this size."""
+RECORDS_A_TURN = 500
+"""How many records the background thread takes from the queue before it lets its event loop run."""
+
+QueuedRecord: TypeAlias = tuple[str, bytes | None, bytes | None, Headers, int, int | None, OnDelivery | None]
+"""Topic, value, key, headers, timestamp, partition, callback."""
+
+UncheckedRecord: TypeAlias = tuple[str, Any, Any, Headers, int, int | None, OnDelivery | None]
+"""The same as the application gives it: bytes, what has a schema, or a wrong type."""
+
+
+class BlockingRecordSender(BlockingClient, Generic[V, K]):
+    """The base of the blocking Producer and Transaction: their methods that take records. Threads may share it."""
+
+    _inner: record_sender.RecordSender
+    """Takes the records on the background thread."""
+
+    def __init__(self, refusal: PenstockError) -> None:
+        super().__init__()
+        self._refusal: PenstockError | None = refusal
+        """Why no records are taken."""
+        self._writing: RecordSerializer | None = None
+        """Makes bytes of keys and values that have schemas, in the thread of the caller."""
+        self._tracing: RecordTracer | None = None
+        self._clear()
+
+    def _clear(self) -> None:
+        self._changed = shared_condition()
+        self._futures = FutureCompleter()
+        self._handed: deque[QueuedRecord] = deque()
+        self._handed_bytes = 0
+        self._awaited = 0
+        """How many records in `_handed` have a caller that waits for the delivery."""
+        self._drainer: asyncio.Task[None] | None = None
+        self._turn: list[QueuedRecord] = []
+        """The records that the background thread has taken last."""
+        self._rest: Iterator[QueuedRecord] = iter(())
+        """Those of them that it has yet to pass on."""
+        self._taken = 0
+        """How many records have left `_handed`."""
+        self._passed = 0
+        """How many of them the asyncio producer has. Counted after each turn."""
+        self._has_passed = asyncio.Event()
+        self._drain_due = False
+        self._registering: set[str] = set()
+        """The topics whose schemas are being registered."""
+
+    def encode_with(self, writing: RecordSerializer | None) -> None:
+        """Take what has schemas. Without any, nothing is checked for each record."""
+        if writing is not None:
+            self._writing = writing
+            self._hand_over = self._hand_over_encoded  # type: ignore[method-assign]  # see above
+
+    def trace_with(self, tracing: RecordTracer | None) -> None:
+        """Make a span for each record, in the thread of the caller. Called after `encode_with`."""
+        if tracing is not None and self._tracing is None:
+            self._tracing = tracing
+            self._hand_over = partial(self._hand_over_traced, tracing, self._hand_over)  # type: ignore[method-assign]  # see above
+
+    def send(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+    ) -> "Future[Delivery]":
+        """Send a record. Waits only for memory. `result()` of the future returns the delivery, or raises its error.
+
+        In a callback, which must not wait, it raises BufferFullError, and `result()` of a record without a result
+        raises RuntimeError.
+        """
+        future = _DeliveryFuture()
+        protect(future)
+        stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
+        self._hand_over((topic, value, key, headers, stamp, partition, partial(_settle, self, future)), wait=True)
+        return future
+
+    def send_and_wait(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+    ) -> Delivery:
+        """See penstock.client.Producer.send_and_wait."""
+        if self._thread is None or uwsgi.IS_HOST:
+            self._begin()
+        if self._thread is not None:
+            self._thread.check_may_wait()
+        future = _DeliveryFuture()
+        protect(future)
+        stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
+        waiter = _NoLingerCallback(partial(_settle, self, future))
+        with self._changed:  # so the background thread does not take the record in between
+            self._hand_over((topic, value, key, headers, stamp, partition, waiter), wait=True)
+            self._awaited += 1
+        return future.result()
+
+    def send_nowait(  # noqa: PLR0913 - the fields of a record, by keyword
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+        on_delivery: OnDelivery | None = None,
+    ) -> None:
+        """Send a record without waiting. Raises BufferFullError when there is no room: then use `wait_for_room`.
+
+        `on_delivery` is called on the background thread. It also gets the errors of an invalid record, except
+        TypeError, which is raised at once. Without it, the next flush raises them.
+        """
+        stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
+        self._hand_over((topic, value, key, headers, stamp, partition, on_delivery), wait=False)
+
+    def send_many_nowait(self, topic: str, values: Sequence[V], *, partition: int | None = None) -> int:
+        """Send many records without keys, in order. Return how many were taken: fewer if there is no room.
+
+        The next flush raises the error of an invalid record, except TypeError, which is raised at once.
+        """
+        stamp = time.time_ns() // 1_000_000
+        with self._changed:
+            for taken, value in enumerate(values):
+                try:
+                    self._hand_over((topic, value, None, (), stamp, partition, None), wait=False)
+                except BufferFullError:
+                    return taken
+        return len(values)
+
+    def wait_for_room(self) -> None:
+        """Wait until send_nowait has room again."""
+        with self._changed:
+            if not self._has_room() and self._refusal is None:
+                EventLoopThread.check_here()
+            self._changed.wait_for(lambda: self._has_room() or self._refusal is not None)
+            if self._refusal is not None:
+                raise self._refusal
+
+    def flush(self, timeout: float | None = None) -> None:
+        """See penstock.client.Producer.flush."""
+        if self._opening is not None and self._thread is None:
+            return  # nothing was sent
+        try:
+            self._run(self._flush(timeout))
+        finally:
+            self._futures.recover()
+
+    # -- inside
+
+    def _release(self) -> None:
+        super()._release()
+        self._futures.recover()
+
+    def _leave(self, pid: int) -> None:
+        """See BlockingClient. The records that wait here are sent by the process that took them."""
+        super()._leave(pid)
+        self._clear()
+        self._refusal = self._not_open()
+
+    def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:
+        topic, value, key, headers, _, partition, _ = record
+        if (
+            type(value) is not bytes
+            or type(topic) is not str
+            or headers
+            or (key is not None and type(key) is not bytes)
+            or (partition is not None and type(partition) is not int)
+        ):
+            check_record(topic, value, key, headers, partition)
+        size = len(value or b"") if key is None else len(value or b"") + len(key)
+        if self._thread is None or uwsgi.IS_HOST:
+            self._begin()
+        with self._changed:
+            while self._refusal is None and (  # as in _has_room: this saves a call for each record
+                self._handed_bytes >= HANDOVER_BYTES or len(self._handed) >= HANDOVER_RECORDS
+            ):
+                in_callback = self._thread is not None and self._thread.is_current()
+                if in_callback or not wait:
+                    raise self._full(in_callback=in_callback)
+                self._changed.wait()
+            if self._refusal is None and (thread := self._thread) is not None:
+                self._handed_bytes += size  # no call between the check and `append`: a signal handler could close there
+                try:
+                    self._handed.append(record)
+                    if not self._drain_due and self._handed:
+                        self._drain_due = True
+                        thread.call_soon(self._begin_drain)
+                except BaseException as error:
+                    if not thread.loop.is_closed():  # a signal handler has raised
+                        thread.call_soon(self._begin_drain)
+                    elif isinstance(error, RuntimeError):  # one has closed the producer, which settled the record
+                        return
+                    raise
+                return
+        self._hand_over_late(record)
+
+    def _hand_over_encoded(self, record: UncheckedRecord, *, wait: bool) -> None:
+        """Take a record whose key or value has a schema. The first one of a topic waits until that is registered."""
+        topic, value, key, headers, stamp, partition, waiter = record
+        while self._writing is not None:
+            try:
+                key, value = self._writing.encode(topic, key, value)
+                break
+            except NotRegisteredError:
+                self._register(self._writing, topic, wait=wait)
+        BlockingRecordSender._hand_over(self, (topic, value, key, headers, stamp, partition, waiter), wait=wait)
+
+    def _hand_over_traced(
+        self, tracing: RecordTracer, hand_over: Callable[..., None], record: UncheckedRecord, *, wait: bool
+    ) -> None:
+        """Hand over a record within a span. See penstock.client.producer.record_sender."""
+        topic, value, key, headers, stamp, partition, waiter = record
+        check_record(topic, None, None, headers)
+        span, headers = tracing.begin_sending(topic, headers)
+        ended = None if waiter is None else ending(tracing, span, waiter)
+        if type(waiter) is _NoLingerCallback and ended is not None:
+            ended = _NoLingerCallback(ended)
+        try:
+            hand_over((topic, value, key, headers, stamp, partition, ended), wait=wait)
+        except BufferFullError:
+            raise
+        except Exception as error:
+            tracing.end_sending(span, None, error)
+            raise
+        if waiter is None:
+            tracing.end_sending(span, None, None)
+
+    def _register(self, writing: RecordSerializer, topic: str, *, wait: bool) -> None:
+        """Wait until the ids of a topic's schemas are known, or could not be found."""
+        if self._thread is None or uwsgi.IS_HOST:
+            self._begin()
+        with self._changed:
+            if self._refusal is not None or self._thread is None:
+                raise self._refusal or self._not_open()
+            if topic not in self._registering:
+                self._registering.add(topic)
+                self._thread.call_soon(partial(writing.register, topic, partial(self._registered, topic)))
+            if self._thread.is_current() or not wait:
+                raise NotRegisteredError(Reason.OVERLOADED, f"the schemas of topic {topic!r} are being registered")
+            self._changed.wait_for(lambda: topic not in self._registering or self._refusal is not None)
+
+    def _registered(self, topic: str) -> None:
+        with self._changed:
+            self._registering.discard(topic)
+            self._changed.notify_all()
+
+    def _hand_over_late(self, record: QueuedRecord) -> None:  # noqa: ARG002 - a transaction takes some
+        """Refuse a record that comes after the end."""
+        raise self._refusal or ClientClosedError(Reason.NOT_SERVING, "the producer is closed")
+
+    def _full(self, *, in_callback: bool) -> BufferFullError:
+        problem = f"{len(self._handed)} records wait for the background thread"
+        if in_callback:
+            problem += ", which runs this callback"
+        return BufferFullError(Reason.OVERLOADED, problem)
+
+    def _has_room(self) -> bool:
+        has_room = len(self._handed) < HANDOVER_RECORDS and self._handed_bytes < HANDOVER_BYTES
+        return has_room and not self._registering
+
+    def _begin_drain(self) -> None:
+        """Start to empty the queue, on the event loop. There is one task as long as the queue has records."""
+        if self._drainer is None or self._drainer.done():
+            self._drain_due = True
+            self._drainer = asyncio.get_running_loop().create_task(self._drain())
+
+    async def _drain(self) -> None:
+        while True:
+            try:
+                await self._pass_on()
+            except (SystemExit, KeyboardInterrupt) as error:  # in a greenlet, from a signal handler
+                text = f"{type(error).__name__} came while the producer took a record"
+                self._inner.refuse(None, OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, text))
+                green.raise_in_main(error)
+            else:
+                return
+
+    async def _pass_on(self) -> None:
+        """Return when the queue is empty. After an exception, the next call goes on with the next record."""
+        while True:
+            for record in self._rest:
+                await self._take_over(record)
+            self._passed = self._taken
+            self._has_passed.set()
+            batch, self._turn = self._turn, []
+            if self._awaited:
+                self._end_linger(batch)
+            if len(batch) == RECORDS_A_TURN:
+                await let_grpc_catch_up()
+            elif batch:
+                await asyncio.sleep(0)
+            with self._changed:
+                self._turn = list(starmap(self._handed.popleft, repeat((), min(RECORDS_A_TURN, len(self._handed)))))
+                self._rest = iter(self._turn)
+                self._taken += len(self._turn)
+                self._handed_bytes -= sum(map(size_of, self._turn))
+                self._changed.notify_all()
+                if not self._turn:
+                    self._drain_due = False
+                    return
+
+    def _end_linger(self, batch: Sequence[QueuedRecord]) -> None:
+        for topic, _, key, _, _, partition, waiter in batch:
+            if type(waiter) is _NoLingerCallback:
+                try:
+                    if not waiter.is_settled:  # a record that was refused has no batch
+                        self._inner.end_linger(topic, key, partition)
+                except Exception:  # noqa: BLE001 - one record must not stop those after it
+                    _LOG.exception("a record of topic %s lingers although its caller waits", topic)
+                with self._changed:
+                    self._awaited -= 1
+
+    async def _take_over(self, record: QueuedRecord) -> None:
+        topic, value, key, headers, stamp, partition, waiter = record
+        while True:
+            try:
+                self._inner.send_nowait(
+                    topic, value, key=key, headers=headers, timestamp_ms=stamp, partition=partition, on_delivery=waiter
+                )
+            except BufferFullError:
+                with contextlib.suppress(PenstockError):  # the next attempt raises it
+                    await self._inner.wait_for_room()
+            except Exception as error:  # noqa: BLE001 - one record must not stop those after it
+                self._inner.refuse(waiter, refusal_of(error))
+                return
+            else:
+                return
+
+    async def _flush(self, timeout_s: float | None) -> None:
+        began = real_monotonic_s()
+        with contextlib.suppress(TimeoutError):  # then the asyncio producer's flush raises the error
+            async with asyncio.timeout(timeout_s):
+                await self._drained()
+        await self._inner.flush(None if timeout_s is None else max(0.0, timeout_s - (real_monotonic_s() - began)))
+
+    async def _drained(self) -> None:
+        """Return when the asyncio producer has all records that were in the queue."""
+        await asyncio.sleep(0)  # let a drainer start that was only scheduled
+        with self._changed:
+            due = self._taken + len(self._handed)  # not what other threads add: they may never pause
+        while self._passed < due:
+            self._begin_drain()  # a signal handler may be waiting in the middle of `_hand_over`
+            self._has_passed.clear()
+            await self._has_passed.wait()
+
+
+class _DeliveryFuture(Future[Delivery]):
+    """The delivery of a record. Waiting for it in a callback would never end, so that is refused."""
+
+    is_asked = False
+    """The application has its result, or waits for it."""
+    completer: FutureCompleter | None = None
+    """Set when the record has its outcome."""
+
+    def result(self, timeout: float | None = None) -> Delivery:
+        self.exception(timeout)
+        return super().result()
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        if not self.done():
+            EventLoopThread.check_here()
+            if self.completer is not None:
+                self.completer.recover()
+        self.is_asked = True
+        try:
+            if self.done():
+                return super().exception()
+            with unlocked():
+                return super().exception(timeout)
+        except BaseException as error:
+            self.is_asked = False
+            error.__traceback__ = None  # after Ctrl-C or a timeout, the frames of the wait say nothing
+            raise
+
+
+class _NoLingerCallback:
+    """The callback of a record whose caller waits for the delivery. So the batch does not linger."""
+
+    __slots__ = ("_settle", "is_settled")
+
+    def __init__(self, settle: OnDelivery) -> None:
+        self._settle = settle
+        self.is_settled = False
+
+    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> None:
+        self.is_settled = True
+        self._settle(delivery, error)
+
+
+def _settle(
+    sending: BlockingRecordSender[Any, Any],
+    future: _DeliveryFuture,
+    delivery: Delivery | None,
+    error: PenstockError | None,
+) -> None:
+    """Pass the result of a record to its future."""
+    if error is not None:
+        sending._inner._dispatcher.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
+    future.completer = sending._futures  # noqa: SLF001 - as above
+    future.completer.complete(future, delivery, error)
+
+
+def size_of(record: QueuedRecord) -> int:
+    """Return how much the record adds to the queue's bytes."""
+    return len(record[1] or b"") + len(record[2] or b"")

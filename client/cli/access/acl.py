@@ -1,0 +1,389 @@
+"""`penstock acl`: list, add, remove and check the rules that say who may do what."""
+
+import inspect
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Annotated, Any, cast
+
+import typer
+
+from penstock.client import Acl, AclFilter, Admin
+from penstock.client.admin.access import CLUSTER_NAME, Operation, ResourceType
+from penstock.client.cli.common.acl_text import (
+    AclResourcePattern,
+    acl_text,
+    grant_command,
+    operation_of,
+    principal_of,
+    resource_of,
+    resource_text,
+    warning_of,
+)
+from penstock.client.cli.common.arguments import confirm
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, say, show
+from penstock.client.cli.settings import Settings, command
+
+# ---- The options that say what an ACL allows, in Penstock's spelling and in that of Kafka's tools. Pure.
+#
+#     alice --read topic:orders --write topic:totals
+#     --allow-principal User:alice --operation Read --topic orders --group billing
+#
+# `acl add` makes ACLs of them, and `acl remove` removes what the same options have added.
+
+Texts = list[str] | None
+
+OPERATIONS: Mapping[str, Operation] = {
+    "read": "read",
+    "write": "write",
+    "create": "create",
+    "delete": "delete",
+    "alter": "alter",
+    "describe": "describe",
+    "alter_configs": "alter_configs",
+    "describe_configs": "describe_configs",
+    "idempotent_write": "idempotent_write",
+    "everything": "all",
+}
+"""Options, and the operations that they stand for."""
+_FLAGS = {"everything": "--all"}
+_KAFKA_RESOURCES: Mapping[str, ResourceType] = {
+    "topic": "topic",
+    "group": "group",
+    "transactional_id": "transactional_id",
+}
+_PRODUCER: Mapping[ResourceType, tuple[Operation, ...]] = {
+    "topic": ("write", "describe", "create"),
+    "transactional_id": ("write", "describe"),
+}
+_CONSUMER: Mapping[ResourceType, tuple[Operation, ...]] = {"topic": ("read", "describe"), "group": ("read",)}
+
+
+def _texts(flag: str, help_: str, metavar: str = "NAME") -> Any:
+    return Annotated[Texts, typer.Option(flag, metavar=metavar, help=help_)]
+
+
+_OPTIONS: Mapping[str, tuple[Any, Any]] = {
+    **{
+        name: (_texts(_FLAGS.get(name, f"--{name.replace('_', '-')}"), "Repeatable.", "RESOURCE"), None)
+        for name in OPERATIONS
+    },
+    "prefixed": (
+        Annotated[bool, typer.Option("--prefixed", help="For all resources whose names begin so, as with a * behind.")],
+        False,
+    ),
+    "deny": (Annotated[bool, typer.Option("--deny", help="Deny it, whatever else allows it.")], False),
+    "host": (Annotated[str | None, typer.Option(metavar="ADDRESS", help="Only from this address.")], None),
+    "allow_principal": (_texts("--allow-principal", "As in Kafka's tools, like all that follow.", "User:NAME"), None),
+    "deny_principal": (_texts("--deny-principal", "", "User:NAME"), None),
+    "operation": (_texts("--operation", "For --topic, --group and so on. Default: all."), None),
+    "topic": (_texts("--topic", ""), None),
+    "group": (_texts("--group", ""), None),
+    "transactional_id": (_texts("--transactional-id", ""), None),
+    "cluster": (Annotated[bool, typer.Option("--cluster")], False),
+    "producer": (Annotated[bool, typer.Option("--producer", help="What a producer needs.")], False),
+    "consumer": (Annotated[bool, typer.Option("--consumer", help="What a consumer needs.")], False),
+    "pattern": (
+        Annotated[str, typer.Option("--resource-pattern-type", metavar="TYPE", help="literal or prefixed.")],
+        "literal",
+    ),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class AclOptions:
+    """The principals, operations, resources and host that the options name."""
+
+    allowed: tuple[str, ...]
+    """Principals."""
+    denied: tuple[str, ...]
+    uses: tuple[tuple[Operation | None, AclResourcePattern], ...]
+    """None: every operation."""
+    host: str | None
+
+    def acls(self) -> list[Acl]:
+        """Return the ACLs to add. Raises BadParameter if something is missing."""
+        if not self.allowed and not self.denied:
+            raise typer.BadParameter("say for whom, as in `alice`, `Role:writers`, or `'*'` for everybody")
+        if not self.uses:
+            raise typer.BadParameter("say what, as in `--read topic:orders`")
+        return [
+            Acl(
+                who,
+                operation or "all",
+                resource.type,
+                resource.name,
+                prefixed=resource.prefixed,
+                denies=denies,
+                host=self.host or "*",
+            )
+            for denies, principals in ((False, self.allowed), (True, self.denied))
+            for who in principals
+            for operation, resource in self.uses
+        ]
+
+    def filters(self) -> list[AclFilter]:
+        """Return what fits the ACLs that the same options have added. What was not said fits all."""
+        if not (self.allowed or self.denied or self.uses):
+            raise typer.BadParameter("say which, as in `alice` or `--read topic:orders`")
+        whose: list[tuple[str | None, bool | None]] = [(who, False if self.uses else None) for who in self.allowed]
+        whose += [(who, True) for who in self.denied]
+        return [
+            AclFilter(
+                principal=who,
+                operation=operation,
+                resource_type=resource and resource.type,
+                resource_name=resource and resource.name,
+                prefixed=resource and resource.prefixed,
+                denies=denies,
+                host=self.host,
+            )
+            for who, denies in whose or [(None, None)]
+            for operation, resource in self.uses or [(None, None)]
+        ]
+
+
+def parameters() -> list[inspect.Parameter]:
+    """Return the parameters of a command that takes these options."""
+    kind = inspect.Parameter.KEYWORD_ONLY
+    return [
+        inspect.Parameter(name, kind, default=default, annotation=annotation)
+        for name, (annotation, default) in _OPTIONS.items()
+    ]
+
+
+def selection(principals: Sequence[str], given: Mapping[str, Any]) -> AclOptions:
+    """Return what the options say. `given` has one for each of `parameters`."""
+    if given["pattern"].lower() not in {"literal", "prefixed"}:
+        raise typer.BadParameter("it is literal or prefixed", param_hint="--resource-pattern-type")
+    named = tuple(map(principal_of, principals))
+    allowed = tuple(map(principal_of, given["allow_principal"] or ()))
+    denied = tuple(map(principal_of, given["deny_principal"] or ()))
+    uses = [(operation, resource_of(text)) for name, operation in OPERATIONS.items() for text in given[name] or ()]
+    if given["prefixed"]:
+        uses = [(operation, resource._replace(prefixed=resource.name != "*")) for operation, resource in uses]
+    return AclOptions(
+        allowed=allowed if given["deny"] else (*named, *allowed),
+        denied=(*named, *denied) if given["deny"] else denied,
+        uses=(*uses, *_as_in_kafka(given)),
+        host=given["host"],
+    )
+
+
+def _as_in_kafka(given: Mapping[str, Any]) -> Iterable[tuple[Operation | None, AclResourcePattern]]:
+    """Return what the options of Kafka's tools say."""
+    prefixed = given["prefixed"] or given["pattern"].lower() == "prefixed"
+    resources = [
+        AclResourcePattern(type_, name, prefixed and name != "*")
+        for option, type_ in _KAFKA_RESOURCES.items()
+        for name in given[option] or ()
+    ]
+    resources += [AclResourcePattern("cluster", CLUSTER_NAME)] if given["cluster"] else []
+    for resource in resources:
+        roles = [role for role, wanted in ((_PRODUCER, given["producer"]), (_CONSUMER, given["consumer"])) if wanted]
+        named = [operation_of(text) for text in given["operation"] or ()]
+        for operation in dict.fromkeys([*named, *(one for role in roles for one in role.get(resource.type, ()))]):
+            yield operation, resource
+        if not named and not roles:
+            yield None, resource
+
+
+# ---- The commands.
+
+COLUMNS = ("principal", "rule", "operation", "resource", "host")
+
+app = typer.Typer(help="Say who may do what.", no_args_is_help=True, rich_markup_mode=None)
+
+Principals = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="WHO...", help="alice, Role:writers, or '*' for everybody.", show_default=False),
+]
+Resources = Annotated[
+    list[str] | None, typer.Option(metavar="RESOURCE", help="Only what concerns it, as topic:orders. Repeatable.")
+]
+
+
+class AclOperationChoice(StrEnum):
+    """Operations, as they are typed."""
+
+    ALL = "all"
+    READ = "read"
+    WRITE = "write"
+    CREATE = "create"
+    DELETE = "delete"
+    ALTER = "alter"
+    DESCRIBE = "describe"
+    ALTER_CONFIGS = "alter-configs"
+    DESCRIBE_CONFIGS = "describe-configs"
+    IDEMPOTENT_WRITE = "idempotent-write"
+
+
+def _takes_rules(function: Callable[..., int]) -> Callable[..., int]:
+    """Let typer see the options of acl_options in place of `given`."""
+    own = [one for one in inspect.signature(function).parameters.values() if one.name != "given"]
+    function.__signature__ = inspect.Signature([*own, *parameters()])  # type: ignore[attr-defined]  # typer reads it
+    return function
+
+
+@command(app, "list", "bootstrap", "timeout", "watch")
+def list_(settings: Settings, principals: Principals = None, resource: Resources = None) -> int:
+    """List the ACLs, or those of some principals or resources.
+
+    \b
+    Examples:
+      penstock acl list alice
+      penstock acl list --resource topic:orders
+    """
+    whose: list[str | None] = [principal_of(one) for one in principals or ()]
+    named: list[AclResourcePattern | None] = [resource_of(text) for text in resource or ()]
+    filters = [
+        AclFilter(
+            principal=who,
+            resource_type=one and one.type,
+            resource_name=one and one.name,
+            affecting=one is not None and not one.prefixed,
+        )
+        for who in whose or [None]
+        for one in named or [None]
+    ]
+
+    async def once(admin: Admin) -> int:
+        found = list(dict.fromkeys([acl for asked in filters for acl in await admin.list_acls(asked)]))
+        show(settings, {"acls": [_document(acl) for acl in found]}, _table(found))
+        _warn(found)
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+@command(app, "add", "bootstrap", "timeout", changes=True)
+@_takes_rules
+def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
+    """Allow something, or deny it. What no ACL allows is denied, and one that denies wins.
+
+    RESOURCE is topic:NAME, group:NAME, transactional-id:NAME, subject:NAME or cluster. A * behind the name stands for
+    all names that begin so. To read, write, delete or alter includes to describe.
+
+    \b
+    Examples:
+      penstock acl add alice --read topic:orders --read group:billing
+      penstock acl add Role:writers --write topic:orders- --prefixed
+      penstock acl add --allow-principal User:alice --consumer --topic orders --group billing
+    """
+    acls = selection(principals or (), given).acls()
+
+    async def once(admin: Admin) -> int:
+        await admin.add_acls(acls)
+        show(settings, {"acls": [_document(acl) for acl in acls]}, _table(acls))
+        _warn(acls)
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+@command(app, "remove", "bootstrap", "timeout", "dry_run", "yes")
+@_takes_rules
+def remove(settings: Settings, principals: Principals = None, **given: Any) -> int:
+    """Remove what `penstock acl add` has added with the same arguments. With fewer of them, remove all that fit.
+
+    \b
+    Examples:
+      penstock acl remove alice --read topic:orders
+      penstock acl remove alice --dry-run
+    """
+    filters = selection(principals or (), given).filters()
+
+    async def once(admin: Admin) -> int:
+        found = await admin.remove_acls(filters, validate_only=True)
+        if found and not settings.dry_run:
+            confirm(settings, f"Remove {_count(found)}?" if len(found) > 1 else f"Remove what {acl_text(found[0])}?")
+            found = await admin.remove_acls(found)
+        document = {"removed": [_document(acl) for acl in found], "dry_run": settings.dry_run}
+        show(settings, document, _table(found))
+        if not found:
+            say("penstock: there is no such ACL")
+        return EXIT_OK if found else EXIT_FAILED
+
+    return ask(settings, once)
+
+
+@command(app, "check", "bootstrap", "timeout")
+def check(
+    settings: Settings,
+    user: Annotated[str, typer.Argument(metavar="USER", show_default=False)],
+    operation: Annotated[
+        AclOperationChoice, typer.Argument(metavar="OPERATION", case_sensitive=False, show_default=False)
+    ],
+    resource: Annotated[str, typer.Argument(metavar="RESOURCE", help="As in topic:orders.", show_default=False)],
+    host: Annotated[str | None, typer.Option(metavar="ADDRESS", help="The user's address.")] = None,
+) -> int:
+    """Say whether a user may do something, and which ACL decides that. Exit code 1 if it may not.
+
+    \b
+    Example: penstock acl check alice read topic:orders
+    """
+    name, asked = user.removeprefix("User:"), resource_of(resource)
+    wanted = cast("Operation", operation.value.replace("-", "_"))
+
+    async def once(admin: Admin) -> int:
+        found = await admin.check_access(wanted, asked.type, asked.name, user=name, host=host)
+        enforced = (await admin.identity()).access_control
+        why = _why(found.decided_by, administrator=found.administrator)
+        document = {
+            "allowed": found.allowed,
+            "administrator": found.administrator,
+            "decided_by": found.decided_by and _document(found.decided_by),
+            "access_control": enforced,
+        }
+        lines = [f"{name} {'may' if found.allowed else 'may not'} {operation.value} {resource}: {why}"]
+        if found.decided_by is None and not found.allowed:
+            lines.append(f"to allow it: {grant_command(name, wanted, resource)}")
+        lines += [] if enforced else ["access control is off: everybody may do everything"]
+        show(settings, document, *lines)
+        return EXIT_OK if found.allowed else EXIT_FAILED
+
+    return ask(settings, once)
+
+
+# -- inside
+
+
+def _warn(acls: Sequence[Acl]) -> None:
+    for text in dict.fromkeys(filter(None, map(warning_of, acls))):
+        say(f"penstock: an ACL has no effect: {text}")
+
+
+def _why(acl: Acl | None, *, administrator: bool) -> str:
+    if administrator:
+        return "an administrator may do everything"
+    return "no ACL allows it" if acl is None else f"an ACL {acl_text(acl)}"
+
+
+def _count(acls: Sequence[Acl]) -> str:
+    return f"{len(acls)} ACLs of {', '.join(dict.fromkeys(acl.principal for acl in acls))}"
+
+
+def _document(acl: Acl) -> dict[str, Any]:
+    return {
+        "principal": acl.principal,
+        "operation": acl.operation,
+        "resource_type": acl.resource_type,
+        "resource_name": acl.resource_name,
+        "prefixed": acl.prefixed,
+        "denies": acl.denies,
+        "host": acl.host,
+    }
+
+
+def _table(acls: Sequence[Acl]) -> OutputTable:
+    rows = [
+        (
+            acl.principal,
+            "deny" if acl.denies else "allow",
+            acl.operation.replace("_", "-"),
+            resource_text(acl),
+            None if acl.host == "*" else acl.host,
+        )
+        for acl in acls
+    ]
+    return OutputTable(COLUMNS, rows)

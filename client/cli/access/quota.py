@@ -1,0 +1,170 @@
+"""`penstock quota`: limits of users, clients and addresses."""
+
+import math
+from collections.abc import Sequence
+from typing import Annotated, Any, NamedTuple
+
+import typer
+
+from penstock.client import Admin
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, printable, show
+from penstock.client.cli.settings import Settings, command
+
+app = typer.Typer(help="Limit what users and clients use.", no_args_is_help=True, rich_markup_mode=None)
+COLUMNS = ("user", "client", "address", "limit", "value")
+DEFAULT = "(default)"
+"""Shown for everybody who has no limits of their own."""
+UNITS = {"k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
+
+
+class QuotaEntityOptions(NamedTuple):
+    """The user, client id or address whose quotas are meant. Empty: everybody who has none of their own."""
+
+    user: str | None
+    client_id: str | None
+    ip: str | None
+
+
+User = Annotated[str | None, typer.Option("--user", metavar="NAME", help="A user.")]
+Client = Annotated[str | None, typer.Option("--client-id", metavar="NAME", help="A client, by the name that it says.")]
+Address = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="An address of clients.")]
+EachUser = Annotated[bool, typer.Option("--user-defaults", help="Each user without limits of its own.")]
+EachClient = Annotated[bool, typer.Option("--client-defaults", help="Each client without limits of its own.")]
+EachAddress = Annotated[bool, typer.Option("--ip-defaults", help="Each address without limits of its own.")]
+
+
+@command(app, "list", "bootstrap", "timeout", "watch")
+def list_(settings: Settings) -> int:
+    """List all limits.
+
+    \b
+    Example: penstock quota list
+    """
+
+    async def once(admin: Admin) -> int:
+        found = await admin.list_quotas()
+        quotas = [(QuotaEntityOptions(quota.user, quota.client_id, quota.ip), quota.limits) for quota in found]
+        rows = [
+            (*("" if name is None else name or DEFAULT for name in entity), limit, _number(value))
+            for entity, limits in quotas
+            for limit, value in limits.items()
+        ]
+        document = {"quotas": [{**_document(entity), "limits": dict(limits)} for entity, limits in quotas]}
+        show(settings, document, OutputTable(COLUMNS, rows))
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+@command(app, "set", "bootstrap", "timeout", "dry_run")
+def set_(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    limits: Annotated[list[str], typer.Argument(metavar="LIMIT=VALUE...", show_default=False)],
+    *,
+    user: User = None,
+    client_id: Client = None,
+    ip: Address = None,
+    user_defaults: EachUser = False,
+    client_defaults: EachClient = False,
+    ip_defaults: EachAddress = False,
+) -> int:
+    """Set limits. Each node keeps them for itself; whoever is above one is slowed down.
+
+    \b
+    Limits of users and clients:
+      producer_byte_rate=10M        bytes per second that are written
+      consumer_byte_rate=10M        bytes per second that are read
+      request_percentage=50         share of a node's time
+    Limits of addresses, at the ports for Kafka's clients and for schemas:
+      connection_creation_rate=10   new connections per second
+      connections=100               connections at the same time
+
+    \b
+    Examples:
+      penstock quota set producer_byte_rate=1M --user alice
+      penstock quota set consumer_byte_rate=5M --user-defaults
+    """
+    entity = _whom((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
+    wanted = dict(_limit(text) for text in limits)
+
+    async def once(admin: Admin) -> int:
+        await admin.set_quota(
+            wanted, user=entity.user, client_id=entity.client_id, ip=entity.ip, validate_only=settings.dry_run
+        )
+        said = ", ".join(f"{name}={_number(value)}" for name, value in wanted.items())
+        verb = "could have" if settings.dry_run else "has"
+        document = {**_document(entity), "limits": wanted, "dry_run": settings.dry_run}
+        show(settings, document, f"{_said(entity)} {verb} {said}")
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+@command(app, "remove", "bootstrap", "timeout", "dry_run")
+def remove(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    limits: Annotated[
+        list[str] | None, typer.Argument(metavar="[LIMIT...]", help="Default: all that there are.", show_default=False)
+    ] = None,
+    *,
+    user: User = None,
+    client_id: Client = None,
+    ip: Address = None,
+    user_defaults: EachUser = False,
+    client_defaults: EachClient = False,
+    ip_defaults: EachAddress = False,
+) -> int:
+    """Remove limits. Exit code 1 if there were none.
+
+    \b
+    Example: penstock quota remove producer_byte_rate --user alice
+    """
+    entity = _whom((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
+
+    async def once(admin: Admin) -> int:
+        removed = await admin.remove_quota(
+            limits or None, user=entity.user, client_id=entity.client_id, ip=entity.ip, validate_only=settings.dry_run
+        )
+        verb = "would have" if settings.dry_run else "has"
+        text = f"{_said(entity)} {verb} no {' and no '.join(removed)} any more" if removed else "there is no such limit"
+        show(settings, {**_document(entity), "removed": removed, "dry_run": settings.dry_run}, text)
+        return EXIT_OK if removed else EXIT_FAILED
+
+    return ask(settings, once)
+
+
+def _whom(names: Sequence[str | None], defaults: Sequence[bool]) -> QuotaEntityOptions:
+    if any(name is not None and is_default for name, is_default in zip(names, defaults, strict=True)):
+        raise typer.BadParameter("give a name or the defaults, not both")
+    if any(name == "" for name in names):
+        raise typer.BadParameter("a name must not be empty; for everybody else there is --user-defaults and its like")
+    if not any(names) and not any(defaults):
+        raise typer.BadParameter("say for whom: --user, --client-id or --ip, or one of the defaults")
+    return QuotaEntityOptions._make(
+        "" if is_default else name for name, is_default in zip(names, defaults, strict=True)
+    )
+
+
+def _limit(text: str) -> tuple[str, float]:
+    name, equals, value = text.partition("=")
+    unit = next((unit for unit in sorted(UNITS, key=len, reverse=True) if value.endswith(unit)), "")
+    try:
+        number = float(value.removesuffix(unit)) * UNITS.get(unit, 1)
+    except ValueError:
+        number = math.nan
+    if not (name and equals and 0 < number < math.inf):
+        raise typer.BadParameter(f"{text!r} is not a limit, as producer_byte_rate=10M: a number above 0")
+    return name, number
+
+
+def _number(value: float) -> str:
+    return f"{value:.0f}" if value == round(value) else str(value)
+
+
+def _said(entity: QuotaEntityOptions) -> str:
+    kinds = [(kind, name) for kind, name in zip(("user", "client", "address"), entity, strict=True) if name is not None]
+    return ", ".join(f"{kind} {printable(name)}" if name else f"each other {kind}" for kind, name in kinds)
+
+
+def _document(entity: QuotaEntityOptions) -> dict[str, Any]:
+    return {kind: name for kind, name in entity._asdict().items() if name is not None}

@@ -1,0 +1,82 @@
+"""Arguments that many commands take: names of topics, a producer's options, --yes, and lists of names.
+
+Each name of a list is processed separately and has its own error.
+"""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client import PenstockError
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, error_document, say
+from penstock.client.cli.settings import Settings
+
+ACKS = {"none": "none", "0": "none", "leader": "leader", "1": "leader", "all": "all", "-1": "all"}
+COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
+
+Name = Annotated[str | None, typer.Argument(metavar="TOPIC", help="The topic's name.", show_default=False)]
+Names = Annotated[list[str] | None, typer.Argument(metavar="TOPIC", help="Names of topics.", show_default=False)]
+TopicOption = Annotated[str | None, typer.Option("--topic", help="The same, as in Kafka's tools.")]
+TopicsOption = Annotated[list[str] | None, typer.Option("--topic", help="The same, as in Kafka's tools.")]
+
+
+def one_topic(positional: str | None, option: str | None) -> str:
+    """Return the one topic that was named, by position or with --topic."""
+    names = [name for name in (positional, option) if name is not None]
+    if len(names) != 1:
+        raise typer.BadParameter("name one topic, as in `orders` or `--topic orders`")
+    return names[0]
+
+
+def confirm(settings: Settings, question: str) -> None:
+    """Ask for confirmation on the terminal. Without a terminal, --yes is required."""
+    if settings.yes:
+        return
+    if not sys.stdin.isatty():
+        raise typer.BadParameter(f"{question} There is no terminal to ask on: confirm with --yes.")
+    typer.confirm(question, abort=True, err=True)
+
+
+def confirm_on_terminal(settings: Settings, question: str) -> None:
+    """Ask for confirmation if there is a terminal. Programs are not asked: they need no --yes."""
+    if sys.stdin.isatty():
+        confirm(settings, question)
+
+
+async def each(
+    names: Sequence[str], act: Callable[[str], Awaitable[None]], *, at_once: int = 1
+) -> dict[str, PenstockError]:
+    """Call `act` for each name, `at_once` in parallel. Returns the errors by name; raises that of a single name."""
+    failed: dict[str, PenstockError] = {}
+    limit = asyncio.Semaphore(at_once)
+
+    async def one(name: str) -> None:
+        async with limit:
+            try:
+                await act(name)
+            except PenstockError as error:
+                failed[name] = error
+
+    await asyncio.gather(*map(one, names))
+    errors = {name: failed[name] for name in names if name in failed}
+    if errors and len(names) == 1:
+        raise next(iter(errors.values()))
+    return errors
+
+
+def with_errors(document: dict[str, Any], errors: Mapping[str, PenstockError]) -> dict[str, Any]:
+    """Add the errors, if there are any, to a JSON document."""
+    if errors:
+        document["errors"] = {name: error_document(error) for name, error in errors.items()}
+    return document
+
+
+def finish(settings: Settings, errors: Mapping[str, PenstockError]) -> int:
+    """Write the errors to standard error, unless they are in the JSON output. Returns the exit code."""
+    if not settings.is_json:
+        for error in errors.values():
+            say(f"penstock: {error}")
+    return EXIT_FAILED if errors else EXIT_OK

@@ -1,0 +1,126 @@
+"""Begins moves of partitions, shows them, and waits for their end. For all commands that move partitions.
+
+The cluster makes the moves. They go on if the command is ended, and it can be repeated.
+"""
+
+import asyncio
+import sys
+from collections.abc import Collection, Sequence
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client import (
+    Admin,
+    BrokerDescription,
+    ChangedPartition,
+    MovePlan,
+    PenstockError,
+    Reassignment,
+    TopicPartition,
+    UnavailableError,
+)
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, error_document, say, show
+from penstock.client.cli.settings import Format, Settings
+
+POLL_S = 0.5
+PROGRESS = "`penstock topic reassignments` shows how far they are"
+
+Wait = Annotated[bool, typer.Option("--wait", help="Wait until the moves are complete, and show how far they are.")]
+
+
+async def until_moved(admin: Admin, partitions: Collection[TopicPartition]) -> None:
+    """Return when none of the partitions is moving. A cluster that does not answer for a while is asked again."""
+    told = ""
+    while True:
+        try:
+            moving = [one for one in await admin.list_reassignments() if (one.topic, one.partition) in partitions]
+            text = progress_text(moving)
+        except UnavailableError as error:
+            moving, text = None, str(error)
+        if moving == []:
+            return
+        if text != told and sys.stderr.isatty():
+            say(text)
+        told = text
+        await asyncio.sleep(POLL_S)
+
+
+def progress_text(moving: Sequence[Reassignment]) -> str:
+    """Return how far reassignments are, as one line."""
+    if not moving:
+        return "no partition is moving"
+    copied = sum(one.copied_bytes or 0 for one in moving)
+    total = sum(one.total_bytes or 0 for one in moving)
+    return f"{len(moving)} partition{'s' * (len(moving) != 1)} moving: {copied} of {total} bytes copied"
+
+
+def hindered(moving: Sequence[Reassignment], brokers: Sequence[BrokerDescription]) -> list[str]:
+    """Return a line for each node that moves wait for, and that cannot copy now."""
+    lines = []
+    for broker in brokers:
+        count = sum(broker.node_id in one.waiting_for for one in moving)
+        if count and (broker.fenced or broker.store_state == "full"):
+            waits = "1 move waits" if count == 1 else f"{count} moves wait"
+            lines.append(f"{waits} for node {broker.node_id}, which is {'down' if broker.fenced else 'full'}")
+    return lines
+
+
+async def carry_out(settings: Settings, admin: Admin, plan: MovePlan, *, wait: bool) -> int:
+    """Begin the moves of a plan, show them, and wait if requested. With --dry-run, only show them."""
+    results = await admin.reassign_partitions(plan.replicas, validate_only=settings.dry_run) if plan.moves else []
+    refused = [one for one in results if one.error is not None]
+    if wait and not settings.dry_run:
+        await until_moved(admin, plan.replicas.keys())
+    show_plan(settings, plan, refused, complete=wait and not settings.dry_run)
+    return finish(settings, refused)
+
+
+def finish(settings: Settings, refused: Sequence[ChangedPartition]) -> int:
+    """Report the moves that were refused. Returns the exit code."""
+    if not settings.is_json:
+        for one in refused:
+            say(f"penstock: {one.topic}-{one.partition}: {one.error}")
+    return EXIT_FAILED if refused else EXIT_OK
+
+
+def show_plan(
+    settings: Settings, plan: MovePlan, refused: Sequence[ChangedPartition], *, complete: bool = False
+) -> None:
+    """Show the moves: what could be done, what has begun, or what is complete."""
+    rows = [(one.topic, one.partition, nodes(one.former), nodes(one.replicas), one.copy_bytes) for one in plan.moves]
+    table = OutputTable(("topic", "partition", "from", "to", "copy_bytes"), rows)
+    count = len(plan.moves) - len(refused)
+    done = (
+        "could move" if settings.dry_run else "moved" if complete else "moving; `penstock topic reassignments` shows it"
+    )
+    head = f"{count} partition{'s' * (count != 1)} {done}" if plan.moves else "no partition has to move"
+    document: dict[str, Any] = {
+        "moves": [
+            {
+                "topic": one.topic,
+                "partition": one.partition,
+                "from": list(one.former),
+                "to": list(one.replicas),
+                "copy_bytes": one.copy_bytes,
+            }
+            for one in plan.moves
+        ],
+        "copy_bytes": plan.copy_bytes,
+        "dry_run": settings.dry_run,
+        "complete": complete or not plan.moves,
+        **refusals(refused),
+    }
+    show(settings, document, *([table] if settings.format is Format.TSV or plan.moves else []), head)
+
+
+def refusals(refused: Sequence[ChangedPartition]) -> dict[str, Any]:
+    """Return the errors as a part of a JSON object."""
+    errors: dict[str, PenstockError | None] = {f"{one.topic}-{one.partition}": one.error for one in refused}
+    found = {name: error_document(error) for name, error in errors.items() if error is not None}
+    return {"errors": found} if found else {}
+
+
+def nodes(node_ids: Sequence[int]) -> str | None:
+    """Return node ids as a cell."""
+    return ",".join(map(str, node_ids)) or None

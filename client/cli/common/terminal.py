@@ -1,0 +1,126 @@
+"""What is done only for a terminal: control characters are escaped, and bars show figures and progress."""
+
+import asyncio
+import io
+import sys
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, BinaryIO, TextIO, cast
+
+from penstock.protocol.printable import without_controls
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+    from rich.progress import TaskID
+
+# ---- Keeps control characters from the terminal, whichever command writes them and in whichever format.
+#
+# Names, settings and records are chosen by others. With escape codes they could hide lines, set the window's title or
+# write to the clipboard. Pipes and files are not touched: programs get every byte.
+
+
+class _TerminalEscapeFilter(io.BufferedIOBase):
+    """The bytes on their way to a terminal. What is no text in its encoding is escaped too."""
+
+    def __init__(self, terminal: TextIO) -> None:
+        self.terminal = terminal
+
+    def write(self, data: "ReadableBuffer") -> int:
+        written = bytes(data)
+        self.terminal.write(without_controls(written.decode(self.terminal.encoding, "backslashreplace")))
+        self.terminal.flush()
+        return len(written)
+
+    def writable(self) -> bool:
+        return True
+
+    def isatty(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self.terminal.fileno()
+
+
+def guard_terminal() -> None:
+    """From now on, escape the control characters of standard output and standard error, where they are terminals."""
+    sys.stdout, sys.stderr = _guarded(sys.stdout), _guarded(sys.stderr)
+
+
+def _guarded(stream: TextIO) -> TextIO:
+    if not isinstance(stream, io.TextIOWrapper) or not stream.isatty():
+        return stream
+    buffer = cast("BinaryIO", _TerminalEscapeFilter(stream))
+    return io.TextIOWrapper(buffer, stream.encoding, stream.errors, write_through=True)
+
+
+def unguarded(stream: TextIO) -> TextIO:
+    """Return the way to a terminal for the program's own escape codes."""
+    buffer = getattr(stream, "buffer", None)
+    return buffer.terminal if isinstance(buffer, _TerminalEscapeFilter) else stream
+
+
+# ---- Bars for figures on a terminal: of blocks, or of ASCII characters where the terminal has no others.
+
+_EIGHTHS = " ▏▎▍▌▋▊▉█"
+_MIN_BAR_WIDTH = 8
+_MAX_BAR_WIDTH = 40
+
+
+def bars(shares: Sequence[float], room: int, *, ascii_only: bool) -> list[str]:
+    """Return a bar for each share, up to `room` characters long. The longest is that of the largest share."""
+    room = max(_MIN_BAR_WIDTH, min(_MAX_BAR_WIDTH, room))
+    most = max(shares, default=0) or 1
+    return [_bar(share / most * room, ascii_only=ascii_only) for share in shares]
+
+
+def _bar(length: float, *, ascii_only: bool) -> str:
+    if ascii_only:
+        return "#" * max(round(length), length > 0)
+    eighths = max(round(length * 8), length > 0)
+    return "█" * (eighths // 8) + _EIGHTHS[eighths % 8].strip()
+
+
+def terminal() -> tuple[int, bool]:
+    """Return the width of the terminal (80 if there is none), and whether it has only ASCII characters."""
+    from rich.console import Console  # noqa: PLC0415  takes longer to import than most commands need
+
+    console = Console()
+    return console.width, console.options.ascii_only or console.is_dumb_terminal
+
+
+# ---- The progress of commands that take long.
+
+PROGRESS_INTERVAL_S = 0.2
+
+
+class ProgressBar:
+    """A progress bar on standard error, if that is a terminal and nobody types the input. Rich redraws it."""
+
+    def __init__(self, state: Callable[[], tuple[int, str]], size: int | None) -> None:
+        # rich takes longer to import than most commands need
+        from rich.console import Console  # noqa: PLC0415
+        from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn  # noqa: PLC0415
+
+        self._state = state
+        self._size = size
+        shown = sys.stderr.isatty() and (size is not None or not sys.stdin.isatty())
+        columns = (BarColumn(), TextColumn("{task.description}"), TimeElapsedColumn(), TimeRemainingColumn())
+        self._bar = Progress(*columns, console=Console(file=unguarded(sys.stderr)), transient=True, disable=not shown)
+        self._task: TaskID | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def __enter__(self) -> None:
+        if not self._bar.disable:
+            self._bar.start()
+            self._task = self._bar.add_task("", total=self._size)
+            self._update()
+
+    def _update(self) -> None:
+        if self._task is not None:
+            completed, text = self._state()
+            self._bar.update(self._task, completed=completed, description=text)
+            self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL_S, self._update)
+
+    def __exit__(self, *_: object) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._bar.stop()

@@ -1,0 +1,68 @@
+"""Times, durations and positions in a topic, as options and in output: parses, formats and looks them up."""
+
+import contextlib
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+
+import typer
+
+from penstock.client import Admin
+from penstock.client.clock import SystemClock
+from penstock.client.places import Place, PositionSyntaxError, in_another_unit, parse_moment, parse_place, spells_a_date
+from penstock.client.records import Isolation
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_SECOND_MS = 1_000
+_UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", _SECOND_MS))
+
+
+def parse_time(text: str, option: str) -> int:
+    """Parse ms since 1970, or any other way to name a time in `penstock.client.places`. Errors name `option`."""
+    with contextlib.suppress(ValueError):
+        ms = int(text)
+        if not (spells_a_date(str(ms)) or in_another_unit(ms)):
+            return ms
+        text = text.strip().removeprefix("+")
+    try:
+        return parse_moment(text, SystemClock().wall_ms())
+    except PositionSyntaxError as error:
+        raise typer.BadParameter(str(error), param_hint=option) from error
+
+
+def time_text(ms: int) -> str:
+    """Return a time in UTC, as `parse_time` reads it; or ms since 1970 if it is in no year from 1 to 9999."""
+    try:
+        moment = _EPOCH + timedelta(milliseconds=ms)
+    except OverflowError:
+        return str(ms)
+    return moment.isoformat(timespec="milliseconds").removesuffix("+00:00") + "Z"
+
+
+def duration_text(ms: int) -> str:
+    """Return a duration in the largest unit that is not above it: 850 ms, 12.3 s, 4.0 min."""
+    for unit, size in _UNITS:
+        if ms >= size:
+            return f"{ms / size:.1f} {unit}"
+    return f"{ms} ms"
+
+
+def place_option(text: str, option: str) -> Place:
+    """Parse the place that was given for `option`. Durations are counted back from now."""
+    try:
+        return parse_place(text, SystemClock().wall_ms())
+    except PositionSyntaxError as error:
+        raise typer.BadParameter(str(error), param_hint=option) from error
+
+
+async def offsets_at(
+    admin: Admin,
+    topic: str,
+    place: Place,
+    partitions: Iterable[int] | None = None,
+    isolation: Isolation = "read_uncommitted",
+) -> dict[int, int]:
+    """Return the offset of a place in each partition. An offset is returned as it is, also outside the log."""
+    chosen = None if partitions is None else tuple(partitions)
+    ask = "latest" if isinstance(place, int) else place
+    found = await admin.list_offsets(topic, ask, partitions=chosen, isolation=isolation)
+    return {one.partition: place if isinstance(place, int) else one.offset for one in found}

@@ -1,0 +1,499 @@
+"""`penstock cluster`: the cluster's state, health, nodes and voters."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client import (
+    Admin,
+    BrokerDescription,
+    ClusterDescription,
+    HealthProblem,
+    HealthReport,
+    PenstockError,
+    RequestTimeoutError,
+    UnavailableError,
+    VoterChange,
+)
+from penstock.client.cli.common.arguments import confirm_on_terminal
+from penstock.client.cli.common.output import EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
+from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out
+from penstock.client.cli.nodes.health import (
+    NoControllerDiagnosis,
+    advice_for,
+    advice_lines,
+    as_dev,
+    dev_advice,
+    health_table,
+    with_advice,
+    without_controller,
+)
+from penstock.client.cli.settings import Format, Settings, command, dev_cluster
+from penstock.protocol.address import address_text
+from penstock.protocol.printable import printable
+from penstock.protocol.reasons import Reason
+
+OFFSETS_TOPIC = "__offsets"
+"""Internal topic of committed offsets. The leaders of its partitions coordinate the groups."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupCoordinatorLoad:
+    """Number of groups and of partitions of the offsets topic, by node."""
+
+    partitions: Mapping[int, int]
+    """How many partitions of the offsets topic each node leads."""
+    groups: Mapping[int | None, int]
+    """How many groups each node coordinates. None stands for groups without a coordinator."""
+    rebalancing: int
+    """How many groups are rebalancing."""
+
+    @classmethod
+    async def of(cls, admin: Admin, cluster: ClusterDescription) -> "GroupCoordinatorLoad | None":
+        """Ask the cluster. Returns None if its version does not support groups."""
+        try:
+            groups = await admin.list_groups()
+        except PenstockError as error:
+            if error.reason is Reason.UNSUPPORTED:
+                return None
+            raise
+        led = Counter(
+            partition.leader
+            for topic in cluster.topics
+            if topic.name == OFFSETS_TOPIC
+            for partition in topic.partitions
+            if partition.leader is not None
+        )
+        counted = Counter(group.coordinator for group in groups)
+        return cls(led, counted, sum(group.state == "rebalancing" for group in groups))
+
+    def of_node(self, node_id: int) -> tuple[int, int]:
+        """Return how many partitions of the offsets topic a node leads, and how many groups it coordinates."""
+        return self.partitions.get(node_id, 0), self.groups.get(node_id, 0)
+
+    def fields(self) -> dict[str, Any]:
+        """Return the fields for `cluster status`."""
+        return {
+            "groups": sum(self.groups.values()),
+            "groups_rebalancing": self.rebalancing,
+            "groups_without_coordinator": self.groups.get(None, 0),
+        }
+
+    def documents(self, cluster: ClusterDescription) -> list[dict[str, Any]]:
+        """Return an object for each node, for the JSON output of `cluster describe`."""
+        found = [(broker.node_id, *self.of_node(broker.node_id)) for broker in cluster.brokers]
+        return [{"node_id": node, "offsets_partitions": led, "groups": groups} for node, led, groups in found]
+
+
+# ---- The commands for the cluster as a whole.
+
+app = typer.Typer(help="The cluster as a whole.", no_args_is_help=True, rich_markup_mode=None)
+
+OptionalNode = Annotated[int | None, typer.Argument(metavar="NODE", min=1, help="Id of the node.", show_default=False)]
+Machine = Annotated[
+    str | None, typer.Option("--machine", metavar="NAME", help="All nodes of this machine, instead of NODE.")
+]
+
+
+def node_or_machine(node: int | None, machine: str | None) -> int | str:
+    """Return the node's id or the machine's name. It is a usage error unless exactly one is given."""
+    given = [one for one in (node, machine) if one is not None]
+    if len(given) != 1:
+        raise typer.BadParameter("give either NODE or --machine NAME")
+    return given[0]
+
+
+@command(app, "status", "bootstrap", "timeout", "watch")
+def status(settings: Settings) -> int:
+    """Show a summary of the cluster.
+
+    \b
+    Example: penstock cluster status --watch
+    """
+
+    async def once(admin: Admin) -> int:
+        cluster, health = await admin.describe_cluster(), await admin.health()
+        coordinators = await GroupCoordinatorLoad.of(admin, cluster)
+        partitions = [partition for topic in cluster.topics for partition in topic.partitions]
+        document: dict[str, str | int | None] = {
+            "cluster_id": cluster.cluster_id,
+            "healthy": health.healthy,
+            "controller": cluster.controller,
+            "brokers": len(cluster.brokers),
+            "brokers_fenced": sum(broker.fenced for broker in cluster.brokers),
+            "topics": len(cluster.topics),
+            "partitions": len(partitions),
+            "partitions_offline": sum(partition.leader is None for partition in partitions),
+            "partitions_under_replicated": sum(len(one.isr) < len(one.replicas) for one in partitions),
+            "cluster_uuid": cluster.cluster_uuid,
+            "metadata_version": cluster.metadata_version,
+            "feature_level": cluster.feature_level,
+            **({} if coordinators is None else coordinators.fields()),
+        }
+        rows = [(name, str(value).lower() if isinstance(value, bool) else value) for name, value in document.items()]
+        show(settings, document, OutputTable(("what", "value"), rows))
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+@command(app, "health", "bootstrap", "timeout", "watch")
+def health(settings: Settings) -> int:
+    """Check that every partition has a leader and is fully replicated. Exit code 10 if not.
+
+    It also warns of slow disks, overload, wrong clocks and certificates that end. Partitions or nodes with the same
+    problem share a line; --format json lists each. For each problem it says how long it has lasted, what it means for
+    clients, and what helps. Without a controller it says which nodes do not answer, what still works, and what to do
+    first.
+
+    \b
+    Example: penstock cluster health && echo all well
+    """
+
+    async def once(admin: Admin) -> int:
+        try:
+            report = as_dev(await admin.health(), dev_cluster())
+        except RequestTimeoutError as error:
+            raise with_advice(error) from None
+        table_of = _each if settings.format is Format.TSV else health_table
+        found = table_of(report.problems)
+        count = len(found.rows)
+        verdict = "healthy" if report.healthy else f"unhealthy: {count} problem{'s' * (count != 1)}"
+        document = _health_document(report)
+        parts: list[OutputTable | str] = [verdict, *([found] if count else [])]
+        if report.warnings:
+            parts += ["", "warnings:", table_of(report.warnings)]
+        if any(problem.reason == "NO_CONTROLLER" for problem in report.problems):
+            missing = await _without_controller(admin)
+            document["without_controller"] = missing._asdict()
+            parts += ["", *missing.lines()]
+        else:  # the advice for each problem assumes that the rest of the cluster works
+            parts += advice_lines([*report.problems, *report.warnings])
+        show(settings, document, *parts)
+        return EXIT_OK if report.healthy else EXIT_UNHEALTHY
+
+    return ask(settings, once)
+
+
+@command(app, "describe", "bootstrap", "timeout", "watch")
+def describe(settings: Settings) -> int:
+    """Show the controller and the brokers, with the number of groups that each coordinates.
+
+    \b
+    Example: penstock cluster describe --format json
+    """
+
+    async def once(admin: Admin) -> int:
+        cluster = await admin.describe_cluster()
+        coordinators = await GroupCoordinatorLoad.of(admin, cluster)
+        head = f"cluster {cluster.cluster_id}  feature level {cluster.feature_level}"
+        head += f"  uuid {printable(cluster.cluster_uuid)}" if cluster.cluster_uuid else ""
+        document, table = _cluster_document(cluster), brokers_table(cluster.brokers, cluster.controller)
+        if coordinators is not None:
+            document["coordinators"] = coordinators.documents(cluster)
+            cells = [coordinators.of_node(broker.node_id) for broker in cluster.brokers]
+            rows = [(*row, *more) for row, more in zip(table.rows, cells, strict=True)]
+            table = OutputTable((*table.columns, "offsets_partitions", "groups"), rows)
+        show(settings, document, head, with_machines(with_commits(table, cluster.brokers), cluster.brokers))
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+@command(app, "balance", "bootstrap", "timeout", "dry_run")
+def balance(settings: Settings, wait: Wait = False) -> int:
+    """Spread bytes and leaderships evenly over the nodes, for example after a node was added.
+
+    If nodes name their machines, it is the same as `penstock cluster rebalance`.
+
+    The cluster goes on with the moves when this command has ended. Copying is limited by copy_bytes_per_second.
+
+    \b
+    Example: penstock cluster balance --dry-run
+    """
+
+    async def once(admin: Admin) -> int:
+        return await carry_out(settings, admin, await admin.plan_balance(), wait=wait)
+
+    return ask(settings, once)
+
+
+@command(app, "rebalance", "bootstrap", "timeout", "dry_run")
+def rebalance(settings: Settings, wait: Wait = False) -> int:
+    """Give each partition as many machines and racks as it can have, then balance the nodes.
+
+    It mends what `penstock cluster health` reports as spread badly, even if the load is less even afterwards.
+
+    \b
+    Example: penstock cluster rebalance --wait
+    """
+
+    async def once(admin: Admin) -> int:
+        return await carry_out(settings, admin, await admin.plan_balance(mend_spread=True), wait=wait)
+
+    return ask(settings, once)
+
+
+@command(app, "restart-check", "bootstrap", "timeout")
+def restart_check(settings: Settings, node: OptionalNode = None, machine: Machine = None) -> int:
+    """Check whether a node, or a whole machine, may go offline now, as for a restart. Exit code 10 if not.
+
+    It may not if partitions would lose their last in-sync replicas, if the voters would lose their majority, while its
+    partitions are moving, or while the cluster has no controller.
+
+    \b
+    Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstockd
+    """
+    asked = node_or_machine(node, machine)
+
+    async def once(admin: Admin) -> int:
+        names: dict[str, Any]
+        if isinstance(asked, int):
+            found = await admin.check_downtime(asked)
+            subject, names = f"node {asked}", {"node_id": asked}
+        else:
+            found = await admin.check_machine_downtime(asked)
+            node_ids = list(found.machine_nodes)
+            subject, names = f"machine {asked} with nodes {node_ids}", {"machine": asked, "node_ids": node_ids}
+        lines = [f"{subject} {'should stay up:' if found.objections else 'may go offline'}"]
+        lines += [f"  {text}" for text in found.objections]
+        if found.single_replicas:
+            lines.append(f"unavailable meanwhile, as they have one replica: {', '.join(found.single_replicas)}")
+        document = {
+            **names,
+            "may_go_offline": not found.objections,
+            "objections": list(found.objections),
+            "single_replicas": list(found.single_replicas),
+        }
+        show(settings, document, *lines)
+        return EXIT_UNHEALTHY if found.objections else EXIT_OK
+
+    return ask(settings, once)
+
+
+def broker_document(broker: BrokerDescription) -> dict[str, Any]:
+    """Return a broker as a JSON object."""
+    return {name: getattr(broker, name) for name in BrokerDescription.__dataclass_fields__}
+
+
+def brokers_table(brokers: tuple[BrokerDescription, ...], controller: int | None) -> OutputTable:
+    """Return a table with a row for each broker."""
+    rows = [
+        (
+            broker.node_id,
+            address_text(broker.host, broker.port),
+            broker.rack or None,
+            "fenced" if broker.fenced else "draining" if broker.draining else "serving",
+            "controller" if broker.node_id == controller else "voter" if broker.voter else "observer",
+            broker.durability,
+            broker.version,
+        )
+        for broker in brokers
+    ]
+    return OutputTable(("node", "address", "rack", "state", "role", "durability", "version"), rows)
+
+
+def with_commits(table: OutputTable, brokers: Iterable[BrokerDescription]) -> OutputTable:
+    """Add the commit to a table with a row for each broker. It is appended: scripts count the columns."""
+    rows = [(*row, broker.commit) for row, broker in zip(table.rows, brokers, strict=True)]
+    return OutputTable((*table.columns, "commit"), rows)
+
+
+def with_machines(table: OutputTable, brokers: tuple[BrokerDescription, ...]) -> OutputTable:
+    """Add the machine to a table with a row for each broker, if any names one."""
+    if not any(broker.machine for broker in brokers):
+        return table
+    rows = [(*row, broker.machine or None) for row, broker in zip(table.rows, brokers, strict=True)]
+    return OutputTable((*table.columns, "machine"), rows)
+
+
+async def _without_controller(admin: Admin) -> NoControllerDiagnosis:
+    usage = await admin.broker_usage()
+    silent = {used.node_id for used in usage if isinstance(used.error, UnavailableError)}
+    return without_controller(await admin.list_brokers(), silent)
+
+
+def _health_document(report: HealthReport) -> dict[str, Any]:
+    return {
+        "healthy": report.healthy,
+        "problems": [_problem_document(one) for one in report.problems],
+        "warnings": [_problem_document(one) for one in report.warnings],
+        "metadata_version": report.metadata_version,
+    }
+
+
+def _each(problems: Iterable[HealthProblem]) -> OutputTable:
+    """For programs: a row for each partition."""
+    return OutputTable(("reason", "message"), [(one.reason, one.message) for one in problems])
+
+
+def _problem_document(problem: HealthProblem) -> dict[str, Any]:
+    advice = dev_advice(problem) or advice_for(problem)
+    told = {} if advice is None else advice._asdict()
+    age = {"age_ms": problem.age_ms, "is_older": problem.is_older}
+    return {"reason": problem.reason, "message": problem.message, "metadata": dict(problem.metadata), **age, **told}
+
+
+def _cluster_document(cluster: ClusterDescription) -> dict[str, Any]:
+    return {
+        "cluster_id": cluster.cluster_id,
+        "metadata_version": cluster.metadata_version,
+        "controller": cluster.controller,
+        "feature_level": cluster.feature_level,
+        "brokers": [broker_document(broker) for broker in cluster.brokers],
+        "topics": [{"name": topic.name, "partitions": len(topic.partitions)} for topic in cluster.topics],
+    }
+
+
+# ---- `penstock cluster voters`, `add-voter` and `remove-voter`: who replicates the metadata.
+
+Node = Annotated[int, typer.Argument(metavar="NODE", min=1, help="Id of the node.", show_default=False)]
+WaitForVoters = Annotated[bool, typer.Option("--wait", help="Wait until the change is complete.")]
+
+
+def voters(settings: Settings) -> int:
+    """Show the voters, which replicate the metadata, and how many of them may fail.
+
+    \b
+    Example: penstock cluster voters
+    """
+
+    async def once(admin: Admin) -> int:
+        _show(settings, await admin.describe_cluster())
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+def add_voter(settings: Settings, node: Node, wait: WaitForVoters = False) -> int:
+    """Make a running node a voter. There are at most 5, and an odd number is best.
+
+    The cluster goes on with the change when this command has ended.
+
+    \b
+    Example: penstock cluster add-voter 4 --wait
+    """
+
+    async def once(admin: Admin) -> int:
+        await admin.add_voter(node, validate_only=settings.dry_run)
+        return await _show_voter_change(settings, admin, VoterChange(node, voter=True), wait=wait)
+
+    return ask(settings, once)
+
+
+def remove_voter(settings: Settings, node: Node, wait: WaitForVoters = False) -> int:
+    """Take a node's vote. The node keeps its partitions, and may be down.
+
+    If two voters are left, the whole cluster stops as soon as one of them does. So on a terminal it asks before that.
+
+    The cluster goes on with the change when this command has ended.
+
+    \b
+    Example: penstock cluster remove-voter 2 --wait
+    """
+
+    async def once(admin: Admin) -> int:
+        _warn_of_two(settings, await admin.describe_cluster(), node)
+        await admin.remove_voter(node, validate_only=settings.dry_run)
+        return await _show_voter_change(settings, admin, VoterChange(node, voter=False), wait=wait)
+
+    return ask(settings, once)
+
+
+def _warn_of_two(settings: Settings, cluster: ClusterDescription, node: int) -> None:
+    """Say what two voters mean. Programs are not asked: replacing a lost voter begins with its removal."""
+    left = [broker.node_id for broker in cluster.brokers if broker.voter and broker.node_id != node]
+    if len(left) != 2 or len(left) == sum(broker.voter for broker in cluster.brokers):
+        return
+    text = f"Voters {left} are left: the whole cluster stops if one of them does. Add another voter soon."
+    say(text)
+    if not settings.dry_run:
+        confirm_on_terminal(settings, f"Remove voter {node}?")
+
+
+async def _show_voter_change(settings: Settings, admin: Admin, change: VoterChange, *, wait: bool) -> int:
+    """Show what the voters are after the change, or while it is in progress."""
+    cluster = await admin.describe_cluster()
+    while wait and not settings.dry_run and cluster.voter_change == change:
+        await asyncio.sleep(POLL_S)
+        try:
+            cluster = await admin.describe_cluster()
+        except UnavailableError:
+            continue
+    _show(settings, cluster, change)
+    return EXIT_OK
+
+
+def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | None = None) -> None:
+    """Show the voters. What has become of a change that was asked for comes first: they may still be the old ones."""
+    wish = asked if settings.dry_run else None
+    present = [broker for broker in cluster.brokers if broker.voter]
+    rows = [
+        (
+            one.node_id,
+            address_text(one.host, one.port),
+            "fenced" if one.fenced else "serving",
+            "controller" if one.node_id == cluster.controller else None,
+            one.version,
+            one.commit,
+        )
+        for one in present
+    ]
+    survives = (len(present) - 1) // 2
+    lines = [f"{len(present)} voter{'s' * (len(present) != 1)}: the cluster survives the loss of {survives}"]
+    if cluster.voter_change is not None and cluster.voter_change != asked:
+        lines.append(f"{_text(cluster.voter_change)}; `penstock cluster voters` shows when it is done")
+    result = [] if asked is None else [_result(cluster, asked, dry_run=settings.dry_run)]
+    document = {
+        "voters": [
+            {"node_id": one.node_id, "fenced": one.fenced, "version": one.version, "commit": one.commit}
+            for one in present
+        ],
+        "controller": cluster.controller,
+        "survives": survives,
+        "changing": _document(cluster.voter_change),
+        **({"dry_run": _document(wish)} if wish is not None else {}),
+    }
+    show(
+        settings,
+        document,
+        *result,
+        OutputTable(("node", "address", "state", "role", "version", "commit"), rows),
+        *lines,
+    )
+
+
+def _result(cluster: ClusterDescription, asked: VoterChange, *, dry_run: bool) -> str:
+    node = f"node {asked.node_id}"
+    if cluster.voter_change == asked:
+        doing = "becoming a voter" if asked.voter else "giving up its vote"
+        return f"{node} is {doing}; `penstock cluster voters` shows when it is done. Until then the voters are:"
+    votes = any(broker.voter for broker in cluster.brokers if broker.node_id == asked.node_id)
+    state = f"{node} is {'a' if votes else 'no'} voter"
+    if votes == asked.voter:
+        return f"{state} {'already' if dry_run else 'now'}"
+    if dry_run:
+        return f"{_text(asked)} without --dry-run. The voters are still:"
+    return f"{state}: the change was turned back{', or the node may not vote yet' * asked.voter}"
+
+
+def _text(change: VoterChange) -> str:
+    return f"node {change.node_id} {'becomes a voter' if change.voter else 'stops being a voter'}"
+
+
+def _document(change: VoterChange | None) -> dict[str, Any] | None:
+    return None if change is None else {"node_id": change.node_id, "voter": change.voter}
+
+
+def register_voter_commands(app: typer.Typer) -> None:
+    """Add the commands to `penstock cluster`."""
+    command(app, "voters", "bootstrap", "timeout", "watch")(voters)
+    command(app, "add-voter", "bootstrap", "timeout", "dry_run")(add_voter)
+    command(app, "remove-voter", "bootstrap", "timeout", "dry_run", "yes")(remove_voter)
+
+
+register_voter_commands(app)

@@ -1,0 +1,144 @@
+"""A cluster's health for people: its problems as a table, and the advice for each. Pure."""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from penstock.client import BrokerDescription, HealthProblem, HealthReport, RequestTimeoutError
+from penstock.client.cli.common.output import OutputTable
+from penstock.client.cli.common.times import duration_text
+from penstock.client.local.cluster import DevCluster
+from penstock.protocol.address import address_text
+from penstock.protocol.health_advice import ADVICE as ADVICE
+from penstock.protocol.health_advice import Advice as Advice
+from penstock.protocol.health_advice import advice_for as advice_for
+from penstock.protocol.health_advice import advice_for_all
+from penstock.protocol.health_lines import health_lines
+
+
+def health_rows(problems: Iterable[HealthProblem]) -> Sequence[tuple[str, str]]:
+    """Return reason and text of each line, in the order of the problems."""
+    return [(line.reason, line.text) for line in health_lines(problems)]
+
+
+def health_table(problems: Iterable[HealthProblem]) -> OutputTable:
+    """Return the lines, each with the time for which the oldest of its problems has lasted."""
+    rows = [(line.reason, _age(line.problems), line.text) for line in health_lines(problems)]
+    return OutputTable(("reason", "for", "message"), rows)
+
+
+def _age(problems: Sequence[HealthProblem]) -> str | None:
+    oldest = max(problems, key=lambda problem: problem.age_ms or 0)
+    return None if oldest.age_ms is None else f"{'> ' * oldest.is_older}{duration_text(oldest.age_ms)}"
+
+
+# ---- The health of the cluster of `penstock dev`, with the addresses and the commands that its user knows.
+
+_FENCED, _LOG = "BROKER_FENCED", "dev_log"
+
+
+def as_dev(report: HealthReport, cluster: DevCluster | None) -> HealthReport:
+    """Return the report with the addresses of `penstock dev status` for those fenced nodes that are the cluster's."""
+    if cluster is None:
+        return report
+    return replace(report, problems=tuple(_as_dev(problem, cluster) for problem in report.problems))
+
+
+def _as_dev(problem: HealthProblem, cluster: DevCluster) -> HealthProblem:
+    for node in cluster.plan.nodes:
+        if problem.reason == _FENCED and f" at {node.client} " in problem.message:
+            metadata = {**problem.metadata, _LOG: str(cluster.log_path(node.node_id))}
+            return replace(problem, message=problem.message.replace(node.client, node.bootstrap), metadata=metadata)
+    return problem
+
+
+def dev_advice(problem: HealthProblem) -> Advice | None:
+    """Return the advice for a problem that `as_dev` has changed. None: it is another one."""
+    if _LOG not in problem.metadata:
+        return None
+    remedy = f"`penstock dev up` starts what does not run. If the node ends again, {problem.metadata[_LOG]} says why"
+    return ADVICE[_FENCED]._replace(remedy=remedy)
+
+
+# ---- The advice for each problem.
+
+
+def advice_lines(problems: Iterable[HealthProblem]) -> Sequence[str]:
+    """Return the text for people: each reason once, with the names of its first problem."""
+    by_reason: dict[str, list[HealthProblem]] = {}
+    for problem in problems:
+        by_reason.setdefault(problem.reason, []).append(problem)
+    lines = []
+    for reason, alike in by_reason.items():
+        if (advice := dev_advice(alike[0]) or advice_for_all(alike)) is not None:
+            lines += ["", reason, f"  for clients: {advice.effect}", f"  what helps: {advice.remedy}"]
+    return lines
+
+
+# ---- A cluster without a controller.
+
+MOVED = "If their addresses have changed, `voters` in each node's configuration file must name the new ones."
+
+
+class NoControllerDiagnosis(NamedTuple):
+    """The diagnosis of a cluster without a controller: which nodes are missing, what still works, and what to do."""
+
+    silent: tuple[int, ...]
+    """The nodes that do not answer."""
+    situation: str
+    works: str
+    first: str
+
+    def lines(self) -> list[str]:
+        """Return the text for people."""
+        return [self.situation, self.works, self.first]
+
+
+def without_controller(brokers: Sequence[BrokerDescription], silent: Collection[int]) -> NoControllerDiagnosis:
+    """Describe the situation. `silent`: the ids of the nodes that did not answer this command."""
+    missing = [broker for broker in brokers if broker.node_id in silent]
+    voters = [broker.node_id for broker in brokers if broker.voter]
+    lost = [node_id for node_id in voters if node_id in silent]
+    needed = len(voters) // 2 + 1
+    wanted = needed - len(voters) + len(lost)
+    situation = "All nodes answer."
+    if missing:
+        places = [f"{broker.node_id} ({address_text(broker.host, broker.port)})" for broker in missing]
+        one = len(places) == 1
+        situation = f"Node{'s' * (not one)} {_listed(places, 'and')} {'does' if one else 'do'} not answer."
+    if wanted > 0:
+        works = (
+            "Clients can list and describe topics. They cannot publish, consume or commit, and nothing can be changed, "
+            f"until {needed} of the {len(voters)} voters run. Acknowledged records stay on the disks."
+        )
+        first = f"First: start {_some(lost, wanted)} again, with the data directory as it is. {MOVED}"
+    else:
+        works = (
+            "Enough voters run to elect a controller, which takes a few seconds. Until then nothing can be changed, "
+            "and nodes may refuse to publish and consume."
+        )
+        first = (
+            "First: wait, and run this command again. If nothing changes, check that the nodes reach each other at "
+            "the addresses of advertise.peer."
+        )
+    return NoControllerDiagnosis(tuple(broker.node_id for broker in missing), situation, works, first)
+
+
+def with_advice(error: RequestTimeoutError) -> RequestTimeoutError:
+    """Say what to do where no node served the call. One that started after the others had stopped is of no help."""
+    advice = (
+        "A node that has just started serves once it has a controller, which a majority of the voters elects.\n"
+        f"First: start the nodes that cannot be reached, with the data directories as they are. {MOVED}"
+    )
+    return type(error)(error.reason, f"{error.message}\n{advice}", error.metadata)
+
+
+def _some(nodes: Sequence[int], count: int) -> str:
+    names = [str(node_id) for node_id in nodes]
+    if count == 1:
+        return f"node {_listed(names, 'or')}"
+    return f"{'' if count == len(nodes) else f'{count} of the '}nodes {_listed(names, 'and')}"
+
+
+def _listed(names: Sequence[str], word: str) -> str:
+    return names[0] if len(names) == 1 else f"{', '.join(names[:-1])} {word} {names[-1]}"

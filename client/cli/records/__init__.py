@@ -1,0 +1,1 @@
+"""The commands that write and read records: `penstock produce`, `consume`, `schema` and `transaction`."""

@@ -1,0 +1,435 @@
+"""`penstock consume`: prints records to standard output until it is stopped."""
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Annotated, Any, Literal, cast
+
+import typer
+
+from penstock.client import (
+    Admin,
+    Consumer,
+    OffsetOutOfRangeError,
+    Record,
+    RequestTimeoutError,
+    Schema,
+    Timestamp,
+    TopicPartition,
+)
+from penstock.client.cli.common.output import EXIT_OK
+from penstock.client.cli.common.times import offsets_at, place_option
+from penstock.client.cli.records.formatters import (
+    CSV_COLUMNS,
+    TSV_COLUMNS,
+    BytesEncoding,
+    Formatter,
+    csv_formatter,
+    in_json,
+    in_text,
+    json_formatter,
+    tsv_formatter,
+    value_formatter,
+)
+from penstock.client.cli.records.lines import PropertyError
+from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.consumer.options import ConsumerOptions
+from penstock.client.places import PLACES, Place
+from penstock.protocol.printable import command_line
+from penstock.protocol.reasons import Reason
+
+# ---- `penstock consume --group`: reads as a member of a group, and commits the records that were printed.
+
+POLL_RECORDS = 5_000
+POLL_TIMEOUT_S = 0.5
+CLIENT_ID = "penstock-consume"
+
+
+@dataclass(frozen=True, slots=True)
+class GroupConsumeJob:
+    """The topics to read as a member of a group, and when to stop."""
+
+    servers: str
+    group: str
+    topics: tuple[str, ...]
+    start: Literal["earliest", "latest"]
+    """For partitions without a committed offset."""
+    commits: bool
+    exit_at_end: bool
+    max_records: int | None
+    options: ConsumerOptions
+
+
+async def read_in_group(job: GroupConsumeJob, write: Callable[[Sequence[Record]], None]) -> None:
+    """Read until done or cancelled, commit what was written, and leave the group.
+
+    If writing fails, only the records that were written before are committed: the consumer commits records that it has
+    moved past, and it does not poll again.
+    """
+    task = cast("asyncio.Task[None]", asyncio.current_task())
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    ends = await _ends(job) if job.exit_at_end else None
+    options: ConsumerOptions = {
+        **job.options,
+        "group": job.group,
+        "topics": job.topics,
+        "client_id": CLIENT_ID,
+        "start": None if job.start == "earliest" else job.start,  # with "earliest", a deletion is no error
+        "auto_commit": job.commits,
+    }
+    async with Consumer(job.servers, **options) as consumer:
+        try:
+            await _follow_group(job, consumer, ends, write)
+        except asyncio.CancelledError:
+            await _commit(job, consumer)
+            raise
+        except OffsetOutOfRangeError as error:
+            raise _with_a_way_out(job, error) from error
+        await _commit(job, consumer)
+
+
+async def _follow_group(
+    job: GroupConsumeJob,
+    consumer: Consumer,
+    ends: Mapping[TopicPartition, int] | None,
+    write: Callable[[Sequence[Record]], None],
+) -> None:
+    left, has_joined = job.max_records, False
+    until = asyncio.get_running_loop().time() + job.options["request_timeout_ms"] / 1000
+    while left != 0 and (ends is None or not _at_end(consumer, ends)):
+        records = await consumer.poll(POLL_RECORDS if left is None else min(left, POLL_RECORDS), POLL_TIMEOUT_S)
+        if records:
+            write(records)
+        has_joined = has_joined or _has_joined(consumer)
+        if not has_joined and asyncio.get_running_loop().time() > until:
+            text = f"cannot join group {job.group!r} within {job.options['request_timeout_ms']} ms"
+            raise RequestTimeoutError(Reason.NOT_SERVING, f"{text}; see `penstock cluster health`")
+        if left is not None:
+            left -= len(records)
+
+
+def _has_joined(consumer: Consumer) -> bool:
+    member = consumer.group_member
+    return member is not None and member.joined
+
+
+async def _commit(job: GroupConsumeJob, consumer: Consumer) -> None:
+    """Commit all polled records, because all were written. `close()` would commit only those before the last poll."""
+    if job.commits:
+        await consumer.commit()
+
+
+def _with_a_way_out(job: GroupConsumeJob, error: OffsetOutOfRangeError) -> OffsetOutOfRangeError:
+    """Add a remedy to the message: every member that gets the partition would fail with the same error."""
+    to = "earliest" if error.reason is Reason.OFFSET_BELOW_START else "latest"
+    seek = command_line("penstock group seek", job.group, options=f"--topic TOPIC:PARTITION --to {to}")
+    way = f"stop the group's members, then move its offsets: {seek}"
+    return OffsetOutOfRangeError(error.reason, f"{error.message}; {way}", error.metadata)
+
+
+async def _ends(job: GroupConsumeJob) -> dict[TopicPartition, int]:
+    """Return the end offsets of the topics, before the consumer joins the group."""
+    options = job.options
+    async with Admin(
+        job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
+    ) as admin:
+        found = [one for topic in job.topics for one in await admin.list_offsets(topic)]
+    return {TopicPartition(one.topic, one.partition): one.offset for one in found}
+
+
+def _at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
+    """Return whether the member has partitions and has reached the end of all of them."""
+    member, reading = consumer.group_member, set(consumer.assignment())
+    mine = () if member is None else member.assignment
+    return bool(mine) and all(one in reading and consumer.position(one) >= ends.get(one, 0) for one in mine)
+
+
+# ---- `penstock consume` without a group: finds where to begin and where to stop, and reads what is in between.
+
+
+@dataclass(frozen=True, slots=True)
+class StandaloneConsumeJob:
+    """The partitions to read without a group, and when to stop."""
+
+    servers: str
+    topics: tuple[str, ...]
+    partitions: tuple[int, ...]
+    """Of the only topic. Empty: all."""
+    start: Place
+    until: Place | None
+    """The first record that is not read. An offset may be ahead of the log: then reading waits for it."""
+    exit_at_end: bool
+    max_records: int | None
+    options: ConsumerOptions
+
+
+async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Record]], None]) -> None:
+    """Read until done or cancelled. Raises OffsetOutOfRangeError if the log does not have the offset to start at."""
+    task = cast("asyncio.Task[None]", asyncio.current_task())
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    options = job.options
+    async with Admin(
+        job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
+    ) as admin:
+        starts = await _find(admin, job, job.start)
+        if isinstance(job.start, int):
+            _check_in_log(starts, await _find(admin, job, "earliest"), await _find(admin, job, "latest"))
+        stops = [await _find(admin, job, job.until)] if job.until is not None else []
+        stops += [await _find(admin, job, "latest")] if job.exit_at_end else []
+    ends = {partition: min(stop[partition] for stop in stops) for partition in starts} if stops else None
+    async with Consumer(job.servers, **job.options) as consumer:
+        await consumer.assign(starts)
+        await _follow_topics(job, consumer, ends, write)
+
+
+async def _follow_topics(
+    job: StandaloneConsumeJob,
+    consumer: Consumer,
+    ends: Mapping[TopicPartition, int] | None,
+    write: Callable[[Sequence[Record]], None],
+) -> None:
+    left = job.max_records
+    while left != 0 and (ends is None or not _is_at_end(consumer, ends)):
+        records = await consumer.poll(POLL_RECORDS if left is None else min(left, POLL_RECORDS), POLL_TIMEOUT_S)
+        if ends is not None:
+            records = [one for one in records if one.offset < ends[TopicPartition(one.topic, one.partition)]]
+        if records:
+            write(records)
+        if left is not None:
+            left -= len(records)
+
+
+def _is_at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
+    """Return whether all partitions were read to their ends. Those that were are paused, so that the others go on."""
+    done = [partition for partition, end in ends.items() if consumer.position(partition) >= end]
+    consumer.pause(*done)
+    return len(done) == len(ends)
+
+
+async def _find(admin: Admin, job: StandaloneConsumeJob, place: Place) -> dict[TopicPartition, int]:
+    """Return the offset of a place in each partition that is read."""
+    isolation = job.options["isolation"]
+    return {
+        TopicPartition(topic, partition): offset
+        for topic in job.topics
+        for partition, offset in (await offsets_at(admin, topic, place, job.partitions or None, isolation)).items()
+    }
+
+
+def _check_in_log(
+    starts: Mapping[TopicPartition, int], first: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
+) -> None:
+    """Raise OffsetOutOfRangeError with the range of the log. Its end is in it: the next record gets that offset."""
+    for partition, offset in starts.items():
+        begin, end = first[partition], ends[partition]
+        if begin <= offset <= end:
+            continue
+        reason = Reason.OFFSET_BELOW_START if offset < begin else Reason.OFFSET_ABOVE_END
+        held = f"has the offsets {begin} to {end - 1}" if begin < end else f"is empty; its next offset is {end}"
+        text = f"offset {offset} is outside the log: {partition.topic}-{partition.partition} {held}"
+        raise OffsetOutOfRangeError(reason, text, {"log_start_offset": str(begin), "high_watermark": str(end)})
+
+
+# ---- The command and its options.
+
+_ISOLATIONS = ("read_uncommitted", "read_committed")
+_FORMATTERS: Mapping[Format | None, Callable[[BytesEncoding], Formatter]] = {
+    Format.JSON: json_formatter,
+    Format.JSONL: json_formatter,
+    Format.TSV: tsv_formatter,
+    Format.CSV: csv_formatter,
+}
+_HEADS: Mapping[Format | None, bytes] = {
+    Format.TSV: "\t".join(TSV_COLUMNS).encode() + b"\n",
+    Format.CSV: ",".join(CSV_COLUMNS).encode() + b"\n",
+}
+"""First lines of the output."""
+
+
+class OffsetCommitMode(StrEnum):
+    """The choices of what is committed with --group."""
+
+    AUTO = "auto"
+    """The records that were printed."""
+    NONE = "none"
+    """Nothing: the next member of the group starts at the same offsets."""
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command."""
+    command(app, "consume", "bootstrap", "timeout", records=True)(consume)
+
+
+def consume(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    *,
+    names: Annotated[list[str] | None, typer.Argument(metavar="TOPIC", show_default=False)] = None,
+    topic: Annotated[list[str] | None, typer.Option("--topic", help="The same, as in Kafka's tools.")] = None,
+    from_beginning: Annotated[bool, typer.Option("--from-beginning", help="Start at the first record.")] = False,
+    offset: Annotated[
+        str | None,
+        typer.Option(metavar="WHERE", help=f"Where to start: {PLACES}. Default: latest; with --until earliest."),
+    ] = None,
+    until: Annotated[
+        str | None,
+        typer.Option(metavar="WHERE", help="Where to stop, named in the same way. The record there is left out."),
+    ] = None,
+    partition: Annotated[list[int] | None, typer.Option(min=0, help="Only this partition. Repeatable.")] = None,
+    exit_at_end: Annotated[
+        bool, typer.Option("--exit-at-end", help="Stop at the end that the log has when the command starts.")
+    ] = False,
+    max_records: Annotated[
+        int | None, typer.Option("--max-records", "--max-messages", min=1, help="Stop after this many records.")
+    ] = None,
+    prop: Annotated[
+        list[str] | None,
+        typer.Option("--property", metavar="KEY=VALUE", help="print.key, print.offset, key.separator, null.literal, …"),
+    ] = None,
+    output_encoding: Annotated[BytesEncoding, typer.Option(help="Encoding of keys and values.")] = BytesEncoding.RAW,
+    group: Annotated[
+        str | None,
+        typer.Option(
+            help="Join this group: share the partitions with its members, and start at its committed offsets."
+        ),
+    ] = None,
+    commit: Annotated[
+        OffsetCommitMode, typer.Option(help="With --group: commit the records that were printed, or nothing.")
+    ] = OffsetCommitMode.AUTO,
+    decode: Annotated[
+        bool, typer.Option("--decode", help="Show keys and values that have a schema as JSON, not as bytes.")
+    ] = False,
+    defaults: Annotated[
+        bool, typer.Option("--defaults", help="As --decode, also with Protobuf's fields that have their default.")
+    ] = False,
+    isolation: Annotated[
+        str, typer.Option("--isolation", "--isolation-level", help="read_uncommitted or read_committed.")
+    ] = "read_uncommitted",
+) -> int:
+    """Print the records of topics until stopped by Ctrl-C.
+
+    \b
+    Examples:
+      penstock consume orders --from-beginning --property print.key=true
+      penstock consume orders --from-beginning --exit-at-end --format json
+      penstock consume orders --offset -100 --exit-at-end --format csv
+      penstock consume orders --offset 2026-01-31 --until 2026-02-01
+      penstock consume orders --group billing --from-beginning
+      penstock consume orders --from-beginning --decode
+    """
+    topics = tuple(dict.fromkeys([*(names or ()), *(topic or ())]))
+    if not topics:
+        raise typer.BadParameter("name the topics to read")
+    if isolation not in _ISOLATIONS:
+        raise typer.BadParameter(f"{isolation!r} is not one of {', '.join(_ISOLATIONS)}", param_hint="--isolation")
+    if partition and len(topics) != 1:
+        raise typer.BadParameter("--partition can be used with one topic only")
+    if group is None and commit is not OffsetCommitMode.AUTO:
+        raise typer.BadParameter("can be used with --group only", param_hint="--commit")
+    if group is not None and (partition or offset is not None or until is not None):
+        text = "--partition, --offset and --until cannot be used with --group: the group decides what is read"
+        raise typer.BadParameter(text)
+    timeout_ms, addresses = int(settings.timeout_s * 1000), settings.addresses
+    options = cast(
+        ConsumerOptions, {"isolation": isolation, "request_timeout_ms": timeout_ms, "address_map": addresses}
+    )
+    formatter = _formatter(settings, prop or (), output_encoding)
+    if decode or defaults:
+        if output_encoding is not BytesEncoding.RAW:
+            raise typer.BadParameter("cannot be used with --decode", param_hint="--output-encoding")
+        options["key_schema"] = options["value_schema"] = Schema.as_written()
+        decoding = in_json if settings.format in {Format.JSON, Format.JSONL} else in_text
+        formatter = decoding(formatter, defaults=defaults)
+    servers = settings.servers()
+    job: StandaloneConsumeJob | GroupConsumeJob
+    if group is not None:
+        begin: Literal["earliest", "latest"] = "earliest" if from_beginning else "latest"
+        job = GroupConsumeJob(
+            servers, group, topics, begin, commit is OffsetCommitMode.AUTO, exit_at_end, max_records, options
+        )
+    else:
+        start, stop = _range(offset, until, partition, from_beginning=from_beginning)
+        job = StandaloneConsumeJob(
+            servers, topics, tuple(partition or ()), start, stop, exit_at_end, max_records, options
+        )
+    output = _RecordPrinter(formatter)
+    if settings.format in _HEADS:
+        output.write(_HEADS[settings.format])
+    return _run_until_stopped(_read_checked(settings, job, output))
+
+
+def _range(
+    offset: str | None, until: str | None, partitions: Sequence[int] | None, *, from_beginning: bool
+) -> tuple[Place, Place | None]:
+    """Return where to start, and where to stop."""
+    if from_beginning and offset is not None:
+        raise typer.BadParameter("--offset and --from-beginning cannot be used together")
+    stop = None if until is None else _place(until, "--until", partitions)
+    if offset is None:
+        return "earliest" if from_beginning or until is not None else "latest", stop
+    start = _place(offset, "--offset", partitions)
+    if _is_backwards(start, stop):
+        raise typer.BadParameter(f"{until!r} is not after --offset {offset!r}", param_hint="--until")
+    return start, stop
+
+
+def _is_backwards(start: Place, stop: Place | None) -> bool:
+    if isinstance(start, Timestamp) and isinstance(stop, Timestamp):
+        return start.ms >= stop.ms
+    return isinstance(start, int) and isinstance(stop, int) and start >= stop
+
+
+def _place(text: str, option: str, partitions: Sequence[int] | None) -> Place:
+    place = place_option(text, option)
+    if isinstance(place, int) and not partitions:
+        raise typer.BadParameter("an offset needs --partition: each partition has its own", param_hint=option)
+    return place
+
+
+def _formatter(settings: Settings, properties: Sequence[str], encoding: BytesEncoding) -> Formatter:
+    if settings.format in _FORMATTERS:
+        if properties:
+            raise typer.BadParameter(f"does not apply to --format {settings.format}", param_hint="--property")
+        return _FORMATTERS[settings.format](encoding)
+    try:
+        return value_formatter(properties, encoding)
+    except PropertyError as error:
+        raise typer.BadParameter(str(error), param_hint="--property") from error
+
+
+class _RecordPrinter:
+    """Standard output in bytes, flushed after each poll."""
+
+    def __init__(self, formatter: Formatter) -> None:
+        self._format = formatter
+
+    def write(self, data: bytes) -> None:
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+
+    def records(self, records: Sequence[Record]) -> None:
+        self.write(b"".join(map(self._format, records)))
+
+
+def _run_until_stopped(reading: Coroutine[Any, Any, None]) -> int:
+    """Read to the end, until SIGINT or SIGTERM, or until the output is closed. All of these are a success."""
+    try:
+        asyncio.run(reading)
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        return EXIT_OK
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or Python reports an error at exit
+    return EXIT_OK
+
+
+async def _read_checked(
+    settings: Settings, job: StandaloneConsumeJob | GroupConsumeJob, output: _RecordPrinter
+) -> None:
+    await settings.check_cluster()
+    if isinstance(job, GroupConsumeJob):
+        await read_in_group(job, output.records)
+    else:
+        await read_topics(job, output.records)

@@ -1,0 +1,208 @@
+"""The formatters of `penstock consume`: records as text, JSON, TSV or CSV. Pure and binary-safe."""
+
+import base64
+import json
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, date, datetime, time, timedelta
+from functools import partial
+from typing import Any, TypeAlias
+
+from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
+
+from penstock.client import Record
+from penstock.client.cli.records.lines import BytesEncoding as BytesEncoding
+from penstock.client.cli.records.lines import encode_json_line, headers_document, is_true, read_properties
+from penstock.client.records import Headers
+
+# ---- Formats records for standard output, with the properties of Kafka's console consumer.
+#
+# Owns: print.key, print.value, print.timestamp, print.partition, print.offset, print.headers, key.separator,
+# line.separator, headers.separator, null.literal; the TSV format of a record.
+
+DEFAULTS = {
+    "print.timestamp": "false",
+    "print.partition": "false",
+    "print.offset": "false",
+    "print.headers": "false",
+    "print.key": "false",
+    "print.value": "true",
+    "key.separator": "\t",
+    "line.separator": "\n",
+    "headers.separator": ",",
+    "null.literal": "null",
+}
+TSV_COLUMNS = ("topic", "partition", "offset", "timestamp_ms", "key", "value", "headers")
+
+Formatter: TypeAlias = Callable[[Record], bytes]
+
+
+def encoded(data: bytes, encoding: BytesEncoding) -> bytes:
+    """Encode a key or a value."""
+    if encoding is BytesEncoding.RAW:
+        return data
+    return base64.b64encode(data) if encoding is BytesEncoding.BASE64 else data.hex().encode()
+
+
+def value_formatter(pairs: Sequence[str], encoding: BytesEncoding) -> Formatter:
+    """Create a formatter like Kafka's console consumer: the chosen parts, in its order. Raises PropertyError."""
+    properties = read_properties(pairs, DEFAULTS)
+    null, end = properties["null.literal"].encode(), properties["line.separator"].encode()
+    between = properties["headers.separator"].encode()
+
+    def cell(data: bytes | None) -> bytes:
+        return null if data is None else encoded(data, encoding)
+
+    def headers(record: Record) -> bytes:
+        return between.join(name.encode() + b":" + cell(value) for name, value in record.headers) or b"NO_HEADERS"
+
+    parts: dict[str, Formatter] = {
+        "print.timestamp": lambda record: b"CreateTime:%d" % record.timestamp_ms,
+        "print.partition": lambda record: b"Partition:%d" % record.partition,
+        "print.offset": lambda record: b"Offset:%d" % record.offset,
+        "print.headers": headers,
+        "print.key": lambda record: cell(record.key),
+        "print.value": lambda record: cell(record.value),
+    }
+    chosen = [part for name, part in parts.items() if is_true(properties, name)]
+    separator = properties["key.separator"].encode()
+    return lambda record: separator.join([part(record) for part in chosen]) + end
+
+
+def json_formatter(encoding: BytesEncoding) -> Formatter:
+    """Create a formatter that writes one JSON object for each record; see `encode_json_line`."""
+    return partial(encode_json_line, encoding=encoding)
+
+
+def tsv_formatter(encoding: BytesEncoding) -> Formatter:
+    r"""Create a formatter that writes a line with TSV_COLUMNS for each record. \N stands for an absent key or value."""
+
+    def cell(data: bytes | None) -> bytes:
+        return rb"\N" if data is None else _escaped(encoded(data, encoding))
+
+    def write(record: Record) -> bytes:
+        place = f"{record.topic}\t{record.partition}\t{record.offset}\t{record.timestamp_ms}".encode()
+        headers = b",".join(_escaped(name.encode()) + b":" + cell(value) for name, value in record.headers)
+        return b"\t".join((place, cell(record.key), cell(record.value), headers)) + b"\n"
+
+    return write
+
+
+def _escaped(data: bytes) -> bytes:
+    return data.replace(b"\\", rb"\\").replace(b"\t", rb"\t").replace(b"\n", rb"\n").replace(b"\r", rb"\r")
+
+
+# ---- Formats records as CSV for spreadsheets and databases.
+#
+# An absent key or value is an empty cell, an empty one is `""`, and bytes that are no text are `\x` and hexadecimal
+# digits: PostgreSQL's COPY reads all three so. Where a spreadsheet would take text for a formula, a `'` is before it.
+
+CSV_COLUMNS = ("topic", "partition", "offset", "timestamp", "key", "value", "headers")
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_FORMULA = re.compile(r"\s*[=+\-@＝＋－＠].|[\t\r\n]", re.DOTALL)  # noqa: RUF001  spreadsheets also take the wide signs
+_NUMBER = re.compile(r"[+-]?[0-9]+([.,][0-9]+)?([eE][+-]?[0-9]+)?")
+_INNER = re.compile(
+    rf'([;\r\n][\s";]*+)((?=[=+\-@＝＋－＠](?![;\r\n]))(?!{_NUMBER.pattern}[ \t]*([;\r\n]|$)))?'  # noqa: RUF001
+)
+"""Where semicolons separate cells, a spreadsheet overlooks quotes that do not begin a cell, and splits the text here.
+Then the second group says whether a formula follows."""
+_NEEDS_QUOTES = re.compile(r'[",;\t\r\n]')
+
+
+def csv_formatter(encoding: BytesEncoding) -> Formatter:
+    """Create a formatter that writes a line with CSV_COLUMNS for each record."""
+    return partial(_csv_line, encoding=encoding)
+
+
+def _csv_line(record: Record, encoding: BytesEncoding) -> bytes:
+    cells = (
+        cell(record.topic),
+        str(record.partition),
+        str(record.offset),
+        _csv_time(record.timestamp_ms),
+        data_cell(record.key, encoding),
+        data_cell(record.value, encoding),
+        _csv_headers(record.headers, encoding),
+    )
+    return ",".join(cells).encode() + b"\n"
+
+
+def _csv_time(ms: int) -> str:
+    """Return the time in UTC, as spreadsheets recognize it; or ms since 1970 if it is in no year from 1 to 9999."""
+    try:
+        return (_EPOCH + timedelta(milliseconds=ms)).replace(tzinfo=None).isoformat(" ", "milliseconds")
+    except OverflowError:
+        return str(ms)
+
+
+def data_cell(data: bytes | None, encoding: BytesEncoding = BytesEncoding.RAW) -> str:
+    """Return the cell of a key or a value."""
+    if data is None:
+        return ""
+    try:
+        return cell(encoded(data, encoding).decode())
+    except UnicodeDecodeError:
+        return cell(rf"\x{data.hex()}")
+
+
+def _csv_headers(headers: Headers, encoding: BytesEncoding) -> str:
+    return cell(json.dumps(headers_document(headers, encoding), ensure_ascii=False)) if headers else ""
+
+
+def cell(text: str) -> str:
+    """Quote a text if necessary. Numbers are no formulas."""
+    if _FORMULA.match(text) and not _NUMBER.fullmatch(text):
+        text = f"'{text}"
+    text = _INNER.sub(lambda found: found[1] if found[2] is None else f"{found[1]}'", text)
+    doubled = text.replace('"', '""')
+    return f'"{doubled}"' if not text or _NEEDS_QUOTES.search(text) or text != text.strip() else text
+
+
+# ---- Shows keys and values that have schemas: as JSON, or as text where they are text.
+
+
+def in_json(formatter: Formatter, *, defaults: bool = False) -> Formatter:
+    """Return a formatter for records with objects, which become a part of the JSON object. `defaults`: see `plain`."""
+    return lambda record: formatter(
+        record._replace(key=_inside(record.key, defaults), value=_inside(record.value, defaults))
+    )
+
+
+def in_text(formatter: Formatter, *, defaults: bool = False) -> Formatter:
+    """Return a formatter for records with objects, which become JSON in a line. `defaults`: see `plain`."""
+    return lambda record: formatter(
+        record._replace(key=_text(record.key, defaults), value=_text(record.value, defaults))
+    )
+
+
+def _inside(value: Any, defaults: bool) -> Any:
+    return value if value is None or isinstance(value, bytes) else plain(value, defaults=defaults)
+
+
+def _text(value: Any, defaults: bool) -> bytes | None:
+    if value is None or isinstance(value, bytes):
+        return value
+    text = value if isinstance(value, str) else json.dumps(plain(value, defaults=defaults), ensure_ascii=False)
+    return text.encode()
+
+
+def plain(value: Any, *, defaults: bool = False) -> Any:
+    """Return a value with the types that JSON has. `defaults`: also the fields of Protobuf that have their default."""
+    if isinstance(value, Message):
+        return MessageToDict(value, preserving_proto_field_name=True, always_print_fields_with_no_presence=defaults)
+    if isinstance(value, float) and not math.isfinite(value):
+        return json.dumps(value)  # "NaN", "Infinity" or "-Infinity", as in Protobuf's JSON
+    if isinstance(value, Mapping):
+        return {str(name): plain(part) for name, part in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [plain(part) for part in value]
+    if isinstance(value, bytes):
+        try:
+            return value.decode()
+        except UnicodeDecodeError:
+            return base64.b64encode(value).decode()
+    if isinstance(value, (date, time)):
+        return value.isoformat()
+    return value if value is None or isinstance(value, (str, int, float)) else str(value)

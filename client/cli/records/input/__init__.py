@@ -1,0 +1,6 @@
+"""What `penstock produce` reads: bytes in any form that people have, turned into entries, the records to publish.
+
+`text` decompresses and finds the encoding; `by_line`, `csv_rows` and `json_objects` find the entries. They are
+iterators without IO: `source` is the shell that reads files and standard input. Everything is read as a stream, so
+memory does not grow with the input.
+"""

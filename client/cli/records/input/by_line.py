@@ -1,0 +1,110 @@
+r"""Finds lines, or what another delimiter separates, and the entries in them. Pure.
+
+A line ends with \n, \r\n or \r.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from penstock.client.cli.records.input.entries import MAX_ENTRY_BYTES, InputError, InputProgress, InputRecord
+from penstock.client.cli.records.lines import JsonLineRecord, LineFormatError, LineParser, decode_json_line
+
+LINE_ENDS = (b"\n", b"\r")
+
+
+class JsonLineParser:
+    """A parser of the lines that `penstock consume --format jsonl` writes."""
+
+    has_parts = True
+
+    def is_blank(self, line: bytes) -> bool:
+        """Return whether there is nothing in a line."""
+        return not line.strip()
+
+    def parse(self, line: bytes) -> JsonLineRecord:
+        """Parse a line without its newline. Raises LineFormatError."""
+        return decode_json_line(line)
+
+
+def entries(
+    groups: Iterable[list[bytes]], parser: LineParser | JsonLineParser, progress: InputProgress, from_line: int = 1
+) -> Iterator[InputRecord | None]:
+    """Parse each line from `from_line` on. Where lines have parts, blank ones are skipped and counted."""
+    number, has_parts = 0, parser.has_parts
+    last = b"none"
+    for group in groups:
+        last = group[-1] if group else last
+        for number, line in enumerate(group, number + 1):  # noqa: B020  it goes on from the group before
+            if number < from_line:
+                continue
+            if has_parts and parser.is_blank(line):
+                progress.skipped += 1
+                continue
+            try:
+                parts = parser.parse(line)
+            except LineFormatError as error:
+                raise InputError(number, str(error)) from error
+            yield InputRecord(number, *parts)
+        yield None
+    if not has_parts and not last.strip() and number >= from_line:
+        progress.notes = [f"line {number}, the last one, is blank; blank lines are records too"]
+
+
+def lines(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Return the lines without their ends, as they arrive. The last one does not need an end."""
+
+    def cut(block: bytes) -> list[bytes]:
+        found = block.splitlines()
+        if block.endswith(b"\n"):
+            return [*found, b""]
+        if block.endswith(b"\r"):  # perhaps the first half of \r\n
+            found[-1] += b"\r"
+        return found
+
+    return _pieces(_ended(chunks), cut, LINE_ENDS)
+
+
+def lines_with_ends(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Return the lines with their ends, as they arrive."""
+
+    def cut(block: bytes) -> list[bytes]:
+        found = block.splitlines(keepends=True)
+        return [*found, b""] if block.endswith(b"\n") else found
+
+    return _pieces(chunks, cut, LINE_ENDS)
+
+
+def separated(chunks: Iterable[bytes], delimiter: bytes) -> Iterator[list[bytes]]:
+    """Return what stands between delimiters. The last one does not need a delimiter."""
+    return _pieces(chunks, lambda block: block.split(delimiter), (delimiter,))
+
+
+def _ended(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    r"""Complete an \r at the end of the input, which would otherwise wait for its \n."""
+    last = b""
+    for chunk in chunks:
+        last = chunk or last
+        yield chunk
+    if last.endswith(b"\r"):
+        yield b"\n"
+
+
+def _pieces(
+    chunks: Iterable[bytes], cut: Callable[[bytes], list[bytes]], ends: tuple[bytes, ...]
+) -> Iterator[list[bytes]]:
+    """Cut the input where `cut` does. Its last piece is not complete yet. A long piece is searched only once."""
+    rest = bytearray()
+    done = 0
+    overlap = max(map(len, ends)) - 1 or 1
+    for chunk in chunks:
+        searched = max(0, len(rest) - overlap)
+        rest += chunk
+        if all(rest.find(end, searched) < 0 for end in ends):
+            if len(rest) > MAX_ENTRY_BYTES:
+                raise InputError(done + 1, f"is longer than {MAX_ENTRY_BYTES:,} bytes, which no topic takes")
+            continue
+        *complete, last = cut(bytes(rest))
+        rest = bytearray(last)
+        done += len(complete)
+        yield complete
+    if rest:
+        yield [bytes(rest)]

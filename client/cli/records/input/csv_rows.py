@@ -1,0 +1,364 @@
+"""Reads CSV: each row is an entry, whose value is a JSON object with a text for each column. Pure.
+
+A row at the top has the names of the columns. Cells may contain line breaks in quotes.
+"""
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from json.encoder import encode_basestring
+from typing import NamedTuple
+
+from penstock.client.cli.records.input.entries import ColumnError, ColumnMapping, InputError, InputProgress, InputRecord
+from penstock.protocol.printable import shell_word
+
+# ---- Finds the row of a CSV file that names the columns, and what separates them.
+
+SEPARATORS = ",;\t"
+MAX_TITLES = 20
+"""Rows above the names of the columns, such as a title, that are looked at."""
+MAX_LINES = 100
+"""Lines of the row with the names."""
+NO_END = "begins a cell in quotes that does not end"
+_OR_TITLE = "; if it is a title, leave it out with --skip-lines"
+
+
+class CsvHeader(NamedTuple):
+    """The column names and the separator that the top of a file shows."""
+
+    names: list[str]
+    separator: str
+    is_spaced: bool
+    """Whether a space after a separator belongs to the separator."""
+    line: int
+    lines: int
+    """Lines up to the first row of data."""
+
+
+def find_head(
+    lines: Iterator[str], wanted: Sequence[str], separator: str | None, progress: InputProgress, skip_lines: int = 0
+) -> CsvHeader | None:
+    """Read up to the first row that has the wanted columns. Returns None if there is no row. Raises InputError."""
+    first = next(lines, "")
+    mark = first.rstrip("\r\n")
+    if mark.startswith("sep=") and len(mark) == len("sep=;"):  # Excel writes and reads this
+        read, separator = 1, separator or mark[-1]
+    else:
+        read, lines = 0, chain((first,), lines)
+    titles = 0
+    problem: InputError | None = None
+    while titles < MAX_TITLES and (line := next(lines, "")):
+        if (is_blank := not line.strip().strip(SEPARATORS)) or read < skip_lines:
+            read += 1
+            progress.skipped += is_blank
+            progress.titles += not is_blank
+            continue
+        try:
+            head = _head(line, lines, separator, read)
+        except InputError as error:  # a title need not be CSV
+            if line.count('"') % 2 or all(name in line for name in wanted):
+                raise
+            problem, read, titles = problem or error, read + 1, titles + 1
+            continue
+        missing = next((name for name in wanted if name not in head.names), None)
+        if missing is None:
+            progress.titles += titles
+            return _checked(head)
+        columns = ", ".join(map(repr, head.names))
+        problem = problem or InputError(head.line, f"has no column {missing!r}; its columns are {columns}")
+        if len(head.names) > 1 and {name.casefold() for name in wanted} <= {name.casefold() for name in head.names}:
+            raise problem  # these are the names, in other letters, and no title
+        read, titles = head.lines, titles + 1
+    if problem or progress.titles:
+        raise problem or InputError(None, f"no row with the names of columns follows --skip-lines {skip_lines}")
+    return None
+
+
+def width_of(text: str, separator: str) -> int:
+    """Return the number of cells in a line, without empty ones at its end."""
+    try:
+        cells = _cells(text, separator)
+    except csv.Error:  # a cell that is too long, which is said when its row is read
+        return 1
+    while cells and not cells[-1].strip():
+        cells.pop()
+    return len(cells)
+
+
+def _head(text: str, lines: Iterator[str], separator: str | None, read: int) -> CsvHeader:
+    """Read on until the row is complete."""
+    for count in range(1, MAX_LINES):
+        used = separator or _separator(text, read + 1)
+        try:
+            cells = _cells(text, used, strict=True)
+        except csv.Error as error:
+            if "end of data" not in str(error):
+                raise InputError(
+                    read + 1, f"is not CSV: {error}; quotes within a cell are written twice{_OR_TITLE}"
+                ) from error
+        else:
+            is_spaced = len(cells) > 1 and all(cell.startswith(" ") for cell in cells[1:])
+            names = [cell.strip() for cell in cells]
+            while names and not names[-1]:
+                names.pop()
+            return CsvHeader(names, used, is_spaced, read + 1, read + count)
+        line = next(lines, "")
+        if not line:
+            break
+        text += line
+    raise InputError(read + 1, NO_END)
+
+
+def _checked(head: CsvHeader) -> CsvHeader:
+    for name in head.names if len(set(head.names)) < len(head.names) else ():
+        if head.names.count(name) > 1:
+            what = f"two columns {name!r}" if name else "two columns without a name"
+            raise InputError(head.line, f"has {what}: rename one of them")
+    return head
+
+
+def _separator(text: str, line: int) -> str:
+    """Return the separator that finds most columns."""
+    found = sorted(((len(_cells(text, separator)), separator) for separator in SEPARATORS), reverse=True)
+    (most, separator), (next_most, other), _ = found
+    if most == next_most > 1:
+        raise InputError(
+            line, f"can be separated by {separator!r} and by {other!r}: name one with --delimiter{_OR_TITLE}"
+        )
+    return separator if most > 1 else SEPARATORS[0]
+
+
+def _cells(text: str, separator: str, *, strict: bool = False) -> list[str]:
+    lines = (line.decode() for line in text.encode().splitlines(keepends=True))  # str would split at more characters
+    return next(csv.reader(lines, delimiter=separator, strict=strict))
+
+
+# ---- A table of one column whose rows hold a separator: probably a title was taken for its name.
+#
+# It may also be what it seems, so it is never read in another way. It is refused where the first rows show it, and
+# else the summary says so.
+
+ROWS_AHEAD = 2 * MAX_TITLES
+_USUAL = SEPARATORS + "|\x01\x1f"
+_RARE = ":^~¦§\N{FULLWIDTH COMMA}\N{FULLWIDTH SEMICOLON}"
+"""Also found within texts, so they count only if the column's name has them too, or a first row that is like names."""
+_NOT_IN_NAMES = re.compile(r"\d\d|/")
+_OPENS = re.compile(f'(?:^|[{SEPARATORS}])"')
+_SHOWN = 40
+
+
+def suspects(name: str) -> str:
+    """Return the characters that may separate cells below a row with this one name."""
+    return _USUAL + "".join(one for one in _RARE if one in name)
+
+
+def first_rows(lines: Iterator[tuple[str, bool]], separators: str) -> list[str]:
+    """Read the lines that have arrived, and wait for more only while they hold separators or nothing.
+
+    `lines`: each with whether the next may have to arrive first.
+    """
+    found: list[str] = []
+    for line, is_last_yet in lines:
+        found.append(line)
+        is_plain = line.strip() and not any(one in line for one in separators)
+        if len(found) == ROWS_AHEAD or (is_last_yet and is_plain):
+            break
+    return found
+
+
+def check_single_column(head: CsvHeader, lines: Sequence[str], separators: str) -> None:
+    """Raise InputError if, from some line on, at least three in four of these lines have several cells."""
+    rows = {number: row for number, row in _numbered_rows(lines, head.lines + 1) if row.strip().strip(SEPARATORS)}
+    for separator in sorted(separators, key=lambda one: -sum(one in line for line in lines)):
+        wide = {number: width for number, line in rows.items() if (width := width_of(line, separator)) > 1}
+        below = [number for number in rows if wide and number >= min(wide)]
+        is_near = len(rows) - len(below) < MAX_TITLES
+        if wide and is_near and len(wide) >= min(2, len(rows)) and 4 * len(wide) >= 3 * len(below):
+            ((width, _),) = Counter(reversed(wide.values())).most_common(1)
+            line = next(number for number in wide if wide[number] == width)
+            raise InputError(line, f"has {width} cells instead of 1; {_advice(head, line, width, separator)}")
+
+
+def _numbered_rows(lines: Sequence[str], first: int) -> Iterator[tuple[int, str]]:
+    """Return each row with the number of its first line. A cell in quotes may have several."""
+    row, begins = "", first
+    for number, line in enumerate(lines, first):
+        row += line
+        if not (row.count('"') % 2 and _OPENS.search(row)):
+            yield begins, row
+            row, begins = "", number + 1
+
+
+def title_advice(head: CsvHeader, line: int) -> str:
+    """Say how to read a file in which this line names the columns."""
+    title = head.separator.join(head.names)
+    shown = repr(title if len(title) <= _SHOWN else f"{title[:_SHOWN]}…")
+    return f"if {shown} in line {head.line} is a title, and line {line} names the columns, add --skip-lines {line - 1}"
+
+
+def _advice(head: CsvHeader, line: int, width: int, separator: str) -> str:
+    option = f"--delimiter {shell_word(separator)}"
+    if width_of(head.names[0], separator) == width:
+        other = f"if {separator!r} separates the cells, add {option}"
+    else:
+        other = title_advice(head, line) + ("" if separator in SEPARATORS else f" {option}")
+    whole = "put its texts in quotes" if separator == head.separator else f"add --skip-lines {head.line - 1}"
+    return f"{other}. If there is only one column, and {separator!r} is in its texts, {whole}"
+
+
+class CsvSeparatorCounter:
+    """A counter of the rows that hold each separator."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._separators = suspects(name) + " " * (" " in name)
+        self._holding: Counter[str] = Counter()
+        self._rows = 0
+
+    def add(self, text: str) -> None:
+        """Count a row."""
+        if not self._rows and not _NOT_IN_NAMES.search(text):
+            self._separators += "".join(one for one in _RARE if one in text and one not in self._separators)
+        self._rows += 1
+        for one in self._separators:
+            if one in text:
+                self._holding[one] += 1
+
+    def notes(self) -> list[str]:
+        """Return what the user should know of the rows so far."""
+        return [
+            f"the input was read as the one column {self._name!r}, although {count:,} of {self._rows:,} rows hold "
+            f"{separator!r}: --skip-lines leaves out a title, and --delimiter names what separates cells"
+            for separator, count in self._holding.most_common(1)
+            if 2 * count >= self._rows and count >= min(2, self._rows)
+        ]
+
+
+# ---- The rows, as entries.
+
+MAX_CELL_CHARACTERS = 16 * 1024 * 1024
+"""A longer cell has lost its closing quote."""
+
+
+def entries(
+    groups: Iterable[list[bytes]],
+    columns: ColumnMapping,
+    progress: InputProgress,
+    separator: str | None = None,
+    from_line: int = 1,
+    *,
+    skip_lines: int | None = None,
+) -> Iterator[InputRecord | None]:
+    """Read the rows that begin at `from_line` or later. `groups` are lines with their ends.
+
+    `skip_lines`: how many are above the names of the columns. None: not said.
+    """
+    csv.field_size_limit(MAX_CELL_CHARACTERS)
+    lines = _CsvLineIterator(groups)
+    head = find_head(iter(lines), columns.names, separator, progress, skip_lines or 0)
+    if head is None:
+        return
+    tally = CsvSeparatorCounter(head.names[0]) if len(head.names) == 1 else None
+    if tally and not columns.names and skip_lines is None:
+        separators = separator or suspects(head.names[0])
+        lines.ahead = first_rows(((line, lines.is_last_yet) for line in lines), separators)
+        check_single_column(head, lines.ahead, separators)
+    try:
+        yield from _rows(lines, head, _CsvRowConverter(head, columns, tally), progress, from_line)
+    finally:
+        progress.notes = tally.notes() if tally else ()
+
+
+def _rows(
+    lines: "_CsvLineIterator", head: CsvHeader, table: "_CsvRowConverter", progress: InputProgress, from_line: int
+) -> Iterator[InputRecord | None]:
+    before = head.lines
+    rows = csv.reader(lines, delimiter=head.separator, skipinitialspace=head.is_spaced, strict=True)
+    begins = before + 1
+    try:
+        for row in rows:
+            if begins < from_line:
+                pass
+            elif any(map(str.strip, row)):
+                yield table.entry(begins, row)
+            else:
+                progress.skipped += 1
+            begins = before + rows.line_num + 1
+            if lines.is_last_yet:
+                yield None
+    except csv.Error as error:
+        raise InputError(begins, _problem(error)) from error
+
+
+class _CsvLineIterator:
+    """An iterator over the lines of the input as text, for the CSV reader."""
+
+    def __init__(self, groups: Iterable[list[bytes]]) -> None:
+        self.is_last_yet = False
+        """Whether the next line may have to arrive first."""
+        self.ahead: list[str] = []
+        """Lines that were looked at, and come once more."""
+        self._lines = self._texts(groups)
+
+    def __iter__(self) -> Iterator[str]:
+        return chain(self.ahead, self._lines) if self.ahead else self._lines
+
+    def _texts(self, groups: Iterable[list[bytes]]) -> Iterator[str]:
+        for group in groups:
+            if group:
+                self.is_last_yet = False
+                for line in group[:-1]:
+                    yield line.decode()
+                self.is_last_yet = True
+                yield group[-1].decode()
+
+
+class _CsvRowConverter:
+    """A converter of rows to records, by the columns of one file."""
+
+    def __init__(self, head: CsvHeader, columns: ColumnMapping, tally: CsvSeparatorCounter | None) -> None:
+        names = head.names
+        self._head = head
+        self._tally = tally
+        self._places = {name: place for place, name in enumerate(names)}
+        self._columns = columns
+        self._names = names
+        fields = (encode_basestring(name).replace("%", "%%") + ":%s" for name in names)
+        self._form = "{" + ",".join(fields) + "}"
+        """The JSON of a row, without its cells."""
+        is_only = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
+        self._only_key = self._places[columns.key[0]] if is_only else None
+        """Place of the key, if nothing else is wanted: most files are read so, and faster."""
+
+    def entry(self, line: int, row: list[str]) -> InputRecord:
+        """Make an entry of a row."""
+        if len(row) != len(self._names):
+            row = self._fitted(line, row)
+        if self._tally is not None:
+            self._tally.add(row[0])
+        value = (self._form % tuple(map(encode_basestring, row))).encode()
+        if self._only_key is not None:
+            return InputRecord(line, row[self._only_key].encode(), value)
+        try:
+            return self._columns.entry(line, value, lambda name: row[self._places[name]])
+        except ColumnError as error:
+            raise InputError(line, str(error)) from error
+
+    def _fitted(self, line: int, row: list[str]) -> list[str]:
+        """Leave out empty cells after the last column, as spreadsheets write them."""
+        width = len(self._names)
+        if len(row) < width or any(row[width:]):
+            hint = "cells that contain separators or line breaks need quotes"
+            if not self._columns.names and line - self._head.lines <= MAX_TITLES:
+                hint += f"; {title_advice(self._head, line)}"
+            raise InputError(line, f"has {len(row)} cells instead of {width}; {hint}")
+        return row[:width]
+
+
+def _problem(error: csv.Error) -> str:
+    text = str(error)
+    if "end of data" in text or "field limit" in text:
+        return NO_END
+    return f"is not CSV: {text}; quotes within a cell are written twice"

@@ -1,0 +1,183 @@
+"""An entry of the input, and what can be wrong with one. Pure."""
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from penstock.client.cli.records.lines import Headers
+from penstock.client.places import AmbiguousTimeError, PositionSyntaxError, parse_moment
+from penstock.protocol.limits import MAX_RECORDS_SIZE
+
+MAX_ENTRY_BYTES = MAX_RECORDS_SIZE
+"""Longest line, row, JSON value or file that is read into memory. No topic takes a record as large as this."""
+ENTRIES_A_BATCH = 1_000
+
+
+class InputRecord(NamedTuple):
+    """A record to publish, and where it is in the input."""
+
+    line: int
+    """Where it begins, from 1. For whole files, the number of the file."""
+    key: bytes | None
+    value: bytes | None
+    headers: Headers = ()
+    partition: int | None = None
+    timestamp_ms: int | None = None
+
+
+class InputError(ValueError):
+    """The input cannot be read further. `message` completes "line N ..."."""
+
+    def __init__(self, line: int | None, message: str) -> None:
+        super().__init__(f"line {line} {message}" if line else message)
+        self.line = line
+        """Where to go on; None if the input itself failed."""
+
+
+@dataclass(slots=True)
+class InputProgress:
+    """The bytes and files read so far, and what was skipped. One thread writes it, others only look."""
+
+    bytes_read: int = 0
+    skipped: int = 0
+    """Blank lines that are no records."""
+    passed_by: int = 0
+    """Records that were read and left out."""
+    shares_lines: bool = False
+    """Whether several records may begin on one line, so that its number does not say where to go on."""
+    titles: int = 0
+    """Rows above the names of the columns."""
+    files: Sequence[str] = ()
+    """Names of the files, if each is an entry."""
+    notes: Sequence[str] = ()
+    """What may have been read in another way than was meant."""
+
+    def place(self, line: int) -> str:
+        """Return what people call the place of an entry."""
+        return self.files[line - 1] if self.files else f"line {line}"
+
+
+def later(
+    entries: Iterable[InputRecord | None], from_record: int, progress: InputProgress
+) -> Iterator[InputRecord | None]:
+    """Leave out what comes before the record with this number, from 1."""
+    for entry in entries:
+        if entry is not None and progress.passed_by < from_record - 1:
+            progress.passed_by += 1
+        else:
+            yield entry
+
+
+def batches(entries: Iterable[InputRecord | None]) -> Iterator[list[InputRecord]]:
+    """Group entries. None in between says that everything that has arrived was read, so nothing waits for more input.
+
+    What comes before an error is returned before the error is raised.
+    """
+    batch: list[InputRecord] = []
+    try:
+        for entry in entries:
+            if entry is not None:
+                batch.append(entry)
+            if batch and (entry is None or len(batch) == ENTRIES_A_BATCH):
+                yield batch
+                batch = []
+    except InputError:
+        if batch:
+            yield batch
+        raise
+    if batch:
+        yield batch
+
+
+# ---- Which columns or fields of the input become a record's key, partition, timestamp and headers.
+#
+# Text is taken as it is: numbers keep every digit.
+
+MIN_TIMESTAMP_MS = 100_000_000_000
+MAX_TIMESTAMP_MS = 99_999_999_999_999
+"""A number outside these (the years 1973 and 5138) is no time in ms, but one in seconds, or in µs."""
+
+Cell = Callable[[str], str | None]
+"""Returns the text of a column; None if it is null. Raises ColumnError."""
+
+
+class ColumnError(ValueError):
+    """A column is missing, or its text is no such value. The message completes "line N ..."."""
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnMapping:
+    """The columns or fields that become the parts of a record. `customer.id` is the field `id` in `customer`."""
+
+    key: Sequence[str] = ()
+    partition: str | None = None
+    timestamp: str | None = None
+    headers: Sequence[str] = ()
+    value: str | None = None
+    """None: the whole row or object."""
+    null_marker: str | None = None
+    """A column with this text is null."""
+
+    @property
+    def names(self) -> list[str]:
+        """All columns that are wanted."""
+        places = [name for name in (self.partition, self.timestamp, self.value) if name is not None]
+        return [*self.key, *places, *self.headers]
+
+    def entry(self, line: int, whole: bytes, cell: Cell) -> InputRecord:
+        """Make an entry of a row or an object. Raises ColumnError."""
+        if self.null_marker is not None:
+            cell = partial(self._marked, cell)
+        value = whole if self.value is None else _encoded(cell(self.value))
+        partition = None if self.partition is None else _partition(self.partition, cell(self.partition))
+        timestamp = None if self.timestamp is None else _timestamp(self.timestamp, cell(self.timestamp))
+        headers = [(name, _encoded(cell(name))) for name in self.headers]
+        return InputRecord(line, self._key(cell), value, headers, partition, timestamp)
+
+    def _marked(self, cell: Cell, name: str) -> str | None:
+        text = cell(name)
+        return None if text == self.null_marker else text
+
+    def _key(self, cell: Cell) -> bytes | None:
+        """Return the text of one column, or a JSON array of several: it is never the same for different rows."""
+        if len(self.key) > 1:
+            texts = [cell(name) for name in self.key]
+            return _encoded(json.dumps(texts, ensure_ascii=False, separators=(",", ":")))
+        return _encoded(cell(self.key[0])) if self.key else None
+
+
+def _encoded(text: str | None) -> bytes | None:
+    try:
+        return None if text is None else text.encode()
+    except UnicodeEncodeError as error:  # half of a surrogate pair, which JSON can escape
+        raise ColumnError(f"has {text!r} where text is needed") from error
+
+
+def _partition(name: str, text: str | None) -> int | None:
+    if not text:
+        return None
+    if not re.fullmatch(" *[0-9]{1,9} *", text):
+        raise ColumnError(f"has the {name} {text!r}, which is no number of a partition")
+    return int(text)
+
+
+def _timestamp(name: str, text: str | None) -> int | None:
+    time = (text or "").strip()
+    if not time:
+        return None
+    cause = ""
+    digits = time.removesuffix(".0")  # pandas writes this in a column that has gaps
+    try:
+        if digits.isdecimal():
+            if MIN_TIMESTAMP_MS <= (moment := parse_moment(f"@{digits}", 0)) <= MAX_TIMESTAMP_MS:
+                return moment
+        elif time[0].isalnum():  # else it would be relative to now, which a row is not
+            return parse_moment(time, 0)
+    except AmbiguousTimeError as error:
+        cause = f", which {error.cause}"
+    except PositionSyntaxError:
+        pass
+    raise ColumnError(f"has the {name} {text!r}{cause}; times must be in ms since 1970, or like 2026-01-31T12:00:00Z")

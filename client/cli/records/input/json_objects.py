@@ -1,0 +1,172 @@
+"""Reads JSON: each object is an entry. They are the elements of one array, or stand one after another. Pure.
+
+An object stays the text that it was, so numbers keep all digits; only if it has several lines, they become one. Memory
+is needed for the longest object, not for the array.
+"""
+
+import codecs
+import json
+import re
+from collections.abc import Generator, Iterable, Iterator
+from typing import Any
+
+from penstock.client.cli.records.input.entries import (
+    MAX_ENTRY_BYTES,
+    ColumnError,
+    ColumnMapping,
+    InputError,
+    InputRecord,
+)
+
+LONG = 1 << 20
+"""A value above this length is parsed again only when the text has doubled, so long ones take no quadratic time."""
+ENDS = ("}\n", "}\r\n", "]\n", "]\r\n")
+"""After these the value may be complete, and a program that writes one after another may wait. Few chunks end so."""
+LONGEST_TOKEN = 16
+"""An error so near to the end of what has arrived may only say that the rest is missing."""
+SHOWN = 20
+_DECODER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=str)
+_SPACE = re.compile(r"[ \t\r\n]*")
+_STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|[ \t\r\n]+')
+
+
+def entries(chunks: Iterable[bytes], columns: ColumnMapping, from_line: int = 1) -> Iterator[InputRecord | None]:
+    """Read the objects that begin at `from_line` or later. `chunks` are UTF-8."""
+    text = _JsonTextBuffer(chunks)
+    yield from text.skip_space()
+    in_array = text.take("[")
+    if not in_array:
+        yield from text.skip_lines(from_line)
+    while True:
+        yield from text.skip_space()
+        if in_array and text.take("]"):
+            yield from text.skip_space()
+            if text.is_at_end:
+                return
+            raise InputError(text.line, f"has more after the end of the array, {text.here()}")
+        if text.is_at_end:
+            if in_array:
+                raise InputError(text.line, "ends before the array does: the file is not complete")
+            return
+        line = text.line
+        value, raw = yield from text.value()
+        if line >= from_line:
+            yield _entry(line, value, raw, columns)
+        if in_array:
+            yield from text.skip_space()
+            if not (text.take(",") or text.next == "]" or text.is_at_end):
+                raise InputError(text.line, f"is not JSON: ',' or ']' expected {text.here()}")
+
+
+def _entry(line: int, value: Any, raw: str, columns: ColumnMapping) -> InputRecord:
+    one_line = _STRING_OR_SPACE.sub(r"\1", raw) if "\n" in raw or "\r" in raw else raw
+    try:
+        return columns.entry(line, one_line.encode(), lambda name: _field(value, name))
+    except ColumnError as error:
+        raise InputError(line, str(error)) from error
+
+
+def _field(value: Any, name: str) -> str | None:
+    found = value
+    for part in [name] if isinstance(value, dict) and name in value else name.split("."):
+        if not isinstance(found, dict) or part not in found:
+            raise ColumnError(f"has no field {name!r}")
+        found = found[part]
+    if isinstance(found, dict | list):
+        raise ColumnError(f"has more than one value in {name!r}: name a field in it, as in customer.id")
+    if isinstance(found, bool):
+        return "true" if found else "false"
+    return None if found is None else str(found)
+
+
+class _JsonTextBuffer:
+    """The text that has arrived and was not read yet. Its generators yield None before they wait for more."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self.line = 1
+        """Where the next character is."""
+        self._chunks = iter(chunks)
+        self._decoder = codecs.getincrementaldecoder("utf-8")()
+        self._text = ""
+        self._at = 0
+        self._is_all = False
+
+    @property
+    def next(self) -> str:
+        """The next character."""
+        return self._text[self._at : self._at + 1]
+
+    @property
+    def is_at_end(self) -> bool:
+        """Whether everything was read."""
+        return self._is_all and self._at == len(self._text)
+
+    def here(self) -> str:
+        """Return the next characters, for a message."""
+        return f"at {self._text[self._at : self._at + SHOWN]!r}"
+
+    def take(self, character: str) -> bool:
+        """Pass by this character, if it is the next one."""
+        if self.next != character:
+            return False
+        self._at += 1
+        return True
+
+    def skip_space(self) -> Iterator[None]:
+        """Go to the next character that is no white space."""
+        while True:
+            match = _SPACE.match(self._text, self._at)
+            self._go_to(match.end() if match else self._at)
+            if self._at < len(self._text) or self._is_all:
+                return
+            yield None
+            self._more()
+
+    def skip_lines(self, line: int) -> Iterator[None]:
+        """Go to the start of a line, whatever is before it."""
+        while self.line < line and not self.is_at_end:
+            end = self._text.find("\n", self._at)
+            self._go_to(end + 1 if end >= 0 else len(self._text))
+            if end < 0:
+                yield None
+                self._more()
+
+    def value(self) -> Generator[None, None, tuple[Any, str]]:
+        """Read a value. Returns it, with numbers as text, and its own text."""
+        while True:
+            try:
+                value, end = _DECODER.raw_decode(self._text, self._at)
+            except json.JSONDecodeError as error:
+                if not self._may_go_on(error):
+                    line = self.line + self._text.count("\n", self._at, error.pos)
+                    place = f"at {self._text[error.pos : error.pos + SHOWN]!r}" if error.pos < len(self._text) else ""
+                    raise InputError(line, f"is not JSON: {error.msg} {place}".rstrip()) from error
+            except RecursionError as error:
+                raise InputError(self.line, "has too many values within each other") from error
+            else:
+                if end < len(self._text) or self._text[end - 1] in '}]"' or self._is_all:  # else a number may go on
+                    raw = self._text[self._at : end]
+                    self._go_to(end)
+                    return value, raw
+            yield None
+            self._more()
+
+    def _may_go_on(self, error: json.JSONDecodeError) -> bool:
+        is_cut = error.msg.startswith("Unterminated string") or error.pos >= len(self._text) - LONGEST_TOKEN
+        return is_cut and not self._is_all
+
+    def _go_to(self, place: int) -> None:
+        self.line += self._text.count("\n", self._at, place)
+        self._at = place
+
+    def _more(self) -> None:
+        rest = self._text[self._at :]
+        if len(rest) > MAX_ENTRY_BYTES:
+            raise InputError(self.line, f"begins a value of more than {MAX_ENTRY_BYTES:,} bytes, which no topic takes")
+        parts, missing = [rest], len(rest) if len(rest) > LONG else 1
+        while missing > 0 and not self._is_all and not (len(parts) > 1 and parts[-1].endswith(ENDS)):
+            chunk = next(self._chunks, None)
+            self._is_all = chunk is None
+            parts.append(self._decoder.decode(chunk or b"", self._is_all))
+            missing -= len(parts[-1])
+        self._text, self._at = "".join(parts), 0

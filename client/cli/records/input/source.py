@@ -1,0 +1,233 @@
+"""Reads files and standard input as the options of `penstock produce` say. The shell around the other modules."""
+
+import asyncio
+import os
+import re
+import select
+import stat
+import threading
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from itertools import chain
+from pathlib import Path
+from typing import TypeVar
+
+from penstock.client.cli.records.input import by_line, csv_rows, json_objects
+from penstock.client.cli.records.input.csv_rows import SEPARATORS
+from penstock.client.cli.records.input.entries import (
+    MAX_ENTRY_BYTES,
+    ColumnMapping,
+    InputError,
+    InputProgress,
+    InputRecord,
+    later,
+)
+from penstock.client.cli.records.input.text import BINARY, as_utf8, unpacked, without_unmarked_text
+from penstock.client.cli.records.lines import LineParser
+
+CHUNK_BYTES = 1 << 20
+CHUNKS_AHEAD = 4
+"""How many chunks of input are read ahead of the producer."""
+STDIN = 0
+
+T = TypeVar("T")
+
+
+def chunks_of(path: Path | None, progress: InputProgress) -> Iterator[bytes]:
+    """Read a file of any kind, or standard input, as its data arrives."""
+    try:
+        with open(STDIN if path is None else path, "rb", buffering=0, closefd=path is not None) as file:
+            while (chunk := file.read(CHUNK_BYTES)) != b"":
+                if chunk is None:  # another program made it non-blocking, and there is no data yet
+                    select.select([file], [], [])
+                    continue
+                progress.bytes_read += len(chunk)
+                yield chunk
+    except OSError as error:
+        raise InputError(None, f"{path or 'standard input'} cannot be read: {error.strerror}") from error
+
+
+def whole(paths: Iterable[Path | None], key: bytes | None, progress: InputProgress) -> Iterator[InputRecord | None]:
+    """Read each file as one entry, exact to the byte."""
+    for number, path in enumerate(paths, start=1):
+        content = bytearray()
+        for chunk in chunks_of(path, progress):
+            content += chunk
+            if len(content) > MAX_ENTRY_BYTES:
+                raise InputError(None, f"{path} is larger than {MAX_ENTRY_BYTES:,} bytes; no topic takes it")
+        yield InputRecord(number, key, bytes(content))
+        yield None
+
+
+def size_of(paths: Iterable[Path | None]) -> int | None:
+    """Return the size of all files together, or None if one of them is a terminal, a pipe or closed."""
+    try:
+        states = [os.stat(STDIN if path is None else path) for path in paths]
+    except OSError:
+        return None
+    return sum(state.st_size for state in states) if all(stat.S_ISREG(state.st_mode) for state in states) else None
+
+
+async def ahead(items: Iterator[T]) -> AsyncIterator[T]:
+    """Iterate in a daemon thread: the program does not wait at exit for more input of a terminal."""
+    loop = asyncio.get_running_loop()
+    ready: asyncio.Queue[tuple[T | None, Exception | None]] = asyncio.Queue()
+    credit = threading.Semaphore(CHUNKS_AHEAD)
+
+    def post(item: T | None, error: Exception | None = None) -> None:
+        loop.call_soon_threadsafe(ready.put_nowait, (item, error))
+
+    def read() -> None:
+        try:
+            try:
+                for item in items:
+                    credit.acquire()
+                    post(item)
+            except Exception as error:  # noqa: BLE001  raised where the items are awaited, which would wait forever
+                post(None, error)
+            else:
+                post(None)
+        except RuntimeError:  # the event loop is closed: reading has stopped
+            return
+
+    threading.Thread(target=read, name="input", daemon=True).start()
+    while True:
+        item, error = await ready.get()
+        if error is not None:
+            raise error
+        if item is None:
+            return
+        yield item
+        credit.release()
+
+
+HEAD_BYTES = 1 << 16
+"""How much is read at most to find out the form."""
+_JSON = re.compile(rb'\s*(\{\s*["}]|\[\s*([\[{"\]0-9-]|true|false|null))')
+
+
+class InputFormat(StrEnum):
+    """The formats that the input may have."""
+
+    LINES = "lines"
+    CSV = "csv"
+    JSON = "json"
+    """One array, JSON Lines, or objects one after another."""
+    PENSTOCK = "penstock"
+    """What `penstock consume --format jsonl` writes."""
+    AUTO = "auto"
+    """JSON if it begins so, else CSV."""
+
+
+@dataclass(frozen=True, slots=True)
+class InputSource:
+    """The input files, with the options that say how they are read."""
+
+    files: Sequence[Path | None]
+    """None is standard input. One, unless whole files are entries."""
+    parser: LineParser
+    """For lines."""
+    columns: ColumnMapping = field(default_factory=ColumnMapping)
+    """For the other forms."""
+    form: InputFormat = InputFormat.LINES
+    whole_files: bool = False
+    encoding: str | None = None
+    delimiter: str | None = None
+    """What ends a line, or a cell, instead of the usual."""
+    from_line: int = 1
+    from_record: int = 1
+    skip_lines: int | None = None
+    """Lines above the names of the columns. None: not said."""
+
+    def entries(self, reading: InputProgress) -> Iterator[InputRecord | None]:
+        """Read the entries as they arrive."""
+        found = self._all(reading)
+        return found if self.from_record == 1 else later(found, self.from_record, reading)
+
+    def _all(self, progress: InputProgress) -> Iterator[InputRecord | None]:
+        if self.whole_files:
+            progress.files = [str(path or "standard input") for path in self.files]
+            return whole(self.files, self.parser.key, progress)
+        chunks = chunks_of(self.files[0], progress)
+        if self.encoding != BINARY:  # with a delimiter, each record may be compressed by itself
+            chunks = unpacked(chunks, decompresses=self.form is not InputFormat.LINES or self.delimiter is None)
+        if self.form is InputFormat.LINES:
+            text = as_utf8(chunks, self.encoding, must_be_text=False)
+            end = self.delimiter
+            if end is None and self.encoding is None:
+                text = without_unmarked_text(text)
+            if end is None and self.encoding == BINARY:
+                end = "\n"  # a carriage return may be data
+            groups = by_line.lines(text) if end is None else by_line.separated(text, end.encode())
+            return by_line.entries(groups, self.parser, progress, self.from_line)
+        return self._structured(chunks, progress)
+
+    def _structured(self, chunks: Iterator[bytes], progress: InputProgress) -> Iterator[InputRecord | None]:
+        text = as_utf8(chunks, self.encoding, must_be_text=True)
+        form = self.form
+        if form is InputFormat.AUTO:
+            form, text = _found(text) if self.skip_lines is None else (InputFormat.CSV, text)
+        if form is InputFormat.PENSTOCK:
+            yield from by_line.entries(by_line.lines(text), by_line.JsonLineParser(), progress, self.from_line)
+        elif form is InputFormat.JSON:
+            progress.shares_lines = True
+            yield from json_objects.entries(text, self.columns, self.from_line)
+        else:
+            groups = by_line.lines_with_ends(text)
+            yield from csv_rows.entries(
+                groups, self.columns, progress, self.delimiter, self.from_line, skip_lines=self.skip_lines
+            )
+
+    def problem(self) -> tuple[str, str] | None:
+        """Return an option that has no effect or a wrong value, and what is wrong."""
+        is_lines = self.form is InputFormat.LINES and not self.whole_files
+        columns = self.columns
+        by_column = len(columns.names) > len(columns.key)
+        if self.whole_files and self.form is not InputFormat.LINES:
+            return "--input", "does not apply to --whole-file"
+        if self.form is InputFormat.PENSTOCK and columns.names:
+            return "--key", "and columns do not apply to --input penstock: each record has its own"
+        if self.parser.has_parts and not is_lines:
+            return "--property", "applies to lines only; --key names the column of the key"
+        if self.parser.null_marker is not None and not is_lines and (self.whole_files or not columns.names):
+            return "--property", "null.marker applies to lines, and to columns such as that of --value-column"
+        if by_column and self.form is InputFormat.LINES:
+            return "--value-column and the like", "need --input csv, json or auto"
+        if self.whole_files and (
+            self.delimiter is not None or self.from_line > 1 or self.encoding not in {None, BINARY}
+        ):
+            return "--whole-file", "sends files as they are: --delimiter, --encoding and --from-line do not apply"
+        if self.encoding == BINARY and self.form is not InputFormat.LINES:
+            return "--encoding", f"{self.form} is text, not {BINARY}"
+        if self.skip_lines is not None and self.form not in {InputFormat.CSV, InputFormat.AUTO}:
+            return "--skip-lines", "applies to --input csv; --from-line leaves out the first lines of other input"
+        return self._problem_of_delimiter()
+
+    def _problem_of_delimiter(self) -> tuple[str, str] | None:
+        if self.delimiter == "":
+            return "--delimiter", "must not be empty"
+        if self.delimiter is not None and self.form in {InputFormat.JSON, InputFormat.PENSTOCK}:
+            return "--delimiter", f"does not apply to --input {self.form}"
+        if self.delimiter is not None and self.form is not InputFormat.LINES and not _can_separate(self.delimiter):
+            return "--delimiter", "must be one character between the cells of a row, and no quote"
+        return None
+
+
+def _can_separate(text: str) -> bool:
+    return len(text) == 1 and text not in '"\r\n '
+
+
+def _found(chunks: Iterator[bytes]) -> tuple[InputFormat, Iterator[bytes]]:
+    """Find out the form from how the text begins. Returns the text whole."""
+    head = b""
+    for chunk in chunks:
+        head += chunk
+        begun = head.lstrip()
+        if _JSON.match(head) or b"\n" in begun or b"\r" in begun or len(head) > HEAD_BYTES:
+            break
+    if _JSON.match(head):
+        return InputFormat.JSON, chain((head,), chunks)
+    if head.strip() and not any(separator.encode() in head for separator in SEPARATORS):
+        raise InputError(1, "begins neither JSON nor rows of several cells: say --input lines, csv or json")
+    return InputFormat.CSV, chain((head,), chunks)

@@ -1,0 +1,1 @@
+"""The tools around a cluster: `penstock backup`, `bench`, `dev` and `debug`."""

@@ -1,0 +1,231 @@
+"""`penstock debug`: one file with what a report of a problem needs."""
+
+import asyncio
+import io
+import json
+import platform
+import re
+import sys
+import tarfile
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import asdict, is_dataclass
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from typing import Annotated, Any, TypeAlias
+from urllib.request import urlopen
+
+import typer
+
+from penstock import __version__
+from penstock._build import commit
+from penstock.client import Admin, PenstockError
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, say, show
+from penstock.client.cli.settings import Settings, command, home
+from penstock.client.local.cluster import DevCluster, DevClusterError
+from penstock.client.local.plan import HOST
+from penstock.protocol.text_files import encoding_of
+
+# ---- Removes secrets from texts that leave the machine: logs and configuration files. Pure.
+
+HIDDEN = "(hidden)"
+_TOKEN = re.compile(r"(penstock_[0-9A-Za-z-]+_)[\w-]+")
+_SETTING = re.compile(
+    r"(?im)((?:password|passwd|secret|token|credentials?)\w*[\"']?\s*[=:]\s*)(\"[^\"\n]*\"|'[^'\n]*'|[^\s,;}]+)"
+)
+_HEADER = re.compile(r"(?i)(authorization[\"']?\s*[=:]\s*[\"']?(?:\w+\s+)?)[^\s\"']+")
+_KEY = re.compile(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?(?:-----END \1-----|\Z)", re.DOTALL)
+
+
+def without_secrets(text: str) -> str:
+    """Return the text without tokens, passwords and private keys. The names of files with secrets stay."""
+    text = _KEY.sub(HIDDEN, text)
+    text = _TOKEN.sub(rf"\g<1>{HIDDEN}", text)
+    text = _HEADER.sub(rf"\g<1>{HIDDEN}", text)
+    return _SETTING.sub(rf"\g<1>{HIDDEN}", text)
+
+
+# ---- Gathers the parts of a debug bundle: what the cluster says of itself, and files of nodes. Never reads records.
+#
+# A part that cannot be had is left out, and the bundle says why. So there is one for a cluster that is down, too.
+
+MAX_FILE_BYTES = 8 * 1024 * 1024
+"""Of a longer log, its end is taken."""
+MAX_GROUPS = 100
+"""Groups that are described with their members and lag: the first ones by name."""
+METRICS_TIMEOUT_S = 5.0
+PACKAGES = ("grpcio", "protobuf", "lmdb", "pysyncobj", "uvloop")
+
+Parts: TypeAlias = dict[str, str]
+"""The text of each file in the bundle."""
+
+
+async def from_cluster(admin: Admin, errors: dict[str, str]) -> Parts:
+    """Ask the cluster. Adds why a part is missing to `errors`."""
+    asked: Mapping[str, Callable[[], Awaitable[Any]]] = {
+        "cluster.json": admin.describe_cluster,
+        "health.json": admin.health,
+        "brokers.json": admin.broker_usage,
+        "stores.json": admin.list_logs,
+        "groups.json": lambda: _groups(admin),
+        "transactions.json": admin.list_transactions,
+    }
+    parts = {}
+    for name, fetch in asked.items():
+        try:
+            parts[name] = json.dumps(_plain(await fetch()), indent=1, ensure_ascii=False)
+        except PenstockError as error:
+            errors[name] = str(error)
+    return parts
+
+
+async def _groups(admin: Admin) -> list[Any]:
+    groups = await admin.list_groups()
+    described = [await admin.describe_group(group.group_id) for group in groups[:MAX_GROUPS]]
+    return [*described, *groups[MAX_GROUPS:]]
+
+
+async def from_addresses(addresses: Mapping[str, str], errors: dict[str, str]) -> Parts:
+    """Read the metrics of nodes. `addresses`: URLs by the name of their part."""
+    parts = {}
+    for name, url in addresses.items():
+        try:
+            parts[name] = await asyncio.to_thread(_page, url)
+        except (OSError, ValueError) as error:
+            errors[name] = f"{url}: {error}"
+    return parts
+
+
+def _page(url: str) -> str:
+    if not url.startswith(("http://", "https://")):
+        raise ValueError("must begin with http:// or https://")
+    with urlopen(url, timeout=METRICS_TIMEOUT_S) as answer:  # noqa: S310  checked above
+        return str(answer.read(MAX_FILE_BYTES).decode("utf-8", "replace"))
+
+
+def from_files(files: Mapping[str, Path], errors: dict[str, str]) -> Parts:
+    """Read logs and configuration files, without secrets. `files`: by the name of their part."""
+    parts = {}
+    for name, path in files.items():
+        try:
+            with path.open("rb") as file:
+                codec = encoding_of(file.read(8)) or "utf-8"  # in the wrong one, no secret would be found
+                start = max(0, path.stat().st_size - MAX_FILE_BYTES)
+                file.seek(start if codec == "utf-8" else start - start % 4)
+                parts[name] = without_secrets(file.read().decode(codec, "replace").removeprefix("\ufeff"))
+        except OSError as error:
+            errors[name] = f"{path}: {error.strerror}"
+    return parts
+
+
+def environment() -> dict[str, Any]:
+    """Describe this machine and its software."""
+    return {
+        "penstock": __version__,
+        "commit": commit() or None,
+        "python": sys.version,
+        "system": platform.platform(),
+        "packages": {name: _version(name) for name in PACKAGES},
+    }
+
+
+def _version(package: str) -> str | None:
+    try:
+        return version(package)
+    except PackageNotFoundError:
+        return None
+
+
+def _plain(value: Any) -> Any:
+    """Return what JSON can hold."""
+    if is_dataclass(value) and not isinstance(value, type):
+        return _plain(asdict(value))
+    if isinstance(value, Mapping):
+        return {str(key): _plain(one) for key, one in value.items()}
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, Iterable) and not isinstance(value, str):
+        return [_plain(one) for one in value]
+    return value if value is None or isinstance(value, str | int | float) else str(value)
+
+
+# ---- The command.
+
+app = typer.Typer(help="What a report of a problem needs.", no_args_is_help=True, rich_markup_mode=None)
+
+Files = Annotated[list[Path] | None, typer.Option("--file", metavar="FILE", help="Log or configuration of a node.")]
+Metrics = Annotated[
+    list[str] | None, typer.Option("--metrics", metavar="URL", help="Metrics of a node, like http://HOST:9464/metrics.")
+]
+
+
+@command(app, "bundle", "bootstrap", "timeout")
+def bundle(
+    settings: Settings,
+    output: Annotated[
+        Path | None, typer.Option("--output", "-o", help="The file to write. Default: penstock-debug-TIME.tar.gz")
+    ] = None,
+    files: Files = None,
+    metrics: Metrics = None,
+) -> int:
+    """Write one file with what a report of a problem needs: state, health and metrics of the cluster, and logs.
+
+    It has no records, passwords, tokens or private keys. It does have the names of topics, groups, clients and hosts. A
+    dev cluster's logs and metrics are found by themselves; for other clusters, name them with --file and --metrics.
+
+    \b
+    Example: penstock debug bundle --file /var/log/penstock.log --metrics http://10.0.0.1:9464/metrics
+    """
+    path = output or Path(time.strftime("penstock-debug-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
+    if path.exists():
+        say(f"penstock: {path} exists already")
+        return EXIT_FAILED
+    found, addresses = _of_dev_cluster(settings.servers())
+    found |= {f"files/{number}-{file.name}": file for number, file in enumerate(files or (), start=1)}
+    addresses |= {f"metrics/{number}.txt": url for number, url in enumerate(metrics or (), start=1)}
+
+    async def once(admin: Admin) -> int:
+        errors: dict[str, str] = {}
+        parts = await from_cluster(admin, errors) | await from_addresses(addresses, errors) | from_files(found, errors)
+        parts["environment.json"] = json.dumps(environment(), indent=1)
+        parts["missing.json"] = json.dumps(errors, indent=1, ensure_ascii=False)
+        _write(path, parts)
+        rows = [(name, len(text.encode()), None) for name, text in parts.items()]
+        rows_missing = [(name, None, why) for name, why in errors.items()]
+        document = {"file": str(path), "parts": list(parts), "missing": errors}
+        show(
+            settings, document, f"{path} is written", OutputTable(("part", "bytes", "missing"), [*rows, *rows_missing])
+        )
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+def _of_dev_cluster(servers: str) -> tuple[dict[str, Path], dict[str, str]]:
+    """Return the files and the addresses of metrics of the dev cluster, if that is what is asked."""
+    try:
+        cluster = DevCluster.find(home() / "dev")
+    except DevClusterError:
+        return {}, {}
+    if cluster is None or cluster.bootstrap != servers:
+        return {}, {}
+    files, addresses = {}, {}
+    scheme = "https" if cluster.plan.secure else "http"
+    for node in cluster.plan.nodes:
+        files[f"node-{node.node_id}/node.log"] = cluster.log_path(node.node_id)
+        files[f"node-{node.node_id}/node.toml"] = cluster.node_dir(node.node_id) / "node.toml"
+        if node.metrics_port:
+            addresses[f"node-{node.node_id}/metrics.txt"] = f"{scheme}://{HOST}:{node.metrics_port}/metrics"
+    return files, addresses
+
+
+def _write(path: Path, parts: Parts) -> None:
+    """Write an archive that only its owner can read."""
+    folder = path.name.removesuffix(".tar.gz")
+    path.touch(mode=0o600, exist_ok=False)
+    with tarfile.open(path, "w:gz") as archive:
+        for name, text in parts.items():
+            data = text.encode()
+            entry = tarfile.TarInfo(f"{folder}/{name}")
+            entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
+            archive.addfile(entry, io.BytesIO(data))

@@ -1,0 +1,111 @@
+"""`penstock topic trim`: deletes the oldest records of a topic."""
+
+from collections.abc import Sequence
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client import Admin, PartitionOffset, Timestamp, TrimmedPartition
+from penstock.client.cli.common.arguments import Name, TopicOption, confirm, one_topic
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, ask, error_document, say, show
+from penstock.client.cli.common.times import offsets_at, parse_time, place_option
+from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.places import PLACES, Place
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+
+def trim(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    *,
+    name: Name = None,
+    topic: TopicOption = None,
+    partition: Annotated[
+        list[int] | None, typer.Option(min=0, help="Only this partition. Repeatable. Default: all.")
+    ] = None,
+    before: Annotated[
+        str | None, typer.Option(metavar="WHERE", help=f"Delete the records before this place: {PLACES}.")
+    ] = None,
+    before_offset: Annotated[
+        int | None, typer.Option(min=0, metavar="OFFSET", help="Delete the records below this offset.")
+    ] = None,
+    before_time: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Delete the records before the first one of this time: -2h, ISO 8601, or ms since 1970.",
+        ),
+    ] = None,
+    everything: Annotated[bool, typer.Option("--everything", help="Delete all committed records.")] = False,
+) -> int:
+    """Delete the oldest records of a topic permanently. Safe to repeat.
+
+    \b
+    Examples:
+      penstock topic trim orders --before 2026-01-31 --dry-run
+      penstock topic trim orders --before -7d
+      penstock topic trim orders --partition 0 --before-offset 1200 --yes
+    """
+    wanted = one_topic(name, topic)
+    point = _point(before, before_offset, before_time, everything=everything)
+
+    async def once(admin: Admin) -> int:
+        former = await admin.list_offsets(wanted, "earliest", partitions=partition)
+        goals = list((await offsets_at(admin, wanted, point, partition)).values())
+        if settings.dry_run:
+            latest = await admin.list_offsets(wanted, "latest", partitions=partition)  # goals are not above later ends
+            return _show(settings, former, [_could(goal, one) for goal, one in zip(goals, latest, strict=True)])
+        going = sum(max(0, goal - one.offset) for goal, one in zip(goals, former, strict=True))
+        confirm(settings, f"Permanently delete {going} offsets from {len(goals)} partition(s) of {wanted}?")
+        points = {one.partition: goal for one, goal in zip(former, goals, strict=True)}
+        return _show(settings, former, await admin.trim_topic(wanted, points))
+
+    return ask(settings, once)
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command to `penstock topic`."""
+    command(app, "trim", "bootstrap", "timeout", "dry_run", "yes")(trim)
+
+
+def _point(before: str | None, before_offset: int | None, before_time: str | None, *, everything: bool) -> Place:
+    given: list[Place] = [] if before is None else [place_option(before, "--before")]
+    given += [] if before_offset is None else [before_offset]
+    given += [] if before_time is None else [Timestamp(parse_time(before_time, "--before-time"))]
+    given += ["latest"] if everything else []
+    if len(given) != 1:
+        raise typer.BadParameter("give exactly one of --before, --before-offset, --before-time and --everything")
+    return given[0]
+
+
+def _could(goal: int, latest: PartitionOffset) -> TrimmedPartition:
+    """Return the result that trimming would have."""
+    if goal <= latest.offset:
+        return TrimmedPartition(latest.topic, latest.partition, goal)
+    text = f"partition {latest.partition} of {latest.topic!r}: offset {goal} is above the end {latest.offset}"
+    return TrimmedPartition(latest.topic, latest.partition, None, PenstockError(Reason.OFFSET_ABOVE_END, text))
+
+
+def _show(settings: Settings, before: Sequence[PartitionOffset], after: Sequence[TrimmedPartition]) -> int:
+    documents: list[dict[str, Any]] = []
+    rows: list[Sequence[Cell]] = []
+    gone = 0
+    for former, one in zip(before, after, strict=True):
+        start = None if one.log_start_offset is None else max(former.offset, one.log_start_offset)
+        gone += 0 if start is None else start - former.offset
+        document: dict[str, Any] = {"partition": one.partition, "former_start_offset": former.offset}
+        document["log_start_offset"] = start
+        if one.error is not None:
+            document["error"] = error_document(one.error)
+        documents.append(document)
+        rows.append((one.topic, one.partition, former.offset, start, one.error.reason.name if one.error else None))
+    errors = [one.error for one in after if one.error is not None]
+    verb = "could be trimmed" if settings.dry_run else "trimmed"
+    head = f"topic {before[0].topic} {verb}: {gone} offsets" if before else "there are no partitions to trim"
+    table = OutputTable(("topic", "partition", "former_start", "start", "error"), rows)
+    document = {"partitions": documents, "offsets": gone, "dry_run": settings.dry_run}
+    show(settings, document, *([table] if settings.format is Format.TSV else [head, table]))
+    if not settings.is_json:
+        for error in errors:
+            say(f"penstock: {error}")
+    return EXIT_FAILED if errors else EXIT_OK

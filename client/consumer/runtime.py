@@ -1,0 +1,325 @@
+"""What a consumer reads with, from `open` to `close`: its connections, its partitions and its membership of a group.
+
+Both consumers (asyncio and blocking) and `process()` work on this. Owns the session, the fetcher, the polling and the
+group reader, and through them all tasks of the consumer. `close` ends these tasks.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from typing import Literal, NamedTuple
+
+from penstock.client.checks import invalid, not_open, one_of
+from penstock.client.consumer.cursor import PartitionCursor
+from penstock.client.consumer.decoding_cursor import DeserializingCursor
+from penstock.client.consumer.fetcher import ConsumerFetcher
+from penstock.client.consumer.group.options import GroupConfig
+from penstock.client.consumer.group.reader import ConsumerGroupReader
+from penstock.client.consumer.listener import RevocationDrainer
+from penstock.client.consumer.options import ConsumerConfig, Start, no_position, partitions_of, place_of
+from penstock.client.consumer.polling import RecordPoller
+from penstock.client.network.catalog import CachedTopicMetadata
+from penstock.client.network.dependencies import ClientDependencies
+from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_places
+from penstock.client.network.retry import Backoff
+from penstock.client.network.session import ClientSession
+from penstock.client.records import Isolation, Position, TopicPartition
+from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
+from penstock.client.tasks import end_tasks
+
+_LOG = logging.getLogger("penstock.client")
+
+
+class NewPartitionWatcher:
+    """A watcher that has a consumer without a group read, from their beginning, partitions that are added to topics.
+
+    Owns one task each time that partitions were added. The task tries until their leaders answer. Used from one event
+    loop.
+    """
+
+    def __init__(
+        self,
+        topics: Iterable[CachedTopicMetadata],
+        config: ConsumerConfig,
+        session: ClientSession,
+        fetcher: ConsumerFetcher,
+    ) -> None:
+        """`topics`: their metadata when their partitions were assigned."""
+        self._topics = {topic.topic_id: topic for topic in topics}
+        self._config = config
+        self._session = session
+        self._fetcher = fetcher
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        session.metadata.listeners.append(self._look)
+        self._look()
+
+    async def close(self) -> None:
+        """Stop looking, and end the tasks."""
+        self._session.metadata.listeners.remove(self._look)
+        await end_tasks(self._tasks)
+
+    def _look(self) -> None:
+        """Look for partitions that are new since the last time."""
+        for topic_id, before in list(self._topics.items()):
+            now = self._session.metadata.catalog.topics.get(before.name)
+            if now is None or now.topic_id != topic_id:
+                continue  # the topic was deleted: the fetcher raises that
+            self._topics[topic_id] = now
+            added = [TopicPartition(now.name, index) for index in range(len(before.partitions), len(now.partitions))]
+            if added:
+                task = asyncio.create_task(self._add(topic_id, added))
+                self._tasks[task] = None
+                task.add_done_callback(self._tasks.pop)
+
+    async def _add(self, topic_id: bytes, partitions: list[TopicPartition]) -> None:
+        start = self._config.begin
+        if start == "error":
+            for partition in partitions:
+                self._fetcher.stop(self._fetcher.add_partition(partition, 0), no_position(partition))
+            return
+        left = dict.fromkeys(partitions, "earliest" if start == "latest" else start)
+        backoff = Backoff(self._session.rng)
+        while self._is_there(topic_id):
+            answer = await ask_leaders(self._session, left, self._config.isolation)
+            if not self._is_there(topic_id):
+                return
+            for partition, found in answer.found.items():
+                self._fetcher.add_partition(partition, found.offset)
+                del left[partition]
+            if not left:
+                return
+            why = answer.final or answer.passing or "no leader is known"
+            _LOG.debug("%d new partitions cannot be read yet: %s", len(left), why)
+            self._session.metadata.refresh_soon()
+            await self._session.clock.sleep_ms(backoff.next_ms())
+
+    def _is_there(self, topic_id: bytes) -> bool:
+        return self._session.metadata.catalog.topic_of(topic_id) is not None
+
+
+class ConsumerRuntimeSettings(NamedTuple):
+    """The checked settings with which a consumer is opened."""
+
+    bootstrap: tuple[str, ...]
+    config: ConsumerConfig
+    group: GroupConfig | None
+    """None: nothing is committed. The consumer reads `topics`, or the application assigns partitions."""
+    topics: tuple[str, ...] = ()
+    """The topics to read without a group."""
+    waits_for_start: bool = False
+    """See BrokerConnectionPool."""
+    schemas: DeserializerSettings | None = None
+    """None: keys and values are bytes."""
+
+
+class ConsumerRuntime:
+    """The state of a consumer from `open` to `close`. Made and used inside one running event loop."""
+
+    def __init__(
+        self, settings: ConsumerRuntimeSettings, dependencies: ClientDependencies, check_reader: Callable[[], None]
+    ) -> None:
+        """`check_reader` raises where the caller may not poll now."""
+        bootstrap, config, group, _, waits, schemas = settings
+        self.settings = settings
+        self.dependencies = dependencies
+        self.session = ClientSession(
+            bootstrap, config.credentials, dependencies, config.address_map, waits_for_start=waits
+        )
+        self.session.metadata.operation = "READ"
+        self.session.connections.client_id = (group.client_id if group is not None else None) or ""
+        self.decoding = RecordDeserializer(schemas, self.session, config.request_timeout_ms) if schemas else None
+        self.fetcher = ConsumerFetcher(
+            config, self.session, deletions_are_normal=group is not None, decoding=self.decoding
+        )
+        self.group: ConsumerGroupReader | None = None
+        if group is not None:
+            self.group = ConsumerGroupReader(group, config, dependencies, self.session, self.fetcher)
+        self.polling = RecordPoller(self.fetcher, self.group, check_reader)
+        self._added: NewPartitionWatcher | None = None
+
+    async def start(self) -> None:
+        """Start the tasks. A broker is needed only to read topics without a group."""
+        self.session.start()
+        if self.group is not None:
+            self.group.start()
+        elif self.settings.topics:
+            await self._follow(self.settings.topics)
+
+    async def finish(self, *, told: bool) -> None:
+        """Prepare to close. In a group, call the listener unless it was `told`, and commit."""
+        if self.group is not None:
+            await self.group.finish(told=told)
+
+    async def close(self, *, leave: bool) -> None:
+        """End all tasks. With `leave` the member leaves its group."""
+        try:
+            if self.group is not None:
+                await self.group.depart(leave=leave)
+            await self._end_following()
+        finally:
+            if self.decoding is not None:
+                await self.decoding.close()
+            await self.fetcher.close()
+            await self.session.close()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it was not closed yet."""
+        return not self.fetcher.is_closed
+
+    def check_open(self) -> None:
+        """Raise ClientClosedError after `close`."""
+        if self.fetcher.is_closed:
+            raise not_open("Consumer", is_async=True)
+
+    # -- which partitions
+
+    async def assign(self, positions: Mapping[TopicPartition, Position | Start]) -> None:
+        """Read these partitions and no others. Each partition at "error" raises one, and waits for a `seek`."""
+        self.check_open()
+        if self.group is not None:
+            raise invalid("the group assigns the partitions: use subscribe()")
+        offsets = await self.offsets({partition: 0 if at == "error" else at for partition, at in positions.items()})
+        await self._end_following()
+        self.check_open()
+        self.polling.forget_turns()
+        self.fetcher.replace(offsets)
+        for partition, at in positions.items():
+            if at == "error":
+                self.fetcher.stop(self.fetcher.cursors[partition], no_position(partition))
+
+    async def assign_topics(self, topics: Iterable[str], start: Position | Start) -> list[CachedTopicMetadata]:
+        """Read all present partitions of these topics and no others."""
+        names = [topics] if isinstance(topics, str) else list(topics)
+        known = [await self.topic(name) for name in names]
+        partitions = [TopicPartition(topic.name, index) for topic in known for index in range(len(topic.partitions))]
+        await self.assign(dict.fromkeys(partitions, start))
+        return known
+
+    async def _follow(self, topics: Iterable[str]) -> None:
+        """Read all partitions of these topics, and those that are added later."""
+        self.session.metadata.want(topics)
+        known = await self.assign_topics(topics, self.settings.config.begin)
+        self._added = NewPartitionWatcher(known, self.settings.config, self.session, self.fetcher)
+
+    async def _end_following(self) -> None:
+        added, self._added = self._added, None
+        if added is not None:
+            await added.close()
+
+    def assignment(self) -> tuple[TopicPartition, ...]:
+        """See Consumer.assignment."""
+        return tuple(self.fetcher.cursors) if self.is_open else ()
+
+    def pause(self, partitions: Iterable[TopicPartition]) -> None:
+        """See Consumer.pause."""
+        for cursor in [self._cursor(partition) for partition in partitions]:  # all of them, or none
+            self.fetcher.pause(cursor)
+
+    def resume(self, partitions: Iterable[TopicPartition]) -> None:
+        """See Consumer.resume."""
+        for cursor in [self._cursor(partition) for partition in partitions]:
+            self.fetcher.resume(cursor)
+
+    def paused(self) -> tuple[TopicPartition, ...]:
+        """See Consumer.paused."""
+        self.check_open()
+        return tuple(partition for partition, cursor in self.fetcher.cursors.items() if cursor.paused)
+
+    # -- positions
+
+    async def seek(self, partition: TopicPartition, to: Position) -> None:
+        """See Consumer.seek."""
+        known = self._cursor(partition).partition
+        offsets = await self.offsets({known: to})
+        self.move(known, offsets[known])
+
+    def move(self, partition: TopicPartition, offset: int) -> None:
+        """Read this partition from `offset` on. In a group this also changes the offset that is committed next."""
+        cursor = self._cursor(partition)
+        self.fetcher.seek(cursor, offset)
+        if self.group is not None:
+            self.group.positions.seek(cursor.partition, offset)
+
+    def fetch_again(self, partition: TopicPartition, offset: int) -> None:
+        """Fetch records again that were polled and did not reach the application, if the partition is assigned."""
+        cursor = self.fetcher.cursors.get(partition)
+        if cursor is not None:
+            self.fetcher.seek(cursor, offset)
+
+    def position(self, partition: TopicPartition) -> int:
+        """See Consumer.position."""
+        cursor = self._cursor(partition)
+        if self.group is not None and cursor.partition in self.fetcher.aside:
+            handed_out = self.group.positions.position(cursor.partition)  # the cursor may be after a thread's lookahead
+            return cursor.position if handed_out is None else handed_out
+        return cursor.position
+
+    async def offsets(
+        self, positions: Mapping[TopicPartition, Position], isolation: Isolation | None = None
+    ) -> dict[TopicPartition, int]:
+        """Find the offsets of positions. Raises UnknownTopicError, also if all positions are offsets.
+
+        `isolation`: None is the consumer's.
+        """
+        if isolation is not None:
+            one_of("isolation", isolation, ISOLATIONS)
+        self.check_open()
+        now_ms = self.dependencies.clock.wall_ms()
+        places = {partition: place_of(partition, at, now_ms) for partition, at in positions.items()}
+        for topic in dict.fromkeys(partition.topic for partition in places):
+            await self.topic(topic)
+        config = self.settings.config
+        ask = {partition: at for partition, at in places.items() if not isinstance(at, int)}
+        found = await find_places(self.session, ask, isolation or config.isolation, config.request_timeout_ms)
+        return {partition: at if isinstance(at, int) else found[partition].offset for partition, at in places.items()}
+
+    async def ends_of(
+        self,
+        partitions: Iterable[TopicPartition],
+        end: Literal["earliest", "latest"],
+        isolation: Isolation | None = None,
+    ) -> dict[TopicPartition, int]:
+        """Find the first offsets of logs, or the offsets after their last records."""
+        return await self.offsets(dict.fromkeys(partitions_of(partitions), end), isolation)
+
+    # -- topics and group
+
+    async def topic(self, name: str) -> CachedTopicMetadata:
+        """Return the metadata of a topic. Raises UnknownTopicError and AccessDeniedError."""
+        self.check_open()
+        return await self.session.metadata.topic(name, self.settings.config.request_timeout_ms)
+
+    def topic_id(self, name: str) -> bytes | None:
+        """Return the id of a topic if it is known now."""
+        known = self.session.metadata.catalog.topics.get(name)
+        return None if known is None else known.topic_id
+
+    def in_group(self) -> ConsumerGroupReader:
+        """Return the membership. Raises InvalidRequestError without a group."""
+        self.check_open()
+        if self.group is None:
+            raise invalid("the consumer has no group: give group=...")
+        return self.group
+
+    def drive(self, drainer: RevocationDrainer | None) -> None:
+        """Begin process(): its drainer takes part in revocations, and commits. None: end that."""
+        self.polling.forget_iteration()
+        if self.decoding is not None:  # process() decodes by itself: it needs the bytes, too
+            self.decoding.is_off = drainer is not None
+            for cursor in self.fetcher.cursors.values():
+                if isinstance(cursor, DeserializingCursor):
+                    cursor.undecode()
+                    self.fetcher.refill(cursor)
+        if self.group is not None:
+            if drainer is not None:
+                self.check_open()
+            self.group.drive(drainer)
+
+    def _cursor(self, partition: TopicPartition) -> PartitionCursor:
+        self.check_open()
+        known = TopicPartition(*partition)
+        cursor = self.fetcher.cursors.get(known) or self.fetcher.aside.get(known)
+        if cursor is None:
+            raise invalid(f"{partition} is not assigned")
+        return cursor

@@ -1,0 +1,233 @@
+"""Delivers the records of producers that are still open when the process ends, or says how many it gives up.
+
+Holds each open producer, so none is garbage collected with its records. A forked process holds none of its parent's.
+Never commits a transaction. Starts no thread while the interpreter exits: Python 3.12 refuses that.
+
+| how the process ends | what runs |
+| --- | --- |
+| the interpreter exits, after its non-daemon threads | `flush_all` among the atexit handlers, `close_all` after them |
+| a child of multiprocessing returns, and calls os._exit | `close_all`, after its non-daemon threads |
+| multiprocessing terminates a daemonic child, as a Pool does | `close_all` for TERMINATED_S, then the signal ends it |
+| a worker process of Celery calls os._exit | `close_all`, at Celery's signal `worker_process_shutdown` |
+| uWSGI stops a worker | see the module `uwsgi` |
+"""
+
+import asyncio
+import atexit
+import concurrent.futures
+import importlib
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from penstock.client.network import forks
+
+EXIT_S = 30.0
+"""How long the end of a process, or of an event loop, waits for the records of all its producers."""
+TERMINATED_S = 5.0
+"""The same in a process that multiprocessing terminates: its parent waits."""
+CLOSING_S = 5.0
+"""How much longer it waits for producers to close. One whose event loop is stuck never does."""
+EXITING = "the program ended"
+
+
+@dataclass(eq=False, slots=True)
+class ProducerExitHooks:
+    """The functions by which an open producer is flushed and closed when the process ends.
+
+    The coroutines run on `loop`, and raise no PenstockError.
+    """
+
+    loop: asyncio.AbstractEventLoop
+    flush: Callable[[], Coroutine[Any, Any, None]]
+    """Waits for the results of the records so far, and warns of failures that nobody has seen."""
+    close: Callable[[float, str], Coroutine[Any, Any, None]]
+    """Takes a timeout in seconds, and the occasion for the warning. Does nothing if closing has begun."""
+    is_busy: Callable[[], bool]
+    """Whether records have no result, or a transaction is open."""
+    give_up: Callable[[str], None]
+    """Warns of all records without a result, for this reason. Needs no event loop."""
+    disown: Callable[[], None]
+    """In a forked process: makes sure that it sends nothing."""
+    has_own_loop: bool = False
+    """The loop is that of the blocking clients: it runs, or is about to."""
+    closed: concurrent.futures.Future[None] = field(default_factory=concurrent.futures.Future)
+
+
+_open: dict[ProducerExitHooks, None] = {}
+_watched: set[str] = set()
+"""The hosts whose ends this process watches already."""
+
+
+def opened(producer: ProducerExitHooks) -> None:
+    """Hold a producer until it is `closed`."""
+    for other in list(_open):
+        if other.loop.is_closed():
+            _give_up(other, "its event loop was closed while the producer was open")
+    _open[producer] = None
+    _watch_hosts()
+
+
+def closed(producer: ProducerExitHooks) -> None:
+    """Note that each of its records has a result, and that its warning was given."""
+    _open.pop(producer, None)
+    with suppress(concurrent.futures.InvalidStateError):
+        producer.closed.set_result(None)
+
+
+def flush_all() -> None:
+    """Deliver what was sent so far. Producers stay open, except those that do not succeed within EXIT_S."""
+    flushes = {one: _submit(one, one.flush()) for one in _running()}
+    try:
+        concurrent.futures.wait(flushes.values(), EXIT_S)
+        occasion = f"{EXITING}, and waited {EXIT_S:g} s for the cluster"
+    except (KeyboardInterrupt, SystemExit):
+        occasion = f"{EXITING}, and its wait for the cluster was interrupted"
+    _close([one for one, flush in flushes.items() if not flush.done()], 0.0, occasion)
+
+
+def close_all(timeout_s: float | None = None) -> None:
+    """Close all producers. Wait for their records for so long; None: EXIT_S."""
+    _close(_running(), EXIT_S if timeout_s is None else timeout_s, EXITING)
+
+
+def _close(producers: Sequence[ProducerExitHooks], timeout_s: float, occasion: str) -> None:
+    with suppress(KeyboardInterrupt, SystemExit):
+        for one in producers:
+            _submit(one, one.close(timeout_s, occasion))
+        concurrent.futures.wait([one.closed for one in producers], timeout_s + CLOSING_S)
+    for one in producers:
+        _give_up(one, f"{EXITING} before the producer had closed")
+
+
+def _submit(producer: ProducerExitHooks, work: Coroutine[Any, Any, None]) -> concurrent.futures.Future[None]:
+    try:
+        return asyncio.run_coroutine_threadsafe(work, producer.loop)
+    except RuntimeError:  # another thread has just closed it, and its loop
+        work.close()
+        return producer.closed
+
+
+def _running() -> list[ProducerExitHooks]:
+    """Return the producers whose event loops run. Finish with the others."""
+    forks.notice()
+    for one in list(_open):
+        if not (one.has_own_loop or one.loop.is_running()):
+            if one.is_busy() and not one.loop.is_closed():
+                _wind_up(one.loop)
+            _give_up(one, f"{EXITING}, and the producer's event loop did not run any more")
+    return list(_open)
+
+
+def _wind_up(loop: asyncio.AbstractEventLoop) -> None:
+    """End a loop that the program has left, as asyncio.run does. That closes its producers.
+
+    The program's own tasks are cancelled: they must not go on, and commit a transaction, say.
+    """
+    tasks = asyncio.all_tasks(loop)
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        with suppress(KeyboardInterrupt, SystemExit, RuntimeError):  # RuntimeError: another loop runs in this thread
+            loop.run_until_complete(asyncio.wait(tasks, timeout=EXIT_S + CLOSING_S))
+
+
+def _give_up(producer: ProducerExitHooks, why: str) -> None:
+    if not producer.closed.done():
+        producer.give_up(why)
+        closed(producer)
+
+
+# -- hosts that end a process without its atexit handlers
+
+
+def _watch_hosts() -> None:
+    celery, multiprocessing = sys.modules.get("celery.signals"), sys.modules.get("multiprocessing")
+    if celery is not None and "celery" not in _watched:
+        _watched.add("celery")
+        celery.worker_process_shutdown.connect(_celery_ends)
+    if multiprocessing is None or multiprocessing.parent_process() is None:
+        return
+    if multiprocessing.current_process().daemon and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        with suppress(ValueError):  # only the main thread may
+            signal.signal(signal.SIGTERM, _terminated)
+    if "multiprocessing" not in _watched and multiprocessing.get_start_method(allow_none=True) != "spawn":  # it exits
+        _watched.add("multiprocessing")
+        util = importlib.import_module("multiprocessing.util")
+        if util.is_exiting():
+            _child_ends()
+        else:
+            util.Finalize(None, _child_ends, exitpriority=-sys.maxsize)
+
+
+def _celery_ends(**_: object) -> None:
+    close_all()
+
+
+def _child_ends() -> None:
+    """The child's function has returned. Its non-daemon threads may still send, and the process waits for another."""
+    main = threading.main_thread()
+    if threading.current_thread() is main and not main.is_alive():  # newer Pythons have waited for them already
+        close_all()
+        return
+    with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` does it
+        threading.Thread(target=_close_after_threads, name="penstock-exit", daemon=False).start()
+
+
+def _close_after_threads() -> None:
+    own = threading.current_thread()
+    while others := [one for one in threading.enumerate() if one is not own and not one.daemon and one.is_alive()]:
+        others[0].join()
+    close_all()
+
+
+def _terminated(*_: object) -> None:
+    """Close in another thread: the interrupted one may be inside `send`, and hold its lock."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    if _open:
+        with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them
+            threading.Thread(target=_close_and_die, name="penstock-exit", daemon=True).start()
+    else:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _close_and_die() -> None:
+    try:
+        close_all(TERMINATED_S)
+    finally:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+
+# -- the interpreter's own end
+
+
+class _AtExitHandler:
+    """An atexit handler that also acts after all others, which may send: atexit then drops its last reference."""
+
+    def __call__(self) -> None:
+        flush_all()
+
+    def __del__(self) -> None:
+        close_all()
+
+
+def _after_fork_in_child() -> None:
+    for one in _open:
+        one.disown()
+    _open.clear()
+    _watched.clear()
+    if signal.getsignal(signal.SIGTERM) is _terminated:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+atexit.register(_AtExitHandler())
+forks.in_child(_after_fork_in_child)
+
+
+# Former names, which programs may still import.
+OpenProducer = ProducerExitHooks

@@ -1,0 +1,155 @@
+"""Lets the clients run where gevent or eventlet has replaced threads by greenlets.
+
+There the blocking clients' event loop is a greenlet like any other thread: its waits and its callbacks take turns with
+the application's. Only what waits inside gRPC's C code gets a thread of the operating system, or it would stop them
+all. Neither library is imported unless the application has done so.
+"""
+
+import _thread
+import asyncio
+import importlib
+import selectors
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any
+
+from grpc._cython import cygrpc  # type: ignore[attr-defined]  # its stubs leave this out
+
+from penstock.client.errors import ClientClosedError
+from penstock.protocol.reasons import Reason
+
+
+def library() -> str | None:
+    """Return "gevent" or "eventlet" if that has replaced threads by greenlets, else None."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        return "gevent"
+    return "eventlet" if eventlet is not None and eventlet.is_monkey_patched("thread") else None
+
+
+def _original(name: str) -> Any:
+    """Return a function of `_thread` as it was before any patch."""
+    match library():
+        case "gevent":
+            return sys.modules["gevent.monkey"].get_original("_thread", name)
+        case "eventlet":
+            return getattr(sys.modules["eventlet.patcher"].original("_thread"), name)
+    return getattr(_thread, name)
+
+
+def native_lock() -> threading.Lock:
+    """Make a lock that blocks the whole thread, and that any thread may release."""
+    lock: threading.Lock = _original("allocate_lock")()
+    return lock
+
+
+class NativeThread:
+    """A daemon thread of the operating system, with the methods of threading.Thread that gRPC uses."""
+
+    def __init__(self, target: Callable[[], object], **_: object) -> None:
+        self._target = target
+        self._running = native_lock()
+
+    def start(self) -> None:
+        """Start it. Other greenlets do not run meanwhile."""
+        self._running.acquire()
+        _original("start_new_thread")(self._run, ())
+
+    def join(self, timeout: float | None = None) -> None:
+        """Wait for its end, for at most `timeout` seconds."""
+        if self._running.acquire(timeout=-1 if timeout is None else timeout):
+            self._running.release()
+
+    def is_alive(self) -> bool:
+        """Return whether it runs."""
+        return self._running.locked()
+
+    def _run(self) -> None:
+        try:
+            self._target()
+        finally:
+            self._running.release()
+
+
+@contextmanager
+def native_grpc_threads() -> Iterator[None]:
+    """Start grpc.aio in this context. Raises ClientClosedError if it would freeze the process.
+
+    grpc.aio waits for events in a `threading.Thread`, and has no setting for that. gRPC's own `init_gevent` covers only
+    its blocking API.
+    """
+    name = library()
+    if name is not None or sys.version_info[:2] == (3, 12):
+        getattr(cygrpc, "set_async_callback_func", lambda _: None)(_call_plugin)
+    if name is None:
+        yield
+        return
+    if getattr(cygrpc, "threading", None) is not threading:
+        text = f"this version of grpcio cannot run where {name} has patched threads: use `patch_all(thread=False)`"
+        raise ClientClosedError(Reason.NOT_SERVING, text)
+    cygrpc.threading = SimpleNamespace(**{**vars(threading), "Thread": NativeThread})
+    try:
+        yield
+    finally:
+        cygrpc.threading = threading
+
+
+def _call_plugin(plugin: Callable[..., object], arguments: tuple[object, ...]) -> None:
+    """Ask for the token of a call. gRPC would start a threading.Thread, in the middle of its C code."""
+    try:
+        _original("start_new_thread")(plugin, arguments)
+    except RuntimeError:  # Python 3.12 starts no thread while it exits
+        plugin(*arguments)
+
+
+def selector() -> selectors.BaseSelector:
+    """Make a selector that lets other greenlets run while it waits, also if `select` was not patched."""
+    module = {"gevent": "gevent.selectors", "eventlet": "eventlet.green.selectors", None: "selectors"}[library()]
+    made: selectors.BaseSelector = importlib.import_module(module).DefaultSelector()
+    return made
+
+
+@contextmanager
+def own_running_loop() -> Iterator[None]:
+    """Hide this greenlet's running event loop from all others, and theirs from this one.
+
+    asyncio has one for each thread. Django refuses database queries where it sees one, and so does asyncio.run.
+    """
+    greenlet = importlib.import_module("greenlet")
+    own, hidden, is_active = greenlet.getcurrent(), None, True
+
+    def swap() -> None:
+        nonlocal hidden
+        running = asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports both for event loops
+        asyncio._set_running_loop(hidden)  # noqa: SLF001 - as above
+        hidden = running
+
+    def trace(event: str, greenlets: tuple[object, object]) -> None:
+        if is_active and own in greenlets:
+            swap()
+        if former is not None:
+            former(event, greenlets)
+
+    swap()
+    former = greenlet.settrace(trace)
+    try:
+        yield
+    finally:
+        swap()
+        is_active = False
+        if greenlet.gettrace() is trace:  # else a later tracer calls this one
+            greenlet.settrace(former)
+
+
+def raise_in_main(error: BaseException) -> None:
+    """Pass on what a signal handler has raised in this greenlet: it is meant for the program's main one."""
+    main = importlib.import_module("greenlet").getcurrent()
+    while main.parent is not None:
+        main = main.parent
+    if library() == "gevent":
+        importlib.import_module("gevent").get_hub().loop.run_callback(main.throw, error)
+    else:
+        importlib.import_module("eventlet.hubs").get_hub().schedule_call_global(0, main.throw, error)

@@ -1,0 +1,260 @@
+"""The methods that take records. A Producer has them, and each Transaction of one.
+
+A shell around the accumulator and the routes, which are pure. The dispatcher does the rest.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic
+
+from penstock.client.errors import BufferFullError, ClientClosedError, RequestTimeoutError
+from penstock.client.producer.accumulator import RecordAccumulator, Waiter
+from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.options import OnDelivery
+from penstock.client.producer.partitioner import TopicPartitioner
+from penstock.client.producer.record_types import check_record, wrong_type
+from penstock.client.records import Delivery, Headers, K, V
+from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
+from penstock.client.tracing import RecordTracer
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import Span
+
+
+class RecordSender(Generic[V, K]):
+    """The base of Producer and Transaction: their methods that take records. They set the attributes."""
+
+    _accumulator: RecordAccumulator
+    _dispatcher: BatchDispatcher
+    _loop: asyncio.AbstractEventLoop
+    _wall_ms: Callable[[], int]
+    _routes: Mapping[str, TopicPartitioner]
+    """Empty while no records are taken."""
+    _refusal: PenstockError | None
+    """Why no records are taken."""
+    _writing: RecordSerializer | None = None
+    """Makes bytes of keys and values that have schemas. Then `_routes` is always empty, so that records without schemas
+    need no check."""
+    _tracing: RecordTracer | None = None
+
+    def trace_with(self, tracing: RecordTracer | None) -> None:
+        """Make a span for each record. Without it, nothing is checked for each record."""
+        if tracing is not None and self._tracing is None:
+            self._tracing = tracing
+            self.send_nowait = partial(send_traced, tracing, self.send_nowait)  # type: ignore[method-assign]  # see above
+
+    async def send(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+    ) -> "asyncio.Future[Delivery]":
+        """Send a record. Waits only for memory. The future returns the delivery, or raises PenstockError.
+
+        Fields of the wrong type raise TypeError here. Other errors of an invalid record come here or from the future.
+        """
+        future: asyncio.Future[Delivery] = self._open_loop().create_future()
+        while True:
+            try:
+                self.send_nowait(
+                    topic,
+                    value,
+                    key=key,
+                    headers=headers,
+                    timestamp_ms=timestamp_ms,
+                    partition=partition,
+                    on_delivery=future,
+                )
+            except BufferFullError:
+                await self.wait_for_room()
+            else:
+                break
+        if self._dispatcher.wants_turn:
+            self._dispatcher.wants_turn = False
+            await asyncio.sleep(0)  # a batch is ready: let the stream send it
+        return future
+
+    async def send_and_wait(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+    ) -> Delivery:
+        """Send a record and return its delivery. The batch does not linger. Raises PenstockError and TypeError.
+
+        If the call is cancelled, the record may still be appended.
+        """
+        future = await self.send(topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms, partition=partition)
+        if not future.done():  # a record that was refused has no batch
+            if self._writing is not None:
+                key, _ = self._writing.encode(topic, key, None)
+            self.end_linger(topic, key, partition)  # type: ignore[arg-type]  # as below
+        return await future
+
+    def send_nowait(  # noqa: PLR0913 - the fields of a record, by keyword
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+        on_delivery: Waiter = None,
+    ) -> None:
+        """Send a record without waiting. `on_delivery(delivery, error)` is called on the event loop.
+
+        The record is sent when the event loop runs next. Raises BufferFullError when the memory is full (then use
+        `wait_for_room`), RecordTooLargeError, UnknownPartitionError, InvalidRequestError and TypeError. The producer
+        has not taken the record then.
+        """
+        if timestamp_ms is None:
+            timestamp_ms = self._wall_ms()
+        route = self._routes.get(topic)
+        if route is None:  # unknown topic; or the producer is closed or has failed, and has no routes
+            if self._refusal is not None or self._dispatcher.fatal is not None:
+                raise self._refused()
+            if self._writing is not None:
+                key, value = self._encoded(self._writing, topic, key, value)
+                route = self._dispatcher.routes.get(topic)
+            if route is None:
+                check_record(topic, value, key, headers, partition)
+                self._dispatcher.hold(topic, (value, key, headers, timestamp_ms, partition, on_delivery))  # type: ignore[arg-type]  # they are bytes now
+                return
+        try:  # key and value are bytes now, or of a wrong type
+            lane = route.sticky if key is None and partition is None else route.lane_of(key, partition, value)  # type: ignore[arg-type]  # bytes
+            batch = lane.open
+            if batch is None or headers or not batch.add(key, value, timestamp_ms, on_delivery):  # type: ignore[arg-type]  # bytes
+                self._dispatcher.append(route, (value, key, headers, timestamp_ms, partition, on_delivery))  # type: ignore[arg-type]  # bytes
+        except (TypeError, ValueError):
+            wrong = wrong_type(topic, value, key, headers, partition)
+            if wrong is None:
+                raise
+            raise wrong from None
+
+    def send_many_nowait(self, topic: str, values: Sequence[V], *, partition: int | None = None) -> int:
+        """Send many records without keys, in order. Return how many were taken: fewer if the memory is full.
+
+        This is the fastest way to send. All records get the present time. `on_batch` gets the results; without it, the
+        next `flush` raises the first failure. Raises the errors of `send_nowait`, except BufferFullError. Then the
+        producer may have taken the records before the invalid one.
+        """
+        taken, route = 0, None if self._tracing else self._routes.get(topic)
+        try:
+            while taken < len(values):
+                self.send_nowait(topic, values[taken], partition=partition)
+                taken += 1
+                if route is not None:
+                    taken += self._accumulator.extend(route.last_lane(partition), values, taken)  # type: ignore[arg-type]  # bytes
+        except BufferFullError:
+            pass
+        return taken
+
+    async def wait_for_room(self) -> None:
+        """Wait until a part of the memory is free. Lets the event loop run in any case."""
+        self._open_loop()
+        if self._writing is not None:
+            await self._writing.wait()
+        await self._dispatcher.wait_for_room()
+
+    async def flush(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 - the blocking producer has it too
+        """Wait until all records that were sent before have a result. They do not linger.
+
+        Raises RequestTimeoutError after `timeout` seconds; the producer goes on sending. Raises the first failure of a
+        record that was sent without a future or callback.
+        """
+        self._open_loop()
+        try:
+            async with asyncio.timeout(timeout):
+                await self._dispatcher.flush()
+        except TimeoutError:
+            left = self._dispatcher.unsettled_records()
+            message = f"{left} records are not acknowledged after {timeout} s"
+            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message) from None
+        self._dispatcher.raise_unobserved()
+
+    def refuse(self, waiter: Waiter, error: PenstockError) -> None:
+        """Report the failure of a record to its future or callback, or else by the next flush."""
+        self._dispatcher.refuse(waiter, error)
+
+    def end_linger(self, topic: str, key: bytes | None, partition: int | None) -> None:
+        """Send the batch with the latest record of this topic, key and partition without further linger."""
+        self._dispatcher.end_linger(topic, key, partition)
+
+    def _encoded(self, writing: RecordSerializer, topic: str, key: Any, value: Any) -> tuple[Any, Any]:
+        try:
+            return writing.encode(topic, key, value)
+        except NotRegisteredError:
+            writing.register(topic)
+            raise
+
+    def _open_loop(self) -> asyncio.AbstractEventLoop:
+        if self._refusal is not None:
+            raise self._refused()
+        return self._loop
+
+    def _refused(self) -> PenstockError:
+        return self._refusal or self._dispatcher.fatal or ClientClosedError(Reason.NOT_SERVING, "not open")
+
+
+# ---- Sends records within spans: see penstock.client.tracing.
+
+
+def send_traced(
+    tracing: RecordTracer,
+    send: Callable[..., None],
+    topic: str,
+    value: object,
+    *,
+    headers: Headers = (),
+    on_delivery: Any = None,
+    **fields: Any,
+) -> None:
+    """Call `send`, which is `Producer.send_nowait`, within a span. It ends with the delivery, if somebody waits for it.
+
+    The span of a record for which there is no room never ends, so nobody sees it. The next attempt has another.
+    """
+    check_record(topic, None, None, headers)
+    span, headers = tracing.begin_sending(topic, headers)
+    is_future = isinstance(on_delivery, asyncio.Future)
+    waiter = on_delivery if is_future or on_delivery is None else ending(tracing, span, on_delivery)
+    try:
+        send(topic, value, headers=headers, on_delivery=waiter, **fields)
+    except BufferFullError:
+        raise
+    except Exception as error:
+        tracing.end_sending(span, None, error)
+        raise
+    if is_future:
+        on_delivery.add_done_callback(partial(_settled, tracing, span))
+    elif on_delivery is None:
+        tracing.end_sending(span, None, None)
+
+
+def ending(tracing: RecordTracer, span: "Span", on_delivery: OnDelivery) -> OnDelivery:
+    """Return a callback that ends the span first."""
+
+    def settle(delivery: Delivery | None, error: PenstockError | None) -> None:
+        tracing.end_sending(span, delivery, error)
+        on_delivery(delivery, error)
+
+    return settle
+
+
+def _settled(tracing: RecordTracer, span: "Span", future: "asyncio.Future[Delivery]") -> None:
+    if future.cancelled():
+        tracing.end_sending(span, None, None)
+        return
+    error = future._exception  # noqa: SLF001  with exception(), asyncio would not tell that nobody else looked at it
+    tracing.end_sending(span, None if error else future.result(), error)

@@ -1,0 +1,339 @@
+"""The transactional id of one producer: takes it over at the start, and ends its transactions at their coordinator.
+
+Invariants: at most one transaction is open. The next one begins only after the end of the former one was answered, with
+the identity in that answer. An end is repeated unchanged until it is answered: a commit for as long as the application
+waits, an abort until the producer is closed. It runs in a task of its own, so cancelling the application's wait does
+not change it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from typing import Any
+
+from penstock.client.checks import invalid
+from penstock.client.errors import (
+    AccessDeniedError,
+    ClientClosedError,
+    ProducerFencedError,
+    is_retriable,
+    is_unknown,
+    make_error,
+    with_name,
+)
+from penstock.client.network.connection import BrokerConnection
+from penstock.client.network.retry import Backoff, CallRetryPolicy, RetryingCaller
+from penstock.client.network.session import ClientSession
+from penstock.client.producer.options import ProducerConfig
+from penstock.client.producer.transaction_offsets import ConsumerRewindTracker, TransactionOffsets
+from penstock.client.producer.transaction_outcomes import (
+    NOT_TOLD_WHY,
+    ProducerIdAndEpoch,
+    aborted,
+    after_failure,
+    commit_unknown,
+    next_identity,
+)
+from penstock.client.tasks import end_tasks
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import transaction_service_pb2 as pb
+
+ATTEMPT_TIMEOUT_MS = 15_000
+"""How long one node may take to answer. The end of a transaction may wait for partitions without a leader."""
+CAUSE_TIMEOUT_MS = 2_000
+"""How long a producer waits to learn why its transaction was aborted."""
+_LOG = logging.getLogger("penstock.client")
+
+
+class OngoingTransaction:
+    """The partitions, groups and first failure of one transaction. Made and used inside a running event loop."""
+
+    def __init__(self, identity: ProducerIdAndEpoch) -> None:
+        self.identity = identity
+        self.is_used = False
+        """Something may have been sent in it, so it must be ended."""
+        self.records = 0
+        """How many of its records were acknowledged."""
+        self.partitions: dict[tuple[bytes, int], str] = {}
+        """Topic ids and numbers of the partitions to which something was sent, with the topics' names.
+
+        They are named at the end."""
+        self.groups: dict[str, None] = {}
+        """The groups whose offsets were staged. They are named too."""
+        self.failed: asyncio.Future[PenstockError] = asyncio.get_running_loop().create_future()
+        """The first failure. After it the transaction can only be aborted."""
+
+    def leave_out(self, error: PenstockError) -> bool:
+        """Name no partition or group that the user may not use any more. Return False if the error has another cause.
+
+        They find out by themselves, a moment later, that the transaction was aborted.
+        """
+        name = error.metadata.get("resource") if isinstance(error, AccessDeniedError) else None
+        partitions = {place: topic for place, topic in self.partitions.items() if name not in (topic, place[0].hex())}
+        groups = {group: None for group in self.groups if group != name}
+        is_less = len(partitions) + len(groups) < len(self.partitions) + len(self.groups)
+        self.partitions, self.groups = partitions, groups
+        return is_less
+
+    @property
+    def failure(self) -> PenstockError | None:
+        """The first failure, if there was one."""
+        return self.failed.result() if self.failed.done() and not self.failed.cancelled() else None
+
+    def fail(self, error: PenstockError) -> None:
+        """Note that something of the transaction was not written."""
+        if not self.failed.done():
+            self.failed.set_result(error)
+
+
+class TransactionManager:
+    """The part of a producer that begins, commits and aborts the transactions of its id. Used from one event loop."""
+
+    def __init__(self, session: ClientSession, config: ProducerConfig) -> None:
+        self.open: OngoingTransaction | None = None
+        """The open transaction."""
+        self.rewinds = ConsumerRewindTracker()
+        self._session = session
+        self._name = config.transactional_id or ""
+        self._policy = CallRetryPolicy(config.delivery_timeout_ms, ATTEMPT_TIMEOUT_MS)
+        self._request = pb.InitTransactionsRequest(transactional_id=self._name, instance_id=session.unique())
+        self._request.timeout.FromMilliseconds(config.transaction_timeout_ms)
+        self._caller = RetryingCaller(session.connections, self._coordinator_first, session.clock, session.rng)
+        self._coordinator = -1
+        """The node that answered last. -1: none has."""
+        self._identity: ProducerIdAndEpoch | None = None
+        """For the next transaction. None: it must be asked for."""
+        self._to_abort: OngoingTransaction | None = None
+        """A transaction whose abort was not answered yet."""
+        self._stopped: PenstockError | None = None
+        """Why this producer can never begin another transaction."""
+        self._beginning = False
+        self._ending: asyncio.Task[None] | None = None
+        """The last attempt to end a transaction."""
+        self._pauses = Backoff(session.rng)
+        """Between attempts to abort."""
+        self.cluster = session.connections.cluster
+        self.cluster.may_start_afresh = False  # in another one, its identity may be somebody else's
+
+    async def take_over(self) -> None:
+        """Take the id from the instance that had it. Returns when that one's transaction has ended everywhere."""
+        while True:
+            try:
+                await self._init()
+            except PenstockError as error:
+                takeover = error.metadata.get("takeover", "")
+                if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not takeover.isdecimal():
+                    raise
+                self._request.takeover = int(takeover)  # if others start now too, the last one keeps the id
+            else:
+                return
+
+    async def begin(self) -> OngoingTransaction:
+        """Begin a transaction. Waits until the former one has ended. Raises PenstockError."""
+        if self.open is not None or self._beginning:
+            text = "a transaction of this producer is open: end it first, or use another producer with an id of its own"
+            raise invalid(text)
+        self._beginning = True
+        try:
+            await self._former_ended()
+            if self._identity is None and self._stopped is None:
+                await self._ask_again()
+            if self._stopped is not None or self._identity is None:
+                raise self._refusal()
+            self.open = OngoingTransaction(self._identity)
+            return self.open
+        finally:
+            self._beginning = False
+
+    async def commit(self, parts: Sequence[TransactionOffsets]) -> None:
+        """Commit the open transaction. Raises TransactionAbortedError, and errors after which no other can begin."""
+        scope, self.open = self.open, None
+        if scope is None or not scope.is_used:
+            return
+        task = self._run(self._commit(scope, parts))
+        try:
+            await asyncio.shield(task)
+        except asyncio.CancelledError:
+            if not task.cancelled():
+                raise
+            closed = ClientClosedError(Reason.NOT_SERVING, "the producer was closed")
+            raise commit_unknown(closed) from None
+
+    def abort(self, parts: Sequence[TransactionOffsets]) -> "asyncio.Task[None] | None":
+        """Abort the open transaction. Nobody will see it. Return the task that tells the coordinator, if it must."""
+        scope, self.open = self.open, None
+        for part in parts:
+            part.go_back()
+        self.rewinds.aborted(parts)
+        if scope is None or not scope.is_used:
+            return None
+        self._to_abort = scope
+        self._pauses.reset()
+        return self._run(self._abort(scope))
+
+    async def abort_after(self, failure: PenstockError, parts: Sequence[TransactionOffsets]) -> PenstockError:
+        """Abort after something of the transaction has failed. Return the error for the application."""
+        try:
+            cause = await self._cause() if failure.reason in NOT_TOLD_WHY else ""
+        finally:  # also if the application does not wait for the cause
+            task = self.abort(parts)
+        if task is not None:
+            await asyncio.wait([task])
+        return after_failure(failure, cause) if self._stopped is None else self._refusal()
+
+    async def close(self, timeout_s: float) -> None:
+        """Wait for the end of the last transaction for so long. Without it the cluster ends it after its timeout."""
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    while self._ending is not None and (self._to_abort is not None or not self._ending.done()):
+                        await asyncio.wait([self._ending])
+        finally:
+            if self._ending is not None:
+                await end_tasks([self._ending])
+
+    async def _former_ended(self) -> None:
+        """Wait for the end of the former transaction. Raises the error of an attempt that began meanwhile."""
+        if self._ending is not None:
+            await asyncio.wait([self._ending])
+        again = self._ending
+        if self._to_abort is None or again is None:
+            return
+        await asyncio.wait([again])
+        if again.cancelled():
+            raise ClientClosedError(Reason.NOT_SERVING, "the producer was closed")
+        if (error := again.exception()) is not None:
+            raise error
+
+    # -- the coordinator
+
+    async def _init(self) -> None:
+        call = self._session.caller.call
+        answer = await call(_init, self._request, pb.InitTransactionsResponse, self._policy)
+        self._learn(answer)
+
+    async def _ask_again(self) -> None:
+        """Ask for the next identity without taking the id from a later instance."""
+        self._request.ClearField("takeover")
+        try:
+            await self._init()
+        except PenstockError as error:
+            if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN:
+                raise
+            self._stopped = error
+
+    async def _end(self, scope: OngoingTransaction, outcome: "pb.TransactionOutcome.ValueType") -> None:
+        request = pb.EndTransactionRequest(transactional_id=self._name, outcome=outcome, group_ids=scope.groups)
+        request.producer_id, request.producer_epoch = scope.identity
+        for topic_id, partition in scope.partitions:
+            request.partitions.add(topic_id=topic_id, partition=partition)
+        request.metadata_version = self._session.metadata.catalog.version
+        self._identity = None
+        try:
+            answer = await self._caller.call(_end, request, pb.EndTransactionResponse, self._policy)
+        except PenstockError as error:
+            self._identity = next_identity(error)
+            for (topic_id, _), topic in scope.partitions.items():
+                error = with_name(error, topic_id, topic)
+            raise error from None
+        self._learn(answer)
+
+    def _learn(self, answer: pb.InitTransactionsResponse | pb.EndTransactionResponse) -> None:
+        self._identity = ProducerIdAndEpoch(answer.producer_id, answer.producer_epoch)
+        self._coordinator = answer.coordinator
+
+    def _coordinator_first(self) -> tuple[str, ...]:
+        """Return the brokers to ask. Any of them answers, but the others must ask the coordinator."""
+        metadata = self._session.metadata
+        coordinator, others = metadata.catalog.brokers.get(self._coordinator), metadata.addresses()
+        return others if coordinator is None else tuple(dict.fromkeys((coordinator, *others)))
+
+    async def _commit(self, scope: OngoingTransaction, parts: Sequence[TransactionOffsets]) -> None:
+        try:
+            await self._end(scope, pb.TRANSACTION_OUTCOME_COMMIT)
+        except PenstockError as error:
+            if error.reason in {Reason.TRANSACTION_ABORTED, Reason.UNKNOWN_TRANSACTIONAL_ID}:
+                for part in parts:
+                    part.go_back()
+                self.rewinds.aborted(parts)
+                raise aborted(error.message, error) from None
+            if isinstance(error, AccessDeniedError):  # a right was taken away during the transaction
+                for part in parts:
+                    part.go_back()
+                self.rewinds.aborted(parts)
+                self._to_abort = scope
+                with suppress(PenstockError):  # then it is repeated
+                    await self._abort(scope)
+                raise after_failure(error) from None
+            self._stopped = commit_unknown(error) if is_retriable(error) or is_unknown(error) else error
+            raise self._refusal() from None
+        for part in parts:
+            part.committed()
+        self.rewinds.committed(parts)
+
+    async def _abort(self, scope: OngoingTransaction) -> None:
+        try:
+            await self._end(scope, pb.TRANSACTION_OUTCOME_ABORT)
+        except PenstockError as error:
+            if is_retriable(error) or is_unknown(error):
+                raise  # it is repeated
+            if scope.leave_out(error):
+                await self._abort(scope)
+                return
+            if error.reason is not Reason.UNKNOWN_TRANSACTIONAL_ID:
+                self._stopped = error
+        self._to_abort = None
+
+    async def _cause(self) -> str:
+        """Ask why the transaction was aborted. Empty: not known."""
+        request = pb.DescribeTransactionRequest(transactional_id=self._name)
+        try:
+            call = self._session.caller.call
+            return (
+                await call(_describe, request, pb.DescribeTransactionResponse, CallRetryPolicy(CAUSE_TIMEOUT_MS))
+            ).cause
+        except PenstockError:
+            return ""
+
+    def _refusal(self) -> PenstockError:
+        """Make the error of a producer that can never begin another transaction."""
+        error = self._stopped or make_error(Reason.NOT_SERVING, "the transactional id has no producer id")
+        if error.reason in {Reason.PRODUCER_FENCED, Reason.TRANSACTIONAL_ID_TAKEN}:
+            text = f"another instance uses the transactional id {self._name!r} now: stop this one"
+            return ProducerFencedError(Reason.PRODUCER_FENCED, text, error.metadata)
+        return type(error)(error.reason, error.message, error.metadata)
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        self._ending = asyncio.create_task(work)
+        self._ending.add_done_callback(self._tried)
+        return self._ending
+
+    def _tried(self, task: "asyncio.Task[None]") -> None:
+        """Repeat an abort that was not answered: until it is, readers of committed records wait.
+
+        Also looks at the exception, which nobody else may do: the application's wait may have been cancelled.
+        """
+        if task.cancelled():
+            return
+        if (error := task.exception()) is not None:
+            _LOG.debug("the end of a transaction failed: %s", error)
+        if self._to_abort is not None:
+            self._run(self._abort_again(self._to_abort))
+
+    async def _abort_again(self, scope: OngoingTransaction) -> None:
+        await self._session.clock.sleep_ms(self._pauses.next_ms())
+        await self._abort(scope)
+
+
+def _init(connection: BrokerConnection) -> object:
+    return connection.transactions.InitTransactions
+
+
+def _end(connection: BrokerConnection) -> object:
+    return connection.transactions.EndTransaction
+
+
+def _describe(connection: BrokerConnection) -> object:
+    return connection.transactions.DescribeTransaction

@@ -1,0 +1,83 @@
+"""What a transaction needs of a consumer whose offsets are a part of it. The consumers implement it."""
+
+from collections.abc import Iterable, Mapping
+from typing import Protocol, TypeAlias
+from weakref import WeakKeyDictionary
+
+from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
+from penstock.client.records import CommitPoint, TopicPartition
+
+Offsets: TypeAlias = Mapping[TopicPartition, int | CommitPoint]
+"""The offset of the next record to read, for each partition."""
+
+
+class TransactionOffsets(Protocol):
+    """The offsets of one consumer that are committed with transactions. Used from the consumer's event loop."""
+
+    @property
+    def group(self) -> str:
+        """The consumer's group."""
+
+    @property
+    def cluster(self) -> ClusterIdentityGuard:
+        """The consumer's cluster."""
+
+    def check(self) -> None:
+        """Raise InvalidRequestError if this consumer cannot take part in a transaction."""
+
+    def join(self) -> None:
+        """Take part in a transaction. Until `leave` the application cannot commit offsets in another way."""
+
+    def leave(self) -> None:
+        """The block of the transaction has ended."""
+
+    def to_stage(self, offsets: Offsets | None) -> Mapping[TopicPartition, CommitPoint]:
+        """Return what to stage: these offsets, or those after all records that were handed out.
+
+        Raises CommitFailedError if the consumer has given up partitions whose records may be in the transaction.
+        """
+
+    async def stage(self, points: Mapping[TopicPartition, CommitPoint], identity: ProducerIdAndEpoch) -> None:
+        """Make these offsets a part of the transaction. Raises PenstockError."""
+
+    def committed(self) -> None:
+        """Note that the transaction was committed."""
+
+    def go_back(self) -> None:
+        """Read on from the committed offsets: the transaction was aborted."""
+
+
+class TransactionalConsumer(Protocol):
+    """A `Consumer` in a group."""
+
+    def staged_offsets(self) -> TransactionOffsets:
+        """Return its part in transactions."""
+
+
+class ConsumerRewindTracker:
+    """A producer's record of which consumers may still have records of an aborted transaction in hand.
+
+    An abort rewinds the consumers that take part. One that would have joined later, by `commit_offsets`, is not known
+    then: the block has failed before. It must not go on from where it stands, or the next transaction would commit the
+    offsets of records whose results were aborted.
+    """
+
+    def __init__(self) -> None:
+        self._aborts = 0
+        self._seen: WeakKeyDictionary[TransactionOffsets, int] = WeakKeyDictionary()
+        """How many aborts there had been when a consumer was last at its committed offsets."""
+
+    def aborted(self, parts: Iterable[TransactionOffsets]) -> None:
+        """A transaction was aborted, and these consumers were rewound."""
+        self._aborts += 1
+        self.committed(parts)
+
+    def committed(self, parts: Iterable[TransactionOffsets]) -> None:
+        """The offsets of these consumers were committed."""
+        for part in parts:
+            self._seen[part] = self._aborts
+
+    def is_due(self, part: TransactionOffsets) -> bool:
+        """Whether a consumer that joins now was not rewound after an abort."""
+        return self._seen.get(part, 0) != self._aborts

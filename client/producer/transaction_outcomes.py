@@ -1,0 +1,69 @@
+"""What follows from the end of a transaction: the identity of the next one, or an error that says what to do. Pure.
+
+There are three cases of failure, each with its own exceptions. The same transaction can succeed the next time:
+TransactionAbortedError. Another instance has taken over: ProducerFencedError. Or the same would fail again, for example
+because a topic does not exist: the error itself.
+"""
+
+from typing import NamedTuple
+
+from penstock.client.errors import (
+    CommitFailedError,
+    OutcomeUnknownError,
+    TransactionAbortedError,
+    is_retriable,
+    is_unknown,
+    make_error,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+NOT_TOLD_WHY = frozenset({Reason.TRANSACTION_OVER, Reason.PRODUCER_FENCED})
+"""A partition or a group says so when the transaction has ended. Only the coordinator knows why."""
+_PASSES = NOT_TOLD_WHY | {Reason.TRANSACTION_ABORTED, Reason.OUT_OF_ORDER_SEQUENCE, Reason.UNKNOWN_PRODUCER}
+
+
+class ProducerIdAndEpoch(NamedTuple):
+    """The identity of one transaction: each end of a transaction raises the epoch."""
+
+    producer_id: int
+    producer_epoch: int
+
+
+def after_failure(failure: PenstockError, cause: str = "") -> PenstockError:
+    """Return the error for an application whose transaction was aborted after this failure. `cause`: as told later."""
+    if isinstance(failure, TransactionAbortedError):
+        return failure
+    why = cause or failure.message
+    passes = is_retriable(failure) or is_unknown(failure) or failure.reason in _PASSES
+    if passes or isinstance(failure, CommitFailedError):
+        return aborted(why, failure)
+    return make_error(failure.reason, f"{why}; the transaction was aborted", failure.metadata)
+
+
+def callback_failure(error: BaseException) -> PenstockError:
+    """Return the failure of a transaction in which a callback has raised this."""
+    if isinstance(error, PenstockError):
+        return error
+    return make_error(Reason.INVALID_ARGUMENT, f"a delivery callback raised {error!r}")
+
+
+def aborted(why: str, error: PenstockError) -> TransactionAbortedError:
+    """Make the error of a transaction that can be begun again."""
+    text = f"the transaction was aborted: {why.removeprefix('the transaction was aborted: ')}"
+    return TransactionAbortedError(Reason.TRANSACTION_ABORTED, text, {**error.metadata, "cause": why})
+
+
+def next_identity(error: PenstockError) -> ProducerIdAndEpoch | None:
+    """Return the identity for the next transaction, if the coordinator's error names it."""
+    try:
+        return ProducerIdAndEpoch(int(error.metadata["producer_id"]), int(error.metadata["producer_epoch"]))
+    except (KeyError, ValueError):
+        return None
+
+
+def commit_unknown(last: PenstockError) -> OutcomeUnknownError:
+    """Make the error of a commit that was not answered."""
+    text = "the commit of the transaction was not answered, so it may be committed or not. Close this producer and its"
+    text += f" consumers and open new ones: these go on with what was committed. Last error: {last}"
+    return OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, text, last.metadata)

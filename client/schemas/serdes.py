@@ -1,0 +1,371 @@
+"""The serializer of producers and the deserializer of consumers: codecs, with schema ids from the registry."""
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+from penstock.client.checks import one_of
+from penstock.client.errors import BufferFullError, UndecodableRecordError, UnknownSchemaError
+from penstock.client.network.retry import Backoff
+from penstock.client.network.session import ClientSession
+from penstock.client.records import NewRecord, Record
+from penstock.client.schemas.codec import (
+    HEAD_BYTES,
+    Decode,
+    EncodingError,
+    MissingLibraryError,
+    NotFramedError,
+    SchemaCodec,
+    head_of,
+    id_of,
+)
+from penstock.client.schemas.registry import SchemaRegistryClient
+from penstock.client.schemas.schema import Schema, schema_of
+from penstock.client.tasks import end_tasks
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+# ---- Makes the bytes of a producer's keys and values.
+#
+# The schemas are registered with the first record of a topic, under `<topic>-value` and `<topic>-key`. Many first
+# records at the same time make one call. Until the ids are known, records are refused as if the memory was full: the
+# caller waits for room, and tries again.
+
+MAX_TOPICS = 10_000
+"""So many topics are remembered."""
+FAILURE_MS = 1_000
+"""How long records of a topic get the error of the last attempt, before there is another one."""
+
+
+class _SchemaIdPrefixes(NamedTuple):
+    """The bytes before the keys and the values of a topic, which name their schemas. None: there is no schema."""
+
+    key: bytes | None
+    value: bytes | None
+
+
+class _SchemaRegistrationFailure(NamedTuple):
+    """A failed registration, and until when it is remembered."""
+
+    error: PenstockError
+    until_ms: float
+
+
+class RecordSerializer:
+    """A producer's serializer of keys and values, which registers their schemas.
+
+    `encode` may be called by any thread, everything else on the event loop.
+    """
+
+    def __init__(self, key: Schema[Any] | None, value: Schema[Any] | None) -> None:
+        self._schemas = key, value
+        self._key: SchemaCodec | None = None if key is None else key.codec(key.format)
+        self._value: SchemaCodec | None = None if value is None else value.codec(value.format)
+        self._known: OrderedDict[str, _SchemaIdPrefixes] = OrderedDict()
+        self._failed: dict[str, _SchemaRegistrationFailure] = {}
+        self._running: dict[str, asyncio.Task[None]] = {}
+        self._registry: SchemaRegistryClient | None = None
+
+    def open(self, session: ClientSession, timeout_ms: int) -> None:
+        """Use this session. `timeout_ms`: for the registration of a schema."""
+        self._registry = SchemaRegistryClient(session, timeout_ms)
+        session.connections.cluster.may_start_afresh = False  # records that wait have its schema ids in them
+        self._failed.clear()
+        self._running.clear()  # of the process that has forked this one
+
+    async def close(self) -> None:
+        """End all tasks."""
+        await end_tasks(list(self._running.values()))
+
+    def encode(self, topic: str, key: Any, value: Any) -> tuple[Any, Any]:
+        """Return the bytes of a key and a value. None stays None, and so does what has no schema.
+
+        Raises NotRegisteredError: call `register`, wait, and try again. Raises EncodingError for a wrong value, and the
+        error of a registration that has failed.
+        """
+        heads = self._known.get(topic)
+        if heads is None:
+            self._refuse(topic)
+            raise NotRegisteredError(Reason.OVERLOADED, f"the schemas of topic {topic!r} are being registered")
+        if key is not None and heads.key is not None:
+            key = heads.key + _encoded(self._key, topic, "key", key)
+        if value is not None and heads.value is not None:
+            value = heads.value + _encoded(self._value, topic, "value", value)
+        return key, value
+
+    def _refuse(self, topic: str) -> None:
+        """Raise the error of the last registration, if it was a moment ago."""
+        failure = self._failed.get(topic)
+        if failure is not None and self._registry is not None:
+            if self._registry.session.clock.monotonic_ms() < failure.until_ms:
+                raise failure.error.with_traceback(None)  # each raise would add to the same traceback
+            self._failed.pop(topic, None)
+
+    def register(self, topic: str, on_done: Callable[[], None] = lambda: None) -> None:
+        """Begin to find the ids for a topic, unless that has begun."""
+        if topic in self._known or topic in self._running or self._registry is None:
+            on_done()
+            return
+        task = self._running[topic] = asyncio.create_task(self._register(topic, self._registry))
+
+        def done(_: object) -> None:
+            self._running.pop(topic, None)
+            on_done()
+
+        task.add_done_callback(done)
+
+    def is_settled(self, topic: str) -> bool:
+        """Return whether the ids for a topic are known, or could not be found."""
+        return topic in self._known or topic in self._failed
+
+    async def wait(self) -> None:
+        """Return when the ids that are asked for now are known, or have failed."""
+        if self._running:
+            await asyncio.wait(list(self._running.values()))
+
+    async def ready(self, topic: str) -> None:
+        """Return when the ids for a topic are known. Raises PenstockError."""
+        while topic not in self._known:
+            self._refuse(topic)
+            self.register(topic)
+            await self.wait()
+
+    async def plain(self, topic: str, records: Sequence[NewRecord[Any, Any]]) -> list[NewRecord]:
+        """Return the records with bytes for keys and values that have schemas. Raises as `ready` and `encode`."""
+        await self.ready(topic)
+        parts = [self.encode(topic, record.key, record.value) for record in records]
+        return [record._replace(key=key, value=value) for record, (key, value) in zip(records, parts, strict=True)]
+
+    async def _register(self, topic: str, registry: SchemaRegistryClient) -> None:
+        key, value = self._schemas
+        session = registry.session
+        try:
+            await session.metadata.topic(topic, registry.timeout_ms)  # no schema for a topic that is not there
+            heads = _SchemaIdPrefixes(
+                await _head(registry, f"{topic}-key", key, self._key),
+                await _head(registry, f"{topic}-value", value, self._value),
+            )
+        except PenstockError as error:
+            self._failed[topic] = _SchemaRegistrationFailure(error, session.clock.monotonic_ms() + FAILURE_MS)
+            return
+        self._known[topic] = heads
+        if len(self._known) > MAX_TOPICS:
+            self._known.popitem(last=False)
+
+
+class NotRegisteredError(BufferFullError):
+    """The ids of a topic's schemas are not known yet. Wait for room, then send again."""
+
+
+def serializer_of(key: Any, value: Any) -> RecordSerializer | None:
+    """Return what encodes for a producer with these schemas. None: there are none, and nothing is encoded."""
+    if key is None and value is None:
+        return None
+    return RecordSerializer(None if key is None else schema_of(key), None if value is None else schema_of(value))
+
+
+async def _head(
+    registry: SchemaRegistryClient, subject: str, schema: Schema[Any] | None, codec: SchemaCodec | None
+) -> bytes | None:
+    if schema is None or codec is None:
+        return None
+    return head_of(await registry.id_of(subject, codec.schema, register=schema.register))
+
+
+def _encoded(codec: SchemaCodec | None, topic: str, part: str, value: Any) -> bytes:
+    if codec is None:
+        raise EncodingError(Reason.INVALID_ARGUMENT, f"there is no schema for the {part}")
+    try:
+        return codec.encode(value)
+    except EncodingError as error:
+        raise EncodingError(error.reason, f"the {part} for topic {topic!r} cannot be sent: {error.message}") from error
+
+
+# ---- Makes objects of the bytes of a consumer's keys and values.
+#
+# Each record names the schema with which it was written. A schema is fetched once, when its first record comes. Until
+# then its records wait, and other partitions go on.
+
+OnUndecodable: TypeAlias = Literal["error", "skip", "raw"]
+CHOICES = ("error", "skip", "raw")
+MAX_SCHEMAS = 1_000
+"""So many schemas are remembered."""
+_LOG = logging.getLogger("penstock.client")
+
+
+class MissingSchemaError(Exception):
+    """The schema of a record is not known yet."""
+
+    def __init__(self, schema_id: int) -> None:
+        super().__init__(schema_id)
+        self.schema_id = schema_id
+
+
+class DeserializerSettings:
+    """The schemas of a consumer's keys and values, and what becomes of records that do not fit them."""
+
+    def __init__(self, key: Any, value: Any, on_undecodable: OnUndecodable) -> None:
+        """Raises TypeError if a class has no schema, and InvalidRequestError."""
+        one_of("on_undecodable", on_undecodable, CHOICES)
+        self.key = None if key is None else schema_of(key)
+        self.value = None if value is None else schema_of(value)
+        self.on_undecodable = on_undecodable
+
+    def __bool__(self) -> bool:
+        """Whether there is anything to decode."""
+        return self.key is not None or self.value is not None
+
+
+class RecordDeserializer:
+    """A consumer's deserializer of keys and values, which fetches the writers' schemas. Used from one event loop."""
+
+    def __init__(self, settings: DeserializerSettings, session: ClientSession, timeout_ms: int) -> None:
+        self.on_undecodable = settings.on_undecodable
+        self.is_off = False
+        """Records are given out as they are: process() decodes them one by one."""
+        self._parts = _KeyOrValueDeserializer("key", settings.key), _KeyOrValueDeserializer("value", settings.value)
+        self._registry = SchemaRegistryClient(session, timeout_ms)
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        session.connections.cluster.on_gone.extend(part.start_afresh for part in self._parts)
+
+    async def close(self) -> None:
+        """End all tasks."""
+        await end_tasks(list(self._tasks.values()))
+
+    def decode(self, record: Record) -> Record[Any, Any] | None:
+        """Return a record with objects. None: it cannot be decoded, and is to be skipped.
+
+        Raises MissingSchemaError and UndecodableRecordError.
+        """
+        key, value = self._parts
+        try:
+            return record._replace(key=key.decode(record.key), value=value.decode(record.value))
+        except MissingSchemaError:
+            raise
+        except Exception as error:  # noqa: BLE001 - libraries and the application's classes raise anything
+            failure = _undecodable(record, error)
+        if self.on_undecodable == "raw":
+            return record
+        if self.on_undecodable == "skip":
+            _LOG.warning("skipped: %s", failure.message)
+            return None
+        raise failure
+
+    async def decoded(self, record: Record) -> Record[Any, Any] | None:
+        """Return the same. Wait for a schema that is missing."""
+        while True:
+            try:
+                return self.decode(record)
+            except MissingSchemaError as missing:
+                task = self._fetching(missing.schema_id)
+                await asyncio.wait([task])
+
+    def fetch(self, schema_id: int, on_done: Callable[[], None]) -> None:
+        """Begin to fetch a schema, unless that has begun."""
+        self._fetching(schema_id).add_done_callback(lambda _: on_done())
+
+    def _fetching(self, schema_id: int) -> "asyncio.Task[None]":
+        task = self._tasks.get(schema_id)
+        if task is None:
+            task = self._tasks[schema_id] = asyncio.create_task(self._fetch(schema_id))
+            task.add_done_callback(lambda _: self._tasks.pop(schema_id, None))
+        return task
+
+    async def _fetch(self, schema_id: int) -> None:
+        """Fetch a schema. While no broker answers, try again: the consumer cannot read without one either."""
+        session = self._registry.session
+        backoff = Backoff(session.rng)
+        while True:
+            try:
+                written = await self._registry.schema(schema_id)
+            except UnknownSchemaError as error:
+                for part in self._parts:
+                    part.refuse(schema_id, error)
+                return
+            except PenstockError as error:
+                _LOG.warning("schema %d could not be fetched, which is tried again: %s", schema_id, error)
+                await session.clock.sleep_ms(backoff.next_ms())
+            else:
+                for part in self._parts:
+                    part.learn(schema_id, written)
+                return
+
+
+class _KeyOrValueDeserializer:
+    """The deserializer of either keys or values, with a decoder for each schema id."""
+
+    def __init__(self, name: str, schema: Schema[Any] | None) -> None:
+        self._name = name
+        self._schema = schema
+        self._known: dict[bytes, Decode] = {}
+        """By the first bytes of the data."""
+
+    def decode(self, data: bytes | None) -> Any:
+        """Return the object. What has no schema here stays as it is."""
+        if data is None or self._schema is None:
+            return data
+        decode = self._known.get(data[:HEAD_BYTES])
+        if decode is None:
+            try:
+                schema_id = id_of(data)
+            except NotFramedError as error:
+                if self._schema.keeps_others:
+                    return data
+                raise NotFramedError(f"the {self._name} was written without a schema: {error}") from None
+            raise MissingSchemaError(schema_id)
+        return decode(data)
+
+    def learn(self, schema_id: int, written: Any) -> None:
+        """Take a schema from the registry."""
+        if self._schema is None:
+            return
+        try:
+            decode = self._schema.decoder(written)
+            self._remember(schema_id, _or_bytes(decode) if self._schema.keeps_others else decode)
+        except Exception as error:  # noqa: BLE001 - each record with this schema gets it, and others go on
+            self.refuse(schema_id, error)
+
+    def start_afresh(self, _: PenstockError) -> None:
+        """Forget the schemas: the next cluster has other ones under their ids."""
+        self._known.clear()
+
+    def refuse(self, schema_id: int, error: Exception) -> None:
+        """Let each record of this schema fail."""
+        text = error.message if isinstance(error, PenstockError) else str(error)
+        if self._schema is not None and self._schema.keeps_others and not isinstance(error, MissingLibraryError):
+            self._remember(schema_id, lambda data: data)
+            return
+
+        def fail(_: bytes) -> Any:
+            raise ValueError(f"the {self._name} has schema {schema_id}: {text}")
+
+        self._remember(schema_id, fail)
+
+    def _remember(self, schema_id: int, decode: Decode) -> None:
+        self._known[schema_id.to_bytes(HEAD_BYTES, "big")] = decode
+        if len(self._known) > MAX_SCHEMAS:
+            self._known.pop(next(iter(self._known)))
+
+
+def _or_bytes(decode: Decode) -> Decode:
+    """Return data as it is that cannot be decoded: it only looks like data with a schema."""
+
+    def convert(data: bytes) -> Any:
+        try:
+            return decode(data)
+        except Exception:  # noqa: BLE001 - libraries raise anything
+            return data
+
+    return convert
+
+
+def _undecodable(record: Record, error: Exception) -> UndecodableRecordError:
+    where = f"{record.topic}-{record.partition} offset {record.offset}"
+    text = f"the record at {where} cannot be decoded: {error}. on_undecodable='skip' leaves such records out"
+    details = {"topic": record.topic, "partition": str(record.partition), "offset": str(record.offset)}
+    failure = UndecodableRecordError(Reason.SCHEMA_MISMATCH, text, details)
+    failure.record = record
+    failure.__cause__ = error
+    return failure

@@ -1,0 +1,113 @@
+"""Delivers the records of open producers when uWSGI ends a worker, or warns at once that it cannot.
+
+uWSGI's own handler of SIGINT and SIGTERM exits on the spot, and skips Python's exit if a request is under way. So the
+signal is held back until the producers have flushed. A handler in Python cannot do that: an idle worker never runs it.
+That of `faulthandler` is written in C. It writes into a pipe, for which a thread waits, and puts the former one back.
+"""
+
+import faulthandler
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any
+
+from penstock import _system
+from penstock.client import exits, green
+from penstock.client.network import forks
+
+_uwsgi: Any = sys.modules.get("uwsgi")
+IS_HOST = hasattr(_uwsgi, "worker_id")
+"""Whether this process is one of uWSGI's."""
+STOPS = (signal.SIGINT, signal.SIGTERM)
+
+_lock = threading.Lock()
+_held: set[signal.Signals] = set()
+"""The signals that are held back."""
+
+
+def is_worker() -> bool:
+    """Return whether this process serves requests of uWSGI."""
+    return IS_HOST and _uwsgi.worker_id() > 0
+
+
+def watch() -> None:
+    """Call this whenever a producer is used: a worker that loads the application itself sets its handlers later."""
+    if _held or not is_worker():
+        return
+    with _lock:
+        is_due = _prepare(os.getpid())
+        for number in STOPS:
+            if is_due(number):
+                _hold_back(number)
+
+
+@cache
+def _prepare(_pid: int) -> Callable[[int], bool]:
+    """Return a function that says whether a signal has uWSGI's handler, and can be held back."""
+    _uwsgi.atexit = partial(_worker_ends, getattr(_uwsgi, "atexit", None))
+    if "gevent" in _uwsgi.opt:  # that loop calls `atexit` at each end
+        return lambda _: False
+    ending = _system.function_address("end_me")
+    if (hindrance := _hindrance() or (None if ending else "in this version")) is not None:
+        text = "uWSGI %s ends workers without a flush, which loses records: flush in each request"
+        logging.getLogger("penstock.client.producer").warning(text, hindrance)
+        return lambda _: False
+    return lambda number: _system.signal_handler_address(number) == ending
+
+
+def _hindrance() -> str | None:
+    if not getattr(_uwsgi, "has_threads", True):
+        return "without --enable-threads"
+    if green.library() is not None:
+        return f"with the patches of {green.library()} and without --gevent"
+    return next(
+        (f"with --{name}" for name in ("async", "asyncio", "tornado", "skip-atexit") if name in _uwsgi.opt), None
+    )
+
+
+def _worker_ends(former: Callable[[], object] | None) -> None:
+    try:
+        if former is not None:
+            former()
+    finally:
+        if "gevent" in _uwsgi.opt or "skip-atexit-teardown" in _uwsgi.opt:  # else Python's exit follows
+            exits.close_all()
+
+
+def _hold_back(number: signal.Signals) -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    threading.Thread(target=_await_stop, args=(reading, number), name="penstock-exit", daemon=True).start()
+    faulthandler.register(number, writing, all_threads=False)
+    _held.add(number)
+
+
+def _await_stop(reading: int, number: signal.Signals) -> None:
+    os.read(reading, 1)
+    try:
+        before = _work()
+        exits.flush_all()
+        if before[0] != "idle" or _work() != before:  # else they stay open for the application's atexit handlers
+            exits.close_all(exits.TERMINATED_S)
+    finally:
+        faulthandler.unregister(number)
+        os.kill(os.getpid(), number)
+
+
+def _work() -> tuple[str, int]:
+    """Return the status of this worker, and how many requests it has served."""
+    own = _uwsgi.workers()[_uwsgi.worker_id() - 1]
+    return os.fsdecode(own["status"]), own["requests"]
+
+
+def _after_fork_in_child() -> None:
+    """A signal for this process must not stop its parent."""
+    for number in _held:
+        faulthandler.unregister(number)
+
+
+forks.in_child(_after_fork_in_child)

@@ -1,0 +1,136 @@
+"""What a command has changed in the cluster, in words for the controller's log: one line for each event. Pure.
+
+Changes of users, ACLs and quotas are in the audit log. Groups, schemas and producer ids change too often to be told.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from logging import INFO, WARNING
+from typing import NamedTuple, Protocol, TypeVar
+
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.raft.metadata.image import MetadataImage
+
+
+class EventLogLine(NamedTuple):
+    """A line of the log."""
+
+    text: str
+    level: int = INFO
+
+
+class _PartitionReference(Protocol):
+    """Any message that names a partition."""
+
+    topic_id: bytes
+    partition: int
+
+
+Change = TypeVar("Change", bound=_PartitionReference)
+
+
+def event_lines(command: pb.MetadataCommand, result: pb.MetadataResult, before: MetadataImage) -> list[EventLogLine]:
+    """Tell what was applied of a command. `before`: the image from which it was planned."""
+    if result.refusal or result.repeated_request:
+        return []
+    text = _of_nodes(command, before) or _of_topics(command, before)
+    return [EventLogLine(text)] if text else list(_of_partitions(command, result, before))
+
+
+def _of_nodes(command: pb.MetadataCommand, before: MetadataImage) -> str | None:
+    match command.WhichOneof("kind"):
+        case "register_node":
+            node = command.register_node.registration
+            how = "is back" if node.node_id in before.nodes else "has joined the cluster"
+            return f"node {node.node_id} {how}, with Penstock {node.version}"
+        case "drain_node":
+            return f"node {command.drain_node.node_id} is drained: its leaderships move to other nodes"
+        case "remove_node":
+            return f"node {command.remove_node.node_id} was removed from the cluster"
+        case "identify_cluster":
+            uuid = command.identify_cluster.cluster_uuid
+            return f"the cluster has got the UUID {uuid!r}, which tells it from others of the same name"
+        case "raise_feature_level":
+            level = command.raise_feature_level.feature_level
+            return f"the feature level is now {level}: nodes of versions that do not know it cannot join"
+    return None
+
+
+def _of_topics(command: pb.MetadataCommand, before: MetadataImage) -> str | None:
+    match command.WhichOneof("kind"):
+        case "create_topic":
+            new = command.create_topic
+            source = f", and is being restored from backup {new.config.restoring!r}" if new.config.restoring else ""
+            return f"topic {new.name!r} was created with {_counted(len(new.partitions), 'partition')}{source}"
+        case "add_partitions":
+            more = command.add_partitions
+            total = more.present_partitions + len(more.partitions)
+            return f"topic {_name(before, more.topic_id)} has {total} partitions instead of {more.present_partitions}"
+        case "alter_topic_config":
+            altered = command.alter_topic_config
+            topic = before.topics.get(altered.topic_id)
+            if topic is not None and topic.config.restoring and not altered.config.restoring:
+                return f"topic {topic.name!r} is no longer being restored from backup {topic.config.restoring!r}"
+            return f"the settings of topic {_name(before, altered.topic_id)} were changed"
+    return None
+
+
+def _of_partitions(
+    command: pb.MetadataCommand, result: pb.MetadataResult, before: MetadataImage
+) -> Iterator[EventLogLine]:
+    match command.WhichOneof("kind"):
+        case "alter_isr":
+            yield from _in_sync(_applied(command.alter_isr.changes, result), before)
+        case "elect_leaders":
+            if unclean := [one for one in _applied(command.elect_leaders.elections, result) if one.unclean]:
+                text = f"a replica that was not in sync now leads {_named(unclean, before)}"
+                yield EventLogLine(f"{text}: acknowledged records may be lost", WARNING)
+        case "reassign_partitions":
+            moves = _applied(command.reassign_partitions.reassignments, result)
+            if begun := [move for move in moves if move.target]:
+                yield EventLogLine(f"moving replicas of {_named(begun, before)}")
+            if cancelled := [move for move in moves if not move.target]:
+                yield EventLogLine(f"cancelled the move of {_named(cancelled, before)}")
+        case "complete_reassignments":
+            if done := _applied(command.complete_reassignments.completions, result):
+                yield EventLogLine(f"finished the move of {_named(done, before)}")
+
+
+def _in_sync(changes: Sequence[pb.IsrChange], before: MetadataImage) -> Iterator[EventLogLine]:
+    """One line for each node and kind of change. All changes of a command are from one leader."""
+    joined: dict[int, list[pb.IsrChange]] = {}
+    behind: dict[int, list[pb.IsrChange]] = {}
+    lost: dict[int, list[pb.IsrChange]] = {}
+    for change in changes:
+        for member in change.node_epochs:
+            joined.setdefault(member.node_id, []).append(change)
+        info = before.partition(change.topic_id, change.partition)
+        is_known = info is not None and info.partition_epoch == change.partition_epoch
+        for node_id in info.isr if info is not None and is_known else change.lost:
+            if node_id not in change.isr:
+                (lost if node_id in change.lost else behind).setdefault(node_id, []).append(change)
+    for node_id, its in lost.items():
+        yield EventLogLine(
+            f"node {node_id} lacks records that it had, and copies them again: {_named(its, before)}", WARNING
+        )
+    for node_id, its in behind.items():
+        yield EventLogLine(f"node {node_id} is no longer in sync with node {its[0].leader} for {_named(its, before)}")
+    for node_id, its in joined.items():
+        yield EventLogLine(f"node {node_id} has caught up with node {its[0].leader}: in sync for {_named(its, before)}")
+
+
+def _applied(changes: Iterable[Change], result: pb.MetadataResult) -> list[Change]:
+    return [change for change, answer in zip(changes, result.changes, strict=False) if not answer.refusal]
+
+
+def _named(changes: Sequence[_PartitionReference], image: MetadataImage) -> str:
+    first = f"partition {changes[0].partition} of {_name(image, changes[0].topic_id)}"
+    return first if len(changes) == 1 else f"{first} and {len(changes) - 1} more"
+
+
+def _name(image: MetadataImage, topic_id: bytes) -> str:
+    topic = image.topics.get(topic_id)
+    return topic_id.hex() if topic is None else repr(topic.name)
+
+
+def _counted(count: int, word: str) -> str:
+    return f"{count} {word}{'s' * (count != 1)}"

@@ -1,0 +1,100 @@
+"""Gives this cluster users, ACLs, quotas and schemas of a backup. `raft.metadata.recreation` says how."""
+
+from collections.abc import Iterable
+from typing import Protocol
+
+from google.protobuf.message import DecodeError
+
+from penstock.internal.v1 import controller_pb2
+from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.recreation import fitted
+from penstock.raft.metadata.view import MetadataCache
+
+ATTEMPTS = 20
+"""For an entry while others change the same."""
+
+
+class RestoreControllerClient(Protocol):
+    """The part of ControllerClient that a restore uses."""
+
+    async def alter_access(
+        self, request: controller_pb2.AlterAccessRequest, timeout_s: float
+    ) -> controller_pb2.AlterAccessResponse:
+        """Change users, ACLs or limits."""
+        ...
+
+    async def alter_schemas(
+        self, request: controller_pb2.AlterSchemasRequest, timeout_s: float
+    ) -> controller_pb2.AlterSchemasResponse:
+        """Change the schema registry."""
+        ...
+
+    async def allocate_producer_ids(self, count: int, timeout_s: float) -> range:
+        """Return a block of unused producer ids."""
+        ...
+
+
+class MetadataRestorer:
+    """The submitter of a backup's metadata commands. Every method raises PenstockError, and may be repeated."""
+
+    def __init__(self, view: MetadataCache, controller: RestoreControllerClient) -> None:
+        self._view = view
+        self._controller = controller
+
+    async def restore(self, entries: Iterable[bytes], timeout_s: float, *, validate_only: bool) -> list[str]:
+        """Apply the entries in order. Return what exists already, and differs. `timeout_s` is for each entry."""
+        kept: list[str] = []
+        for command in [_parsed(entry) for entry in entries]:
+            kept += await self._apply(command, timeout_s, validate_only=validate_only)
+        return kept
+
+    async def _apply(
+        self, command: metadata.MetadataCommand, timeout_s: float, *, validate_only: bool
+    ) -> tuple[str, ...]:
+        for _ in range(ATTEMPTS):
+            fit = fitted(command, self._view.image)
+            if fit is None:
+                text = f"an entry changes {command.WhichOneof('kind')}, which backups do not contain"
+                raise PenstockError(Reason.INVALID_ARGUMENT, text)
+            if fit.command is None or validate_only or await self._submit(fit.command, timeout_s):
+                return fit.kept
+        raise PenstockError(Reason.OVERLOADED, "others change the schemas all the time; try again")
+
+    async def _submit(self, command: metadata.MetadataCommand, timeout_s: float) -> bool:
+        """Return whether it was applied. False: it was made for outdated metadata."""
+        if command.HasField("allocate_producer_ids"):
+            await self._controller.allocate_producer_ids(command.allocate_producer_ids.count, timeout_s)
+            return True
+        answer = await self._change(command, timeout_s)
+        await self._view.wait_for(answer.metadata_version, timeout_s)
+        refusal = answer.result.refusal
+        if refusal not in {metadata.REFUSAL_UNSPECIFIED, metadata.REFUSAL_STALE}:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"this cluster cannot take it: {answer.result.detail}")
+        return refusal == metadata.REFUSAL_UNSPECIFIED
+
+    async def _change(
+        self, command: metadata.MetadataCommand, timeout_s: float
+    ) -> controller_pb2.AlterAccessResponse | controller_pb2.AlterSchemasResponse:
+        for_access = {
+            "alter_users": lambda: controller_pb2.AlterAccessRequest(users=command.alter_users),
+            "alter_acls": lambda: controller_pb2.AlterAccessRequest(acls=command.alter_acls),
+            "alter_quotas": lambda: controller_pb2.AlterAccessRequest(quotas=command.alter_quotas),
+        }
+        kind = command.WhichOneof("kind") or ""
+        if kind in for_access:
+            return await self._controller.alter_access(for_access[kind](), timeout_s)
+        for_schemas = {
+            "register_schema": lambda: controller_pb2.AlterSchemasRequest(register=command.register_schema),
+            "delete_schemas": lambda: controller_pb2.AlterSchemasRequest(delete=command.delete_schemas),
+            "configure_schemas": lambda: controller_pb2.AlterSchemasRequest(configure=command.configure_schemas),
+        }
+        return await self._controller.alter_schemas(for_schemas[kind](), timeout_s)
+
+
+def _parsed(entry: bytes) -> metadata.MetadataCommand:
+    try:
+        return metadata.MetadataCommand.FromString(entry)
+    except DecodeError as error:
+        raise PenstockError(Reason.INVALID_ARGUMENT, "an entry is not one that ReadMetadata returns") from error

@@ -1,0 +1,141 @@
+"""Begins, cancels and checks reassignments, and elects preferred leaders, on request of users. Any node can do it.
+
+The controller decides. Each partition has its own result, so one that is refused does not stop the others.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from penstock.internal.v1 import controller_pb2 as controller
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.controller.reassignments import reassignment
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.apply_partitions import reassign_partitions
+from penstock.raft.metadata.command import REASSIGNMENT_LEVEL, check_level
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.isr import is_live
+from penstock.v1 import common_pb2 as common
+from penstock.v1 import topic_service_pb2 as v1
+
+MAX_PARTITIONS = 10_000
+"""In one request."""
+
+_REASONS = {
+    pb.REFUSAL_UNKNOWN_TOPIC: Reason.UNKNOWN_TOPIC,
+    pb.REFUSAL_UNKNOWN_PARTITION: Reason.UNKNOWN_PARTITION,
+    pb.REFUSAL_INELIGIBLE_MEMBER: Reason.LEADER_NOT_AVAILABLE,
+    pb.REFUSAL_STALE: Reason.OVERLOADED,
+}
+
+
+def error_of(result: pb.ChangeResult) -> PenstockError | None:
+    """Return the error that a refused change means for its caller. None: it was not refused."""
+    if result.refusal == pb.REFUSAL_UNSPECIFIED:
+        return None
+    return PenstockError(_REASONS.get(result.refusal, Reason.INVALID_ARGUMENT), result.detail)
+
+
+def check_count(count: int) -> None:
+    """Raise INVALID_ARGUMENT for too many partitions."""
+    if count > MAX_PARTITIONS:
+        text = f"the request has {count} partitions, the limit is {MAX_PARTITIONS}: split it"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def problem(image: MetadataImage, asked: v1.PartitionReassignment) -> PenstockError | None:
+    """Return what is wrong with a request that the metadata would accept."""
+    if asked.cancel == bool(asked.replicas):
+        text = f"partition {asked.partition}: give either replicas, the preferred leader first, or cancel"
+        return PenstockError(Reason.INVALID_ARGUMENT, text)
+    info = image.partition(asked.topic_id, asked.partition)
+    present = () if info is None else info.replicas
+    down = [node for node in asked.replicas if node in image.nodes and not is_live(image.nodes, node)]
+    absent = [node for node in down if node not in present]
+    if absent:
+        text = f"partition {asked.partition} cannot be moved to nodes {absent}, which are down: start them first"
+        return PenstockError(Reason.INVALID_ARGUMENT, text)
+    return None
+
+
+def targets(asked: Sequence[v1.PartitionReassignment]) -> list[controller.PartitionTarget]:
+    """Return the requests as the controller takes them."""
+    return [
+        controller.PartitionTarget(topic_id=one.topic_id, partition=one.partition, replicas=one.replicas)
+        for one in asked
+    ]
+
+
+def rehearse(image: MetadataImage, asked: Sequence[v1.PartitionReassignment]) -> list[pb.ChangeResult]:
+    """Return what the metadata would answer, without a change."""
+    changes = [reassignment(image, one) for one in targets(asked)]
+    result = reassign_partitions(
+        MetadataImageBuilder(image), pb.ReassignPartitions(reassignments=changes), image.version + 1
+    )
+    return list(result.changes)
+
+
+class PartitionChangeResults(NamedTuple):
+    """One error or None for each partition, in the order asked, and a metadata version that includes the changes."""
+
+    errors: list[PenstockError | None]
+    metadata_version: int
+
+
+async def reassign(
+    client: ControllerClient,
+    image: MetadataImage,
+    asked: Sequence[v1.PartitionReassignment],
+    timeout_s: float,
+    *,
+    validate_only: bool = False,
+) -> PartitionChangeResults:
+    """Begin or cancel reassignments (KIP-455). `image`: this node's latest one.
+
+    Raises INVALID_ARGUMENT for too many partitions, UNSUPPORTED while a node of an older version is in the cluster, and
+    the errors of ControllerClient.reassign_partitions.
+    """
+    check_count(len(asked))
+    errors = [problem(image, one) for one in asked]
+    valid = [one for one, error in zip(asked, errors, strict=True) if error is None]
+    if validate_only:
+        check_level(image, REASSIGNMENT_LEVEL)
+        return _merged(errors, [error_of(result) for result in rehearse(image, valid)], image.version)
+    if not valid:
+        return PartitionChangeResults(errors, image.version)
+    request = controller.ReassignPartitionsRequest(targets=targets(valid))
+    response = await client.reassign_partitions(request, timeout_s)
+    return _merged(errors, [error_of(result) for result in response.changes], response.metadata_version)
+
+
+async def elect_preferred_leaders(
+    client: ControllerClient,
+    asked: Sequence[common.TopicPartition],
+    timeout_s: float,
+) -> PartitionChangeResults:
+    """Make the first replica of each partition its leader, if it is in sync. Raises INVALID_ARGUMENT for too many."""
+    check_count(len(asked))
+    request = controller.ElectPreferredLeadersRequest(partitions=asked)
+    response = await client.elect_preferred_leaders(request, timeout_s)
+    return PartitionChangeResults([error_of(result) for result in response.changes], response.metadata_version)
+
+
+def led_by_others(image: MetadataImage) -> list[common.TopicPartition]:
+    """Return the partitions whose leader is not the preferred one, internal ones included, up to the limit."""
+    found = [
+        common.TopicPartition(topic_id=topic.topic_id, partition=info.partition)
+        for topic in image.topics.values()
+        for info in topic.partitions
+        if info.leader != info.replicas[0]
+    ]
+    return found[:MAX_PARTITIONS]
+
+
+def _merged(
+    first: list[PenstockError | None], others: list[PenstockError | None], version: int
+) -> PartitionChangeResults:
+    """Put the later results in the places without an error."""
+    rest = iter(others)
+    return PartitionChangeResults([error if error is not None else next(rest) for error in first], version)

@@ -1,0 +1,478 @@
+"""One classic group with client-side assignment, on its coordinator. A pure core; times are monotonic milliseconds.
+
+The members agree on a protocol, and one of them, the leader, assigns the work. Phases:
+
+    EMPTY     no members
+    JOINING   waits until all members have joined again; at the deadline the others are removed
+    SYNCING   the generation has begun; waits for the leader's assignment, then until it is stored
+    STABLE    everybody knows its assignment
+
+    EMPTY -> JOINING -> SYNCING -> STABLE, and back to JOINING whenever members come, go or change.
+
+Invariants:
+
+- No member is told an assignment before it is stored, so that a new coordinator continues with it.
+- A process that takes the place of a static member is told so only when that is stored. So who holds an instance_id is
+  in the log, and any coordinator can tell a process that was replaced from its successor.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import NamedTuple
+
+FIRST_JOIN_MS = 1_000
+"""How long an empty group waits for more members, since processes are often started together."""
+MAX_BYTES = 4 * 1024 * 1024
+"""What the members of a group may say about themselves, and what may be assigned to them, in all."""
+
+
+class AssignmentProtocol(NamedTuple):
+    """A way to assign that a member knows, and what it says about itself in it."""
+
+    name: str
+    metadata: bytes
+
+
+class ClassicJoinRequest(NamedTuple):
+    """A process that wants to join, or to join again. Times in ms."""
+
+    member_id: str
+    instance_id: str
+    client_id: str
+    host: str
+    session_timeout_ms: int
+    rebalance_timeout_ms: int
+    protocol_type: str
+    protocols: tuple[AssignmentProtocol, ...]
+    is_member: bool = False
+    """It says that it has joined before: `member_id` is not a new one."""
+    connection_id: int = 0
+    """Later connections have higher numbers. 0: none that can be told from others."""
+
+
+class SavedClassicMember(NamedTuple):
+    """A member in a stored generation."""
+
+    member_id: str
+    instance_id: str
+    client_id: str
+    host: str
+    session_timeout_ms: int
+    rebalance_timeout_ms: int
+    metadata: bytes
+    assignment: bytes
+
+
+class SavedClassicGroup(NamedTuple):
+    """A generation whose assignment is complete, or a group without members. A new coordinator continues with it."""
+
+    generation: int
+    protocol_type: str
+    protocol: str
+    leader: str
+    members: tuple[SavedClassicMember, ...]
+
+
+class ClassicMemberStatus(Enum):
+    """The status with which a member's request is answered."""
+
+    OK = "ok"
+    REBALANCING = "rebalancing"  # join again
+    STALE = "stale"  # it names another generation
+    UNKNOWN = "unknown"  # it is not a member
+    FENCED = "fenced"  # another process has joined with its instance_id
+    IN_USE = "in use"  # the process that has its instance_id may be at work: try again
+    INCONSISTENT = "inconsistent"  # it shares no protocol with the other members
+    FULL = "full"
+
+
+@dataclass(frozen=True, slots=True)
+class JoinGroupResult:
+    """The answer to a join. Only the leader gets the other members: it assigns."""
+
+    member_id: str
+    generation: int
+    protocol_type: str
+    protocol: str
+    leader: str
+    members: tuple[SavedClassicMember, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SyncGroupResult:
+    """The answer to a sync: what the leader has assigned to the member."""
+
+    member_id: str
+    assignment: bytes
+    protocol_type: str
+    protocol: str
+
+
+@dataclass(frozen=True, slots=True)
+class JoinOrSyncRefusal:
+    """The answer to a member whose join or sync has failed."""
+
+    member_id: str
+    verdict: ClassicMemberStatus
+
+
+@dataclass(frozen=True, slots=True)
+class SaveGroupAction:
+    """The output that stores the group. Afterwards the shell calls `on_saved`."""
+
+    group: SavedClassicGroup
+
+
+Output = JoinGroupResult | SyncGroupResult | JoinOrSyncRefusal | SaveGroupAction
+
+
+Outputs = list[Output]
+
+
+class ClassicGroupPhase(Enum):
+    """The phase of a group in the rebalance protocol of JoinGroup and SyncGroup."""
+
+    EMPTY = "Empty"
+    JOINING = "PreparingRebalance"
+    SYNCING = "CompletingRebalance"
+    STABLE = "Stable"
+
+
+@dataclass(slots=True)
+class _ClientAssignedMember:
+    """A member's latest join, its session and its assignment."""
+
+    request: ClassicJoinRequest
+    heard_ms: int
+    waits: bool = False
+    """It waits for the answer to a join or sync, so it cannot send heartbeats."""
+    has_synced: bool = False
+    assignment: bytes = b""
+    connection_id: int | None = None
+    """Its newest one; 0: that is closed. None: this coordinator has not heard it."""
+
+
+class ClientAssignedGroupCore:
+    """The state machine of one classic group with client-side assignment. Takes events and returns outputs."""
+
+    def __init__(self, saved: SavedClassicGroup | None, now_ms: int, max_members: int) -> None:
+        """`saved`: what the log has when this coordinator takes over. All sessions start again."""
+        self.phase = ClassicGroupPhase.STABLE if saved is not None and saved.members else ClassicGroupPhase.EMPTY
+        self.generation, self.protocol_type, self.protocol, self.leader = (
+            (0, "", "", "") if saved is None else saved[:4]
+        )
+        self._max_members = max_members
+        self._members = {} if saved is None else {one.member_id: _restored(one, saved, now_ms) for one in saved.members}
+        self._stored = saved
+        """What the log has, or will have after the latest SaveGroupAction."""
+        self._takeover: SavedClassicGroup | None = None
+        """It is being stored that a process has taken the place of another one."""
+        self._must_store_takeover = False
+        self._open_ms = 0
+        """The group waits for more members until then."""
+        self._deadline_ms = 0
+        """Who has not joined, or not synced, by then is removed."""
+        self._is_saving = False
+
+    # ---- questions
+
+    @property
+    def members(self) -> list[SavedClassicMember]:
+        """The members, with what they say in the chosen protocol."""
+        return [_saved(member, self.protocol) for member in self._members.values()]
+
+    @property
+    def member_count(self) -> int:
+        """How many members there are, with those that wait for the answer to their join."""
+        return len(self._members)
+
+    def verdict(self, member_id: str, generation: int) -> ClassicMemberStatus:
+        """Return whether a member may act in a generation."""
+        if member_id not in self._members:
+            return ClassicMemberStatus.UNKNOWN
+        return ClassicMemberStatus.OK if generation == self.generation else ClassicMemberStatus.STALE
+
+    def is_replaced(self, member_id: str, instance_id: str) -> bool:
+        """Return whether another process holds the place of a static member."""
+        return bool(instance_id) and self._holder(instance_id) not in {"", member_id}
+
+    def _holder(self, instance_id: str) -> str:
+        requests = (member.request for member in self._members.values())
+        return next((one.member_id for one in requests if one.instance_id == instance_id), "")
+
+    def is_late(self, member_id: str, connection_id: int) -> bool:
+        """Return whether a member has joined by a newer connection: then what comes by this one is void."""
+        member = self._members.get(member_id)
+        return member is not None and connection_id < member.request.connection_id
+
+    def may_commit(self, member_id: str, generation: int) -> ClassicMemberStatus:
+        """Return whether a member may commit offsets. It may until the next generation begins."""
+        verdict = self.verdict(member_id, generation)
+        return (
+            ClassicMemberStatus.REBALANCING
+            if verdict is ClassicMemberStatus.OK and self.phase is ClassicGroupPhase.SYNCING
+            else verdict
+        )
+
+    # ---- members
+
+    def on_join(self, request: ClassicJoinRequest, now_ms: int) -> Outputs:
+        """A member joins, or joins again. The answer may come later."""
+        refusal = self._refusal(request)
+        if refusal is not None:
+            return [JoinOrSyncRefusal(request.member_id, refusal)]
+        present = self._members.get(request.member_id)
+        must_assign = (
+            self.phase is ClassicGroupPhase.STABLE and request.member_id == self.leader
+        )  # it has seen a reason to
+        is_same = present is not None and present.request.protocols == request.protocols
+        if (
+            present is not None
+            and is_same
+            and self.phase in {ClassicGroupPhase.SYNCING, ClassicGroupPhase.STABLE}
+            and not must_assign
+        ):
+            present.request, present.heard_ms, present.connection_id = request, now_ms, request.connection_id
+            return [self._joined(request.member_id)]
+        if present is not None:
+            present.waits = False  # this request replaces the one that waits
+        outputs = self._replace_instance(request)
+        outputs += self._begin_joining(now_ms)
+        self._members[request.member_id] = _ClientAssignedMember(
+            request, now_ms, waits=True, connection_id=request.connection_id
+        )
+        self._deadline_ms = max(self._deadline_ms, now_ms + request.rebalance_timeout_ms)
+        return outputs + self._complete_join(now_ms)
+
+    def _refusal(self, request: ClassicJoinRequest) -> ClassicMemberStatus | None:
+        others = [member.request for member_id, member in self._members.items() if member_id != request.member_id]
+        if request.is_member and self.is_replaced(request.member_id, request.instance_id):
+            return ClassicMemberStatus.FENCED
+        if self._is_in_use(request):
+            return ClassicMemberStatus.IN_USE
+        if any(other.protocol_type != request.protocol_type for other in others):
+            return ClassicMemberStatus.INCONSISTENT
+        if not _shared([*others, request]):
+            return ClassicMemberStatus.INCONSISTENT
+        if len(others) >= self._max_members or sum(map(_size, [*others, request])) > MAX_BYTES:
+            return ClassicMemberStatus.FULL
+        return None
+
+    def _is_in_use(self, request: ClassicJoinRequest) -> bool:
+        """Return whether the process that has the instance_id is connected, and not by the same connection."""
+        if not self.is_replaced(request.member_id, request.instance_id):
+            return False
+        return self._members[self._holder(request.instance_id)].connection_id not in {0, request.connection_id}
+
+    def _replace_instance(self, request: ClassicJoinRequest) -> Outputs:
+        """A new process with a known instance_id takes the place of the old one. That may be left in the log alone."""
+        if not request.instance_id:
+            return []
+        holder = self._holder(request.instance_id)
+        outputs = [] if holder in {"", request.member_id} else self._remove(holder, ClassicMemberStatus.FENCED)
+        stored = () if self._stored is None else self._stored.members
+        former = next((one.member_id for one in stored if one.instance_id == request.instance_id), request.member_id)
+        if self._stored is not None and former != request.member_id:
+            self._stored = _taken_over(self._stored, former, request.member_id)
+            outputs += self._store_takeover()
+        return outputs
+
+    def _store_takeover(self) -> Outputs:
+        """The log gets the new holder in the former generation. The next one is stored as usual."""
+        self._must_store_takeover, self._takeover = False, self._stored
+        return [] if self._stored is None else [SaveGroupAction(self._stored)]
+
+    def on_sync(self, member_id: str, generation: int, assignments: Mapping[str, bytes], now_ms: int) -> Outputs:
+        """A member asks for its assignment. The leader brings those of all members."""
+        member = self._members.get(member_id)
+        verdict = self.verdict(member_id, generation)
+        if member is None or verdict is not ClassicMemberStatus.OK:
+            return [JoinOrSyncRefusal(member_id, verdict)]
+        member.heard_ms = now_ms
+        if self.phase is ClassicGroupPhase.JOINING:
+            return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.REBALANCING)]
+        if self.phase is ClassicGroupPhase.STABLE:
+            return [self._synced(member_id)]
+        member.has_synced = member.waits = True
+        if member_id != self.leader or self._is_saving:
+            return []
+        if sum(map(len, assignments.values())) > MAX_BYTES:
+            return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.FULL)]
+        for other_id, other in self._members.items():
+            other.assignment = assignments.get(other_id, b"")
+        self._is_saving = True
+        return [self._save()]
+
+    def on_saved(self, group: SavedClassicGroup, now_ms: int, *, stored: bool) -> Outputs:
+        """A save has ended. If the group has changed meanwhile, its next generation will be stored too."""
+        if group is self._takeover:
+            self._takeover, self._must_store_takeover = None, not stored
+            return self._complete_join(now_ms)
+        if group.generation != self.generation or self.phase is not ClassicGroupPhase.SYNCING or not self._is_saving:
+            return []
+        self._is_saving = False
+        if not stored:
+            return self._begin_joining(now_ms)
+        self.phase = ClassicGroupPhase.STABLE
+        waiting = [member_id for member_id, member in self._members.items() if member.waits]
+        for member_id in waiting:
+            self._members[member_id].waits, self._members[member_id].heard_ms = False, now_ms
+        return [self._synced(member_id) for member_id in waiting]
+
+    def on_heartbeat(self, member_id: str, generation: int, now_ms: int) -> ClassicMemberStatus:
+        """A member is alive."""
+        verdict = self.verdict(member_id, generation)
+        if verdict is ClassicMemberStatus.OK:
+            self._members[member_id].heard_ms = now_ms
+        return (
+            ClassicMemberStatus.REBALANCING
+            if verdict is ClassicMemberStatus.OK and self.phase is ClassicGroupPhase.JOINING
+            else verdict
+        )
+
+    def on_connection(self, member_id: str, connection_id: int) -> None:
+        """A member was heard by this connection. It may use several."""
+        member = self._members.get(member_id)
+        if member is not None:
+            member.connection_id = max(member.connection_id or 0, connection_id)
+
+    def on_close(self, connection_id: int) -> None:
+        """A connection is closed."""
+        for member in self._members.values():
+            if member.connection_id == connection_id:
+                member.connection_id = 0
+
+    def on_leave(self, member_id: str, now_ms: int) -> Outputs:
+        """A member leaves."""
+        if member_id not in self._members:
+            return []
+        return self._remove(member_id, ClassicMemberStatus.UNKNOWN) + self._go_on(now_ms)
+
+    def on_disconnect(self, member_id: str, now_ms: int) -> None:
+        """A member no longer waits for the answer to its join or sync."""
+        member = self._members.get(member_id)
+        if member is not None and member.waits:
+            member.waits, member.heard_ms = False, now_ms
+
+    def on_pause(self, pause_ms: int, now_ms: int) -> None:
+        """The coordinator has not listened for so long. That time does not count against the members."""
+        self._deadline_ms += pause_ms
+        for member in self._members.values():
+            member.heard_ms = min(now_ms, member.heard_ms + pause_ms)
+
+    def tick(self, now_ms: int) -> Outputs:
+        """Time passed."""
+        silent = [
+            member_id
+            for member_id, member in self._members.items()
+            if not member.waits and now_ms >= member.heard_ms + member.request.session_timeout_ms
+        ]
+        if now_ms >= self._deadline_ms:
+            silent += [member_id for member_id in self._late() if member_id not in silent]
+        outputs = [output for member_id in silent for output in self._remove(member_id, ClassicMemberStatus.UNKNOWN)]
+        if self._must_store_takeover:
+            outputs += self._store_takeover()
+        return outputs + (self._go_on(now_ms) if silent else self._complete_join(now_ms))
+
+    def _late(self) -> list[str]:
+        if self.phase is ClassicGroupPhase.JOINING:
+            return [member_id for member_id, member in self._members.items() if not member.waits]
+        if self.phase is ClassicGroupPhase.SYNCING and not self._is_saving:
+            return [member_id for member_id, member in self._members.items() if not member.has_synced]
+        return []
+
+    # ---- phases
+
+    def _remove(self, member_id: str, verdict: ClassicMemberStatus) -> Outputs:
+        return [JoinOrSyncRefusal(member_id, verdict)] if self._members.pop(member_id).waits else []
+
+    def _go_on(self, now_ms: int) -> Outputs:
+        """Members have gone: the others join again."""
+        if self._members:
+            return self._begin_joining(now_ms) + self._complete_join(now_ms)
+        self.phase, self.leader, self._is_saving = ClassicGroupPhase.EMPTY, "", False
+        return [self._save()]
+
+    def _begin_joining(self, now_ms: int) -> Outputs:
+        if self.phase is ClassicGroupPhase.JOINING:
+            return []
+        self._open_ms = now_ms + (FIRST_JOIN_MS if self.phase is ClassicGroupPhase.EMPTY else 0)
+        self.phase, self._is_saving = ClassicGroupPhase.JOINING, False
+        self._deadline_ms = now_ms + max((m.request.rebalance_timeout_ms for m in self._members.values()), default=0)
+        waiting = [member_id for member_id, member in self._members.items() if member.waits]
+        for member_id in waiting:
+            self._members[member_id].waits, self._members[member_id].heard_ms = False, now_ms
+        return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.REBALANCING) for member_id in waiting]
+
+    def _complete_join(self, now_ms: int) -> Outputs:
+        """Begin a generation if everybody has joined."""
+        everybody = self._members.values()
+        if (
+            self.phase is not ClassicGroupPhase.JOINING
+            or now_ms < self._open_ms
+            or not all(member.waits for member in everybody)
+        ):
+            return []
+        if self._takeover is not None or self._must_store_takeover:
+            return []
+        requests = [member.request for member in everybody]
+        self.phase, self.generation = ClassicGroupPhase.SYNCING, self.generation + 1
+        self.protocol_type, self.protocol = requests[0].protocol_type, _chosen(requests)
+        self.leader = self.leader if self.leader in self._members else requests[0].member_id
+        self._deadline_ms = now_ms + max(request.rebalance_timeout_ms for request in requests)
+        for member in everybody:
+            member.waits, member.has_synced, member.assignment, member.heard_ms = False, False, b"", now_ms
+        return [self._joined(member_id) for member_id in self._members]
+
+    # ---- answers
+
+    def _joined(self, member_id: str) -> JoinGroupResult:
+        members = tuple(self.members) if member_id == self.leader else ()
+        return JoinGroupResult(member_id, self.generation, self.protocol_type, self.protocol, self.leader, members)
+
+    def _synced(self, member_id: str) -> SyncGroupResult:
+        return SyncGroupResult(member_id, self._members[member_id].assignment, self.protocol_type, self.protocol)
+
+    def _save(self) -> SaveGroupAction:
+        group = SavedClassicGroup(self.generation, self.protocol_type, self.protocol, self.leader, tuple(self.members))
+        self._stored, self._takeover, self._must_store_takeover = group, None, False
+        return SaveGroupAction(group)
+
+
+def _shared(requests: Sequence[ClassicJoinRequest]) -> set[str]:
+    """Return the protocols that all of them know."""
+    return set.intersection(*({protocol.name for protocol in request.protocols} for request in requests))
+
+
+def _chosen(requests: Sequence[ClassicJoinRequest]) -> str:
+    """Return the shared protocol that most members prefer. A tie goes to the first member's choice."""
+    shared = _shared(requests)
+    votes = Counter(next(name for name, _ in request.protocols if name in shared) for request in requests)
+    return votes.most_common(1)[0][0]
+
+
+def _size(request: ClassicJoinRequest) -> int:
+    return sum(len(protocol.metadata) for protocol in request.protocols)
+
+
+def _taken_over(group: SavedClassicGroup, former: str, successor: str) -> SavedClassicGroup:
+    """Return a stored group in which another process has the place of a static member."""
+    members = tuple(
+        member._replace(member_id=successor) if member.member_id == former else member for member in group.members
+    )
+    return group._replace(members=members, leader=successor if group.leader == former else group.leader)
+
+
+def _saved(member: _ClientAssignedMember, protocol: str) -> SavedClassicMember:
+    request = member.request
+    metadata = next((metadata for name, metadata in request.protocols if name == protocol), b"")
+    return SavedClassicMember(*request[:6], metadata, member.assignment)
+
+
+def _restored(member: SavedClassicMember, group: SavedClassicGroup, now_ms: int) -> _ClientAssignedMember:
+    protocols = (AssignmentProtocol(group.protocol, member.metadata),)
+    return _ClientAssignedMember(
+        ClassicJoinRequest(*member[:6], group.protocol_type, protocols), now_ms, assignment=member.assignment
+    )

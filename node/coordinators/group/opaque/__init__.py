@@ -1,1 +1,0 @@
-"""Opaque groups: their members assign the work themselves, and the coordinator only passes bytes on."""

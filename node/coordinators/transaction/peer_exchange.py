@@ -1,0 +1,595 @@
+"""The exchange between participants of transactions and their coordinators: messages, client, server and router.
+
+Participants ask coordinators about transactions, and coordinators tell them how those ended. Between nodes this is
+TransactionPeerService (internal/v1/transactions.proto). Loop thread only.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+import grpc
+
+from penstock.internal.v1 import transactions_pb2 as pb
+from penstock.internal.v1 import transactions_pb2_grpc as services
+from penstock.internal.v1.transactions_pb2_grpc import TransactionPeerServiceServicer
+from penstock.node.cluster.peers import is_connected
+from penstock.node.coordinators.transaction.records import participant_message, participant_of
+from penstock.node.partitions.transaction_ports import (
+    CurrentTransaction,
+    Participant,
+    TransactionKey,
+    TransactionRegistrar,
+    TransactionRegistrationStatus,
+)
+from penstock.node.process.clock import loop_s
+from penstock.protocol.errors import PenstockError, from_status, to_status
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import NO_LEADER
+
+_log = logging.getLogger("penstock.node.coordinators.transaction.peer_service")
+
+# ---- TransactionPeerService (internal/v1/transactions.proto): its messages, its client and its server.
+#
+# Participants ask the coordinators on other nodes about transactions, and coordinators tell them how those ended.
+
+
+# ---- The messages
+
+
+class TransactionStatusQuery(NamedTuple):
+    """A participant's question to the coordinator. With a cause, it asks for the abort (rules 34, 42)."""
+
+    transaction: TransactionKey
+    participant: Participant
+    abort_cause: str = ""
+
+
+class TransactionMarkerRequest(NamedTuple):
+    """The coordinator's message to a participant: how the transaction ended."""
+
+    transaction: TransactionKey
+    participant: Participant
+    committed: bool
+
+
+_STANDINGS = {
+    TransactionRegistrationStatus.UNKNOWN: pb.TRANSACTION_STANDING_UNSPECIFIED,
+    TransactionRegistrationStatus.REGISTERED: pb.TRANSACTION_STANDING_REGISTERED,
+    TransactionRegistrationStatus.COMMITTED: pb.TRANSACTION_STANDING_COMMITTED,
+    TransactionRegistrationStatus.ABORTED: pb.TRANSACTION_STANDING_ABORTED,
+}
+_STANDING_OF = {number: standing for standing, number in _STANDINGS.items()}
+
+
+def question_message(question: TransactionStatusQuery) -> pb.TransactionQuestion:
+    """Return the message for a question."""
+    transaction, participant, abort_cause = question
+    return pb.TransactionQuestion(
+        producer_id=transaction.producer_id,
+        producer_epoch=transaction.producer_epoch,
+        participant=participant_message(participant),
+        abort_cause=abort_cause,
+    )
+
+
+def question_of(message: pb.TransactionQuestion) -> TransactionStatusQuery:
+    """Return the question of a message."""
+    transaction = TransactionKey(message.producer_id, message.producer_epoch)
+    return TransactionStatusQuery(transaction, participant_of(message.participant), message.abort_cause)
+
+
+def answer_message(answer: TransactionRegistrationStatus | PenstockError) -> pb.TransactionAnswer:
+    """Return the message for an answer."""
+    if isinstance(answer, PenstockError):
+        return pb.TransactionAnswer(error=to_status(answer))
+    return pb.TransactionAnswer(standing=_STANDINGS[answer])
+
+
+def standing_of(message: pb.TransactionAnswer) -> TransactionRegistrationStatus:
+    """Return the answer of a message."""
+    return _STANDING_OF.get(message.standing, TransactionRegistrationStatus.UNKNOWN)
+
+
+def end_message(end: TransactionMarkerRequest) -> pb.ParticipantEnd:
+    """Return the message for an end."""
+    transaction, participant, committed = end
+    return pb.ParticipantEnd(
+        producer_id=transaction.producer_id,
+        producer_epoch=transaction.producer_epoch,
+        participant=participant_message(participant),
+        committed=committed,
+    )
+
+
+def end_of(message: pb.ParticipantEnd) -> TransactionMarkerRequest:
+    """Return the end of a message."""
+    transaction = TransactionKey(message.producer_id, message.producer_epoch)
+    return TransactionMarkerRequest(transaction, participant_of(message.participant), message.committed)
+
+
+def ended_message(answer: bool | PenstockError) -> pb.ParticipantEnded:
+    """Return the message for the result of an end."""
+    return pb.ParticipantEnded(error=to_status(answer) if isinstance(answer, PenstockError) else None)
+
+
+def error_of(message: pb.ParticipantEnded) -> PenstockError | None:
+    """Return why a participant does not show the end, or None."""
+    return from_status(message.error) if message.HasField("error") else None
+
+
+# ---- The client: sends questions and ends of transactions to other nodes.
+#
+# There is one stream to each node, opened when there is something to send. What gathers while a message is being
+# written goes into the next one. The node answers each item when it is finished, so a slow one holds up no other.
+# When the stream breaks, all unanswered items fail, and whoever sent them repeats them: the node recognizes them.
+
+ITEMS_PER_MESSAGE = 1_000
+PATIENCE_S = 10.0
+"""After this time without an answer, an item fails."""
+CHECK_S = 1.0
+"""How often that is checked."""
+
+Message = pb.TransactionQuestion | pb.ParticipantEnd
+Answer = pb.TransactionAnswer | pb.ParticipantEnded
+Answered = Callable[[Answer | PenstockError], None]
+
+
+class _InFlightPeerRequest(NamedTuple):
+    """An item that awaits its answer: when it was sent, and its callback."""
+
+    sent_s: float
+    answered: Answered
+
+
+class _TransactionPeerClientStream:
+    """The stream to one node, and the items for it."""
+
+    def __init__(self, node_id: int, channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]) -> None:
+        self._node_id = node_id
+        self._channel_to = channel_to
+        self._waiting: list[Message] = []
+        self._unanswered: dict[int, _InFlightPeerRequest] = {}
+        """By number, in the order of sending. Has those that wait, too."""
+        self._last_number = 0
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def send(self, message: Message, answered: Answered) -> None:
+        """`answered` is called once, later."""
+        self._last_number += 1
+        message.number = self._last_number
+        self._unanswered[self._last_number] = _InFlightPeerRequest(loop_s(), answered)
+        self._waiting.append(message)
+        self._changed.set()
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._expire)
+        if self._task is None:
+            self._task = asyncio.get_running_loop().create_task(self._run())
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def _run(self) -> None:
+        """Use one stream until it breaks. The next item opens another one."""
+        error = self._failure("has broken the connection")
+        try:
+            await self._exchange(services.TransactionPeerServiceStub(await self._channel()).ExchangeTransactions())
+        except PenstockError as failure:
+            error = failure
+        except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+            pass  # the latter two: the channel or the call had ended
+        except asyncio.CancelledError:  # also raised when the node cancels the call
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
+        self._task = None
+        unanswered, self._unanswered, self._waiting = self._unanswered, {}, []
+        for sent in unanswered.values():
+            sent.answered(error)
+
+    async def _channel(self) -> grpc.aio.Channel:
+        channel = await self._channel_to(self._node_id)
+        if channel is None:
+            raise self._failure("has no known address")
+        if not await is_connected(channel, PATIENCE_S):
+            raise self._failure("cannot be reached")
+        return channel
+
+    async def _exchange(self, call: Any) -> None:
+        writer = asyncio.create_task(self._write(call))
+        try:
+            while (response := await call.read()) is not grpc.aio.EOF:
+                for answer in (*response.answers, *response.results):
+                    sent = self._unanswered.pop(answer.number, None)
+                    if sent is not None:
+                        sent.answered(answer)
+        finally:
+            writer.cancel()
+            await asyncio.gather(writer, return_exceptions=True)
+            call.cancel()
+
+    async def _write(self, call: Any) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            while self._waiting:
+                items, self._waiting = self._waiting[:ITEMS_PER_MESSAGE], self._waiting[ITEMS_PER_MESSAGE:]
+                questions = [item for item in items if isinstance(item, pb.TransactionQuestion)]
+                ends = [item for item in items if isinstance(item, pb.ParticipantEnd)]
+                await call.write(pb.ExchangeTransactionsRequest(questions=questions, ends=ends))
+
+    def _expire(self) -> None:
+        self._timer = None
+        until_s = loop_s() - PATIENCE_S
+        late = [number for number, sent in self._unanswered.items() if sent.sent_s <= until_s]
+        for number in late:
+            self._unanswered.pop(number).answered(self._failure(f"did not finish within {PATIENCE_S:.0f} s"))
+        if self._unanswered and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._expire)
+
+    def _failure(self, text: str) -> PenstockError:
+        return PenstockError(Reason.LEADER_NOT_AVAILABLE, f"node {self._node_id} {text}; try again")
+
+
+class TransactionPeerClient:
+    """The client of the other nodes' TransactionPeerService.
+
+    `channel_to` opens a node's peer listener. Callbacks are called once, later, on the event loop.
+    """
+
+    def __init__(self, channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]) -> None:
+        self._channel_to = channel_to
+        self._streams: dict[int, _TransactionPeerClientStream] = {}
+
+    def ask(
+        self, node_id: int, question: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]
+    ) -> None:
+        """Ask the coordinator of a transaction. UNKNOWN: ask again."""
+
+        def on_answer(answer: Answer | PenstockError) -> None:
+            answered(
+                standing_of(answer)
+                if isinstance(answer, pb.TransactionAnswer)
+                else TransactionRegistrationStatus.UNKNOWN
+            )
+
+        self._stream_to(node_id).send(question_message(question), on_answer)
+
+    def end(self, node_id: int, end: TransactionMarkerRequest, done: Callable[[PenstockError | None], None]) -> None:
+        """Tell a participant how its transaction ended. After an error, tell it again."""
+
+        def on_answer(answer: Answer | PenstockError) -> None:
+            done(error_of(answer) if isinstance(answer, pb.ParticipantEnded) else _error(answer))
+
+        self._stream_to(node_id).send(end_message(end), on_answer)
+
+    def _stream_to(self, node_id: int) -> _TransactionPeerClientStream:
+        stream = self._streams.get(node_id)
+        if stream is None:
+            stream = self._streams[node_id] = _TransactionPeerClientStream(node_id, self._channel_to)
+        return stream
+
+    def close(self) -> None:
+        """The node stops. What is under way gets no answer."""
+        for stream in self._streams.values():
+            stream.close()
+
+
+def _error(answer: object) -> PenstockError:
+    if isinstance(answer, PenstockError):
+        return answer
+    return PenstockError(Reason.INTERNAL, f"an end was answered with a {type(answer).__name__}")
+
+
+# ---- The server: answers the questions and ends that other nodes send.
+#
+# Each item is answered when it is finished. When it is sent again after a broken stream, the caller waits for the
+# same work, which is not begun twice.
+
+MAX_UNFINISHED_ITEMS = 100_000
+"""Items of one stream that are being worked on. Further ones are refused."""
+
+Item = TypeVar("Item", bound=Hashable)
+Result = TypeVar("Result")
+
+
+class PeerRequestDeduplicator(Generic[Item, Result]):
+    """Work that other nodes wait for, by what they have sent."""
+
+    def __init__(self, begin: Callable[[Item], Awaitable[Result]]) -> None:
+        self._begin = begin
+        self._tasks: dict[Item, asyncio.Future[Result]] = {}
+
+    def work_on(self, item: Item) -> "asyncio.Future[Result]":
+        """Return the work for an item, which is begun unless it is under way."""
+        return self._tasks.get(item) or self._start(item)
+
+    def _start(self, item: Item) -> "asyncio.Future[Result]":
+        task = self._tasks[item] = asyncio.ensure_future(self._begin(item))
+        task.add_done_callback(lambda _: self._tasks.pop(item, None))
+        return task
+
+    def close(self) -> None:
+        """The node stops."""
+        for task in list(self._tasks.values()):
+            task.cancel()
+
+
+def outcome(task: "asyncio.Future[Result]") -> Result | PenstockError:
+    """Return the result or the error of finished work. An unexpected error fails this item only, and is logged."""
+    if task.cancelled():
+        return PenstockError(Reason.NOT_SERVING, "the node is stopping")
+    error = task.exception()
+    if error is None:
+        return task.result()
+    if isinstance(error, PenstockError):
+        return error
+    _log.error("unexpected error in a transaction", exc_info=error)
+    return PenstockError(Reason.INTERNAL, "internal error; see the node's log for details")
+
+
+class TransactionPeerService(TransactionPeerServiceServicer):
+    """The service for other nodes. `ask` asks a coordinator on this node, `end` ends a participant on this node.
+
+    `end` returns True. `find` returns the present transaction of a producer that keeps its epoch. `owner` returns the
+    transactional id that has a producer id.
+    """
+
+    def __init__(
+        self,
+        ask: Callable[[TransactionStatusQuery], Awaitable[TransactionRegistrationStatus]],
+        end: Callable[[TransactionMarkerRequest], Awaitable[bool]],
+        find: Callable[[str, TransactionKey], Awaitable[CurrentTransaction]],
+        owner: Callable[[int], str],
+    ) -> None:
+        self._questions = PeerRequestDeduplicator(ask)
+        self._ends = PeerRequestDeduplicator(end)
+        self._find = find
+        self._owner = owner
+
+    async def ExchangeTransactions(  # type: ignore[override]  # noqa: N802  it writes through the context
+        self, request_iterator: Any, context: Any
+    ) -> None:
+        """Register participants, tell them how their transactions ended, and end transactions on this node."""
+        del request_iterator
+        await TransactionPeerServerStream(context, self._questions, self._ends).run()
+
+    async def FindTransaction(  # noqa: N802
+        self, request: pb.FindTransactionRequest, context: Any
+    ) -> pb.FindTransactionResponse:
+        """Return the present transaction of a producer that keeps its epoch."""
+        del context
+        kept = TransactionKey(request.producer_id, request.producer_epoch)
+        found = await self._find(request.transactional_id, kept)
+        (producer_id, producer_epoch), committed_since = found
+        return pb.FindTransactionResponse(
+            producer_id=producer_id, producer_epoch=producer_epoch, committed_since=committed_since
+        )
+
+    async def FindOwner(self, request: pb.FindOwnerRequest, context: Any) -> pb.FindOwnerResponse:  # noqa: N802
+        """Return the transactional id that has a producer id."""
+        del context
+        return pb.FindOwnerResponse(transactional_id=self._owner(request.producer_id))
+
+    def close(self) -> None:
+        """The node stops."""
+        self._questions.close()
+        self._ends.close()
+
+
+class TransactionPeerServerStream:
+    """The server's side of one stream. Work that it has begun goes on when it breaks."""
+
+    def __init__(
+        self,
+        context: Any,
+        questions: PeerRequestDeduplicator[TransactionStatusQuery, TransactionRegistrationStatus],
+        ends: PeerRequestDeduplicator[TransactionMarkerRequest, bool],
+    ) -> None:
+        self._context = context
+        self._questions = questions
+        self._ends = ends
+        self._response = pb.ExchangeTransactionsResponse()
+        self._unfinished = 0
+        self._changed = asyncio.Event()
+
+    async def run(self) -> None:
+        """Serve until the other node ends the stream."""
+        writer = asyncio.create_task(self._write())
+        try:
+            while (request := await self._context.read()) is not grpc.aio.EOF:
+                self._take(request)
+        finally:
+            writer.cancel()
+            await asyncio.gather(writer, return_exceptions=True)
+
+    def _take(self, request: pb.ExchangeTransactionsRequest) -> None:
+        for question in request.questions:
+            if self._has_room():
+                task = self._questions.work_on(question_of(question))
+                task.add_done_callback(partial(self._answered, question.number))
+            else:
+                self._response.answers.append(_numbered(answer_message(_too_many()), question.number))
+        for end in request.ends:
+            if self._has_room():
+                self._ends.work_on(end_of(end)).add_done_callback(partial(self._ended, end.number))
+            else:
+                self._response.results.append(_numbered(ended_message(_too_many()), end.number))
+
+    def _has_room(self) -> bool:
+        if self._unfinished >= MAX_UNFINISHED_ITEMS:
+            self._changed.set()
+            return False
+        self._unfinished += 1
+        return True
+
+    def _answered(self, number: int, task: "asyncio.Future[TransactionRegistrationStatus]") -> None:
+        answer = outcome(task)
+        self._response.answers.append(_numbered(answer_message(answer), number))
+        self._finished()
+
+    def _ended(self, number: int, task: "asyncio.Future[bool]") -> None:
+        ended = outcome(task)
+        self._response.results.append(_numbered(ended_message(ended), number))
+        self._finished()
+
+    def _finished(self) -> None:
+        self._unfinished -= 1
+        self._changed.set()
+
+    async def _write(self) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            response, self._response = self._response, pb.ExchangeTransactionsResponse()
+            await self._context.write(response)
+
+
+Numbered = TypeVar("Numbered", pb.TransactionAnswer, pb.ParticipantEnded)
+
+
+def _numbered(message: Numbered, number: int) -> Numbered:
+    message.number = number
+    return message
+
+
+def _too_many() -> PenstockError:
+    return PenstockError(Reason.OVERLOADED, f"{MAX_UNFINISHED_ITEMS} items are being worked on already; try again")
+
+
+# ---- The router: what stays on this node is called directly.
+
+WAITING_ABORTS = 10_000
+"""Requests to abort that no coordinator has taken yet. Further ones are dropped: those transactions time out."""
+
+
+class TransactionNodeLookup(Protocol):
+    """The lookup of coordinators and participants in the metadata. NO_LEADER: there is none at the moment."""
+
+    @property
+    def node_id(self) -> int:
+        """This node."""
+        ...
+
+    def coordinating(self, transaction: TransactionKey) -> int:
+        """Return the node that coordinates a transaction."""
+        ...
+
+    def leading(self, participant: Participant) -> int:
+        """Return the node that leads a partition, or coordinates a group."""
+        ...
+
+
+class TransactionRequestRouter(TransactionRegistrar):
+    """The router between participants and coordinators, on this node or another.
+
+    `ask_here` asks a coordinator on this node, `end_here` ends a transaction in a participant on this node.
+    """
+
+    def __init__(
+        self,
+        nodes: TransactionNodeLookup,
+        calls: TransactionPeerClient,
+        ask_here: Callable[[TransactionStatusQuery], Awaitable[TransactionRegistrationStatus]],
+        end_here: Callable[[TransactionMarkerRequest], Awaitable[bool]],
+    ) -> None:
+        self._nodes = nodes
+        self._calls = calls
+        self._ask_here = ask_here
+        self._end_here = end_here
+        self._aborts: dict[TransactionStatusQuery, bool] = {}
+        """Those that no coordinator has taken yet. True: the question is under way."""
+        self._tasks: set[asyncio.Future[Any]] = set()
+
+    # ---- for participants
+
+    def ask(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        answered: Callable[[TransactionRegistrationStatus], None],
+    ) -> None:
+        """See TransactionRegistrar."""
+        self._ask(TransactionStatusQuery(transaction, participant), answered)
+
+    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
+        """See TransactionRegistrar."""
+        question = TransactionStatusQuery(transaction, participant, cause)
+        if len(self._aborts) < WAITING_ABORTS and question not in self._aborts:
+            self._ask_for_abort(question)
+
+    def tick(self) -> None:
+        """Called every few hundred ms. Repeats the requests to abort that failed."""
+        for question in [question for question, is_under_way in self._aborts.items() if not is_under_way]:
+            self._ask_for_abort(question)
+
+    def _ask_for_abort(self, question: TransactionStatusQuery) -> None:
+        self._aborts[question] = True
+        self._ask(question, partial(self._on_abort, question))
+
+    def _on_abort(self, question: TransactionStatusQuery, standing: TransactionRegistrationStatus) -> None:
+        if standing is TransactionRegistrationStatus.UNKNOWN:
+            self._aborts[question] = False
+        else:
+            del self._aborts[question]
+
+    def _ask(self, question: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]) -> None:
+        node_id = self._nodes.coordinating(question.transaction)
+        if node_id == NO_LEADER:
+            asyncio.get_running_loop().call_soon(answered, TransactionRegistrationStatus.UNKNOWN)
+        elif node_id == self._nodes.node_id:
+            self._when_done(
+                self._ask_here(question),
+                lambda answer: answered(
+                    TransactionRegistrationStatus.UNKNOWN if isinstance(answer, PenstockError) else answer
+                ),
+            )
+        else:
+            self._calls.ask(node_id, question, answered)
+
+    # ---- for coordinators
+
+    def send_end(
+        self,
+        transaction: TransactionKey,
+        participant: Participant,
+        committed: bool,
+        done: Callable[[PenstockError | None], None],
+    ) -> None:
+        """Tell a participant how its transaction ended. `done` is called once, later; after an error tell it again."""
+        node_id, end = self._nodes.leading(participant), TransactionMarkerRequest(transaction, participant, committed)
+        if node_id == NO_LEADER:
+            error = PenstockError(Reason.LEADER_NOT_AVAILABLE, "it has no leader at the moment")
+            asyncio.get_running_loop().call_soon(done, error)
+        elif node_id == self._nodes.node_id:
+            self._when_done(
+                self._end_here(end), lambda result: done(result if isinstance(result, PenstockError) else None)
+            )
+        else:
+            self._calls.end(node_id, end, done)
+
+    # ---- on this node
+
+    def _when_done(self, work: Awaitable[Result], answered: Callable[[Result | PenstockError], None]) -> None:
+        def finished(task: "asyncio.Future[Result]") -> None:
+            self._tasks.discard(task)
+            if not task.cancelled():  # else the node is stopping
+                result = outcome(task)
+                answered(result)
+
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(finished)
+
+    def close(self) -> None:
+        """The node stops. What is under way gets no answer."""
+        for task in list(self._tasks):
+            task.cancel()
+        self._calls.close()

@@ -1,0 +1,94 @@
+"""The quotas of gRPC's callers: who pays for a call, and unary calls of clients that are above a quota.
+
+Such a call waits until the client has paid for the ones before it. If that takes longer than the client waits, the call
+is refused at once, with RetryInfo. Streams slow themselves down (node/services).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter, timed
+from penstock.node.guard.quotas.rules import PRODUCED, REQUESTS
+from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, in_line, pause_of
+from penstock.node.guard.quotas.usage import GRPC, caller_of
+from penstock.node.network.addresses import host_of
+from penstock.v1.producer_service_pb2 import PublishRequest
+
+if TYPE_CHECKING:
+    Handler = grpc.RpcMethodHandler[Any, Any]
+Context = grpc.aio.ServicerContext[Any, Any]
+
+
+def meter_of(quotas: QuotaManager, context: Context) -> QuotaMeter:
+    """Return the meter of a call's client. Called in its handler."""
+    agents = [str(value) for key, value in context.invocation_metadata() or () if key == "user-agent"]
+    user, client_id, peer = PERMISSIONS.get().identity.user, client_id_of(agents[0] if agents else ""), context.peer()
+    return quotas.meter(user, client_id, caller_of(user, client_id, GRPC, host_of(peer), peer))
+
+
+@contextmanager
+def connected(quotas: QuotaManager, context: Context) -> Iterator[QuotaMeter]:
+    """Give the meter of a stream's client, which is listed as connected until the stream ends."""
+    meter = meter_of(quotas, context)
+    quotas.connected.add(meter)
+    try:
+        yield meter
+    finally:
+        quotas.connected.discard(meter)
+
+
+def client_id_of(user_agent: str) -> str:
+    """Return how a program calls itself: what it has set as its user agent. gRPC puts its own name behind it."""
+    return " ".join(takewhile(lambda word: not (word.startswith("grpc-") and "/" in word), user_agent.split()))
+
+
+class QuotaInterceptor(grpc.aio.ServerInterceptor):
+    """The gRPC interceptor that throttles unary calls. It must stand behind the one that authenticates."""
+
+    def __init__(self, quotas: QuotaManager) -> None:
+        self._quotas = quotas
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        """Return the handler, which asks for quotas if it is for unary calls of Penstock's."""
+        handler = await continuation(handler_call_details)
+        method = handler_call_details.method
+        if handler is None or not handler.unary_unary:
+            return handler
+        if not method.startswith("/penstock."):  # health checks
+            return handler
+        call = partial(pay, self._quotas, handler.unary_unary)
+        return grpc.unary_unary_rpc_method_handler(call, handler.request_deserializer, handler.response_serializer)
+
+
+async def pay(quotas: QuotaManager, behavior: Any, request: Any, context: Context) -> Any:
+    """Call a unary handler when its client has paid for the calls before. Raises THROTTLED."""
+    if not (quotas.measures or quotas.table()):
+        return await behavior(request, context)
+    meter = meter_of(quotas, context)
+    meter.count_request()
+    await _wait(meter, context, request.ByteSize() if isinstance(request, PublishRequest) else 0)
+    return await timed(behavior(request, context), meter.charge_time)
+
+
+async def _wait(meter: QuotaMeter, context: Context, published: int) -> None:
+    """Wait until the client has paid for its earlier calls, and tell it. Raises THROTTLED.
+
+    `published`: bytes that this call writes. Those who come while it waits wait longer.
+    """
+    patience_s = min(PATIENCE_S, context.time_remaining() or PATIENCE_S)
+    pause_s = pause_of(meter, (REQUESTS, PRODUCED) if published else (REQUESTS,), patience_s)
+    with in_line(meter, published) if published else nullcontext():
+        if pause_s:
+            context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
+            await asyncio.sleep(pause_s)

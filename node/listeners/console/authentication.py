@@ -1,0 +1,75 @@
+"""Finds out who uses the console: by the cookie of a session, or by the browser's certificate."""
+
+import base64
+import secrets
+from collections.abc import Callable, Mapping
+from http.cookies import CookieError, SimpleCookie
+
+from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
+from penstock.node.guard.access.identity import CallerIdentity, anonymous
+from penstock.node.listeners.console.sessions import LONGEST_MS, LoginSessions
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+MAX_NAME = 1_000
+"""Characters of a user's name."""
+
+
+class ConsoleAuthenticator:
+    """The console's logins and cookies. Loop thread only.
+
+    Without a guard, everybody may do everything, and nobody logs in.
+    """
+
+    def __init__(
+        self, guard: AccessGuard | None, sessions: LoginSessions, cookie: str, wall_ms: Callable[[], int]
+    ) -> None:
+        """`cookie`: its name. Browsers send the cookies of a host to all of its ports, so each node needs its own."""
+        self._guard = guard
+        self._sessions = sessions
+        self._cookie = cookie
+        self._wall_ms = wall_ms
+
+    def session_of(self, headers: Mapping[str, str]) -> str:
+        """Return the id of the request's session, or ""."""
+        try:
+            found = SimpleCookie(headers.get("cookie", "")).get(self._cookie)
+        except CookieError:
+            return ""
+        return "" if found is None else found.value
+
+    async def identify(
+        self, session_id: str, shown: CallerCredentials, call: str, *, admits_everybody: bool
+    ) -> CallerIdentity:
+        """Return who calls. Raises UNAUTHENTICATED."""
+        if self._guard is None:
+            return anonymous(shown.host)
+        found = self._sessions.find(session_id, self._wall_ms()) if session_id else None
+        if found is not None:
+            return found
+        return await self._guard.identify(shown, call, admits_everybody=admits_everybody)
+
+    async def login(self, user: str, secret: str, host: str) -> tuple[CallerIdentity, str]:
+        """Begin a session. Return whose it is, and its id. Raises UNAUTHENTICATED."""
+        if self._guard is None:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "this cluster has no access control: no login is needed")
+        if not secret or len(user) > MAX_NAME or ":" in user:
+            raise PenstockError(Reason.UNAUTHENTICATED, "a user and a password are needed, or a token")
+        basic = base64.b64encode(f"{user}:{secret}".encode()).decode()
+        authorization = f"Basic {basic}" if user else f"Bearer {secret}"
+        identity = await self._guard.identify(CallerCredentials(host, authorization), "Login", admits_everybody=True)
+        if not identity.is_known:  # access control that only observes admits everybody
+            raise PenstockError(Reason.UNAUTHENTICATED, "the user or the password is wrong")
+        session_id = secrets.token_urlsafe(32)
+        self._sessions.open(session_id, identity, self._wall_ms())
+        return identity, session_id
+
+    def logout(self, session_id: str) -> None:
+        """End a session."""
+        self._sessions.close(session_id)
+
+    def cookie(self, session_id: str, *, has_tls: bool) -> str:
+        """Return the header that makes the browser keep a session's id, or forget it if that is empty."""
+        age_s = LONGEST_MS // 1000 if session_id else 0
+        secure = "; Secure" if has_tls else ""
+        return f"{self._cookie}={session_id}; Path=/; HttpOnly; SameSite=Strict; Max-Age={age_s}{secure}"

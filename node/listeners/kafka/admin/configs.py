@@ -1,0 +1,265 @@
+"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs: settings of topics, and those of nodes to look at."""
+
+import contextlib
+from collections.abc import Coroutine, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from penstock.node.cluster.controller.topics import factor_of
+from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME
+from penstock.node.guard.access.call_rules import TOPIC as RESOURCE_TOPIC
+from penstock.node.listeners.kafka.admin.topic_settings import (
+    RULES,
+    SETTINGS,
+    ConfigType,
+    TopicConfigChange,
+    change,
+    in_kafkas_words,
+    rule_of,
+    value_of,
+    with_item,
+    without_item,
+)
+from penstock.node.listeners.kafka.api import MAX_CONTROLLER_S, KafkaApi, RequestContext, wait_for_metadata
+from penstock.node.listeners.kafka.errors import ErrorCode, code_of
+from penstock.node.listeners.kafka.messages import alter_configs as replacing
+from penstock.node.listeners.kafka.messages import incremental_alter_configs as incremental
+from penstock.node.listeners.kafka.messages.describe_configs import (
+    DESCRIBE_CONFIGS_REQUEST,
+    DESCRIBE_CONFIGS_RESPONSE,
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
+    DescribeConfigsResult,
+    DescribeConfigsSynonym,
+)
+from penstock.node.listeners.kafka.topic_lookup import valid_topic_of
+from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.topic_config import TopicConfig, defaults
+from penstock.v1 import topic_service_pb2 as pb
+
+TOPIC, BROKER = 2, 4
+"""Kafka's types of resources."""
+OF_TOPIC, OF_NODE, DEFAULT = 1, 4, 5
+"""Kafka's sources of a setting's value."""
+SET, DELETE, APPEND, SUBTRACT = range(4)
+"""Operations of IncrementalAlterConfigs."""
+
+
+class ConfigEntry(NamedTuple):
+    """A setting as Kafka's tools show it."""
+
+    name: str
+    value: str
+    source: int
+    kind: ConfigType
+
+
+def shown(config: TopicConfig, replication_factor: int) -> list[ConfigEntry]:
+    """Return all settings of a topic. Programs compare those that were set with the ones that they want."""
+    ordinary, found = defaults(replication_factor), []
+    for name, setting in SETTINGS.items():
+        value = value_of(name, config, replication_factor)
+        is_set = setting.field in config.explicit or value != value_of(name, ordinary, replication_factor)
+        found.append(ConfigEntry(name, value, OF_TOPIC if is_set else DEFAULT, RULES[name].kind))
+    kept = ((name, value) for name, value in config.foreign.items() if name not in SETTINGS)
+    return found + [
+        ConfigEntry(name, value, OF_TOPIC, RULES[name].kind if name in RULES else ConfigType.STRING)
+        for name, value in kept
+    ]
+
+
+def shown_of_node(config: NodeConfig) -> list[ConfigEntry]:
+    """Return what programs for Kafka ask about a node, where Penstock has a counterpart."""
+    limits = config.limits
+    listen, protocol = config.kafka_listen, "PLAINTEXT" if config.tls is None else "SSL"
+    values = [
+        ("advertised.listeners", _listener(protocol, config.kafka_advertise or listen), ConfigType.STRING),
+        ("auto.create.topics.enable", str(config.kafka_auto_create_topics).lower(), ConfigType.BOOLEAN),
+        ("broker.id", str(config.node_id), ConfigType.INT),
+        ("broker.rack", config.rack, ConfigType.STRING),
+        ("default.replication.factor", "3", ConfigType.INT),
+        ("delete.topic.enable", "true", ConfigType.BOOLEAN),
+        ("group.max.session.timeout.ms", str(limits.group_session_timeout_max_ms), ConfigType.INT),
+        ("group.min.session.timeout.ms", str(limits.group_session_timeout_min_ms), ConfigType.INT),
+        ("listeners", _listener(protocol, listen), ConfigType.LIST),
+        ("log.dirs", str(config.data_dir), ConfigType.STRING),
+        ("num.partitions", "1", ConfigType.INT),
+        ("offsets.retention.minutes", str(limits.offsets_retention_ms // 60_000), ConfigType.INT),
+        ("offsets.topic.num.partitions", str(limits.offsets_topic_partitions), ConfigType.INT),
+        ("transaction.max.timeout.ms", str(limits.transaction_max_timeout_ms), ConfigType.INT),
+        ("transaction.state.log.num.partitions", str(limits.transactions_topic_partitions), ConfigType.INT),
+    ]
+    return [ConfigEntry(name, value, OF_NODE, kind) for name, value, kind in values]
+
+
+def _listener(protocol: str, endpoint: Endpoint | None) -> str:
+    return "" if endpoint is None else f"{protocol}://{endpoint}"
+
+
+# ---- description
+
+
+async def describe_configs(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
+    """Return settings of topics, or of this node."""
+    results = []
+    for asked in request.resources:
+        try:
+            found = _settings_of(asked, context)
+        except PenstockError as error:
+            results.append(
+                DescribeConfigsResult(code_of(error), error.message, asked.resource_type, asked.resource_name)
+            )
+            continue
+        wanted = None if asked.configuration_keys is None else set(asked.configuration_keys)
+        read_only = asked.resource_type == BROKER
+        configs = [
+            _described(setting, read_only=read_only, synonyms=request.include_synonyms)
+            for setting in found
+            if not wanted or setting.name in wanted
+        ]
+        results.append(DescribeConfigsResult(ErrorCode.NONE, None, asked.resource_type, asked.resource_name, configs))
+    return DescribeConfigsResponse(0, results)
+
+
+def _settings_of(asked: DescribeConfigsResource, context: RequestContext) -> list[ConfigEntry]:
+    services = context.services
+    if asked.resource_type == TOPIC:
+        topic = valid_topic_of(context, asked.resource_name)
+        return shown(topic.config, factor_of(topic))
+    context.permissions.check_cluster()
+    if asked.resource_type == BROKER and not asked.resource_name:
+        return []  # what holds for all nodes unless they have their own: Penstock has no such settings
+    if asked.resource_type == BROKER and asked.resource_name == str(services.config.node_id):
+        return shown_of_node(services.config)
+    text = f"no settings of {asked.resource_name!r} (type {asked.resource_type}) can be shown here"
+    raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def _described(setting: ConfigEntry, *, read_only: bool, synonyms: bool) -> DescribeConfigsResourceResult:
+    name, value, source, kind = setting
+    others = [DescribeConfigsSynonym(name, value, source)] if synonyms else []
+    return DescribeConfigsResourceResult(
+        name, value, read_only, source, synonyms=others, config_type=kind, documentation=None
+    )
+
+
+# ---- changes
+
+
+async def alter_configs(
+    request: replacing.AlterConfigsRequest, context: RequestContext
+) -> replacing.AlterConfigsResponse:
+    """Replace all settings of topics. Those that are not named get their defaults."""
+    results = []
+    for asked in request.resources:
+        work = _replace(asked, context, validate_only=request.validate_only)
+        code, text = await _outcome(work, asked, context)
+        results.append(replacing.AlterConfigsResourceResponse(code, text, asked.resource_type, asked.resource_name))
+    return replacing.AlterConfigsResponse(0, results)
+
+
+async def _replace(asked: replacing.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
+    topic = _topic(asked.resource_type, asked.resource_name, context)
+    _check_form([(name, SET, value) for name, value in asked.configs])
+    wanted = dict.fromkeys([*SETTINGS, *topic.config.foreign]) | dict(asked.configs)
+    await _alter(topic, _change_of(topic, wanted.items()), context, validate_only=validate_only)
+
+
+async def alter_some(
+    request: incremental.IncrementalAlterConfigsRequest, context: RequestContext
+) -> incremental.IncrementalAlterConfigsResponse:
+    """Change single settings of topics."""
+    results = []
+    for asked in request.resources:
+        work = _change(asked, context, validate_only=request.validate_only)
+        code, text = await _outcome(work, asked, context)
+        results.append(incremental.AlterConfigsResourceResponse(code, text, asked.resource_type, asked.resource_name))
+    return incremental.IncrementalAlterConfigsResponse(0, results)
+
+
+async def _change(asked: incremental.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
+    if asked.resource_type == BROKER and all(step.config_operation == DELETE for step in asked.configs):
+        return  # nothing is set there: so kafka-reassign-partitions.sh ends the throttles that it may have set
+    topic = _topic(asked.resource_type, asked.resource_name, context)
+    _check_form(asked.configs)
+    await _alter(topic, _change_of(topic, _steps(topic, asked.configs)), context, validate_only=validate_only)
+
+
+async def _outcome(
+    work: Coroutine[None, None, None],
+    asked: replacing.AlterConfigsResource | incremental.AlterConfigsResource,
+    context: RequestContext,
+) -> tuple[ErrorCode, str | None]:
+    """Do the work if the client may change these settings. Return code and message for how it ended."""
+    changed = (RESOURCE_TOPIC, asked.resource_name) if asked.resource_type == TOPIC else (CLUSTER, CLUSTER_NAME)
+    try:
+        with contextlib.closing(work), context.permissions.changing(*changed):
+            await work
+    except PenstockError as error:
+        return code_of(error), in_kafkas_words(error)
+    return ErrorCode.NONE, None
+
+
+def _topic(kind: int, name: str, context: RequestContext) -> TopicInfo:
+    if kind != TOPIC:
+        text = "only settings of topics can be changed; those of a node are in its configuration file"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    return valid_topic_of(context, name)
+
+
+def _check_form(steps: Sequence[tuple[str, int, str | None]]) -> None:
+    named = set()
+    for name, operation, value in steps:
+        if name in named:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the request names {name[:100]!r} more than once")
+        if value is None and operation != DELETE:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the request has no value for {name[:100]!r}")
+        named.add(name)
+
+
+def _steps(topic: TopicInfo, asked: Sequence[incremental.AlterableConfig]) -> Iterator[tuple[str, str | None]]:
+    """Yield each setting with its new value."""
+    for name, operation, value in asked:
+        if operation in {SET, DELETE}:
+            yield name, value if operation == SET else None
+            continue
+        if rule_of(name).kind is not ConfigType.LIST or operation not in {APPEND, SUBTRACT}:
+            raise PenstockError(Reason.INVALID_CONFIG, f"{name} is not a list: nothing can be added or removed")
+        step = with_item if operation == APPEND else without_item
+        present = next((one.value for one in shown(topic.config, factor_of(topic)) if one.name == name), "")
+        yield name, step(present, value or "")
+
+
+def _change_of(topic: TopicInfo, asked: Iterable[tuple[str, str | None]]) -> TopicConfigChange:
+    """What is kept without effect may always be written back: earlier versions did not check it."""
+    kept = {(name, value) for name, value in topic.config.foreign.items() if name not in SETTINGS}
+    return change((one for one in asked if one not in kept), factor_of(topic))
+
+
+async def _alter(topic: TopicInfo, wanted: TopicConfigChange, context: RequestContext, *, validate_only: bool) -> None:
+    request = pb.AlterTopicRequest(
+        name=topic.name, config=wanted.config, reset=wanted.reset, validate_only=validate_only
+    )
+    response = await context.services.controller.alter_topic(request, MAX_CONTROLLER_S)
+    await wait_for_metadata(context, response.metadata_version)
+
+
+APIS = (
+    KafkaApi(32, "DescribeConfigs", 1, 4, DESCRIBE_CONFIGS_REQUEST, DESCRIBE_CONFIGS_RESPONSE, describe_configs),
+    KafkaApi(
+        33, "AlterConfigs", 0, 2, replacing.ALTER_CONFIGS_REQUEST, replacing.ALTER_CONFIGS_RESPONSE, alter_configs
+    ),
+    KafkaApi(
+        44,
+        "IncrementalAlterConfigs",
+        0,
+        1,
+        incremental.INCREMENTAL_ALTER_CONFIGS_REQUEST,
+        incremental.INCREMENTAL_ALTER_CONFIGS_RESPONSE,
+        alter_some,
+    ),
+)

@@ -1,0 +1,323 @@
+"""The APIs that administer access control: ACLs, and the SCRAM credentials of users."""
+
+import logging
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from itertools import chain, groupby
+
+from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.guard.access.acl_filters import matching, problem_of, problem_of_host
+from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, SUBJECT
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
+from penstock.node.listeners.kafka.errors import ErrorCode, code_of
+from penstock.node.listeners.kafka.messages.alter_user_scram_credentials import (
+    ALTER_USER_SCRAM_CREDENTIALS_REQUEST,
+    ALTER_USER_SCRAM_CREDENTIALS_RESPONSE,
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
+    AlterUserScramCredentialsResult,
+    ScramCredentialDeletion,
+    ScramCredentialUpsertion,
+)
+from penstock.node.listeners.kafka.messages.create_acls import (
+    CREATE_ACLS_REQUEST,
+    CREATE_ACLS_RESPONSE,
+    AclCreation,
+    AclCreationResult,
+    CreateAclsRequest,
+    CreateAclsResponse,
+)
+from penstock.node.listeners.kafka.messages.delete_acls import (
+    DELETE_ACLS_REQUEST,
+    DELETE_ACLS_RESPONSE,
+    DeleteAclsFilter,
+    DeleteAclsFilterResult,
+    DeleteAclsMatchingAcl,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+)
+from penstock.node.listeners.kafka.messages.describe_acls import (
+    DESCRIBE_ACLS_REQUEST,
+    DESCRIBE_ACLS_RESPONSE,
+    AclDescription,
+    DescribeAclsRequest,
+    DescribeAclsResource,
+    DescribeAclsResponse,
+)
+from penstock.node.listeners.kafka.messages.describe_user_scram_credentials import (
+    DESCRIBE_USER_SCRAM_CREDENTIALS_REQUEST,
+    DESCRIBE_USER_SCRAM_CREDENTIALS_RESPONSE,
+    CredentialInfo,
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_ACL_CHANGES, MAX_USER_NAME
+from penstock.protocol.reasons import Reason
+from penstock.protocol.scram import HASHES, MAX_ITERATIONS, MIN_ITERATIONS, proof_of_salted
+from penstock.raft.metadata.access import AclInfo, UserInfo
+from penstock.v1 import access_service_pb2 as v1
+
+# ---- CreateAcls, DescribeAcls, DeleteAcls
+#
+# What kafka-acls.sh shows and changes. gRPC clients have the same ACLs.
+#
+# Resources of the schema registry are left out: Kafka's clients do not know them.
+
+_log = logging.getLogger("penstock.node.listeners.kafka.acls")
+
+ANY = 1
+"""In filters: each resource type, pattern, operation or permission."""
+MATCH, LITERAL, PREFIXED = 2, 3, 4
+"""Patterns of names. MATCH, in filters: whatever concerns the resource with this name."""
+DENY, ALLOW = 2, 3
+TIMEOUT_S = 30.0
+MAX_FILTERS = 1_000
+
+
+async def create_acls(request: CreateAclsRequest, context: RequestContext) -> CreateAclsResponse:
+    """Add ACLs. One that is wrong does not stop the others."""
+    wanted = [_acl_of(asked) for asked in request.creations]
+    problems = [asked if isinstance(asked, str) else None for asked in wanted]
+    valid = [asked for asked in wanted if isinstance(asked, AclInfo)]
+    code, text = await _change_acls(valid, (), context)
+    if code is ErrorCode.NONE and (void := next(filter(None, (problem_of_host(acl.host) for acl in valid)), None)):
+        _log.warning("an ACL was added that allows nothing: %s", void)
+    return CreateAclsResponse(
+        0,
+        [
+            AclCreationResult(code, text) if problem is None else AclCreationResult(ErrorCode.INVALID_REQUEST, problem)
+            for problem in problems
+        ],
+    )
+
+
+def _acl_of(asked: AclCreation) -> AclInfo | str:
+    """Return the ACL, or what is wrong with it."""
+    if asked.resource_pattern_type not in {LITERAL, PREFIXED}:
+        return f"the pattern of an ACL is LITERAL or PREFIXED, not of type {asked.resource_pattern_type}"
+    if asked.permission_type not in {ALLOW, DENY}:
+        return f"an ACL allows or denies; its permission type cannot be {asked.permission_type}"
+    acl = AclInfo(
+        resource_type=asked.resource_type,
+        resource_name=asked.resource_name,
+        prefixed=asked.resource_pattern_type == PREFIXED,
+        principal=asked.principal,
+        host=asked.host,
+        operation=asked.operation,
+        denies=asked.permission_type == DENY,
+    )
+    # Kafka takes any host. So does this, unless somebody would rely on a denial that never holds.
+    return problem_of(acl) or (acl.denies and problem_of_host(acl.host)) or acl
+
+
+async def _change_acls(
+    add: Sequence[AclInfo], remove: Sequence[AclInfo], context: RequestContext
+) -> tuple[ErrorCode, str | None]:
+    """Change ACLs in as many steps as it takes. Return code and message for how it ended."""
+    try:
+        with context.permissions.changing(CLUSTER, CLUSTER_NAME):
+            for start in range(0, max(len(add), len(remove)), MAX_ACL_CHANGES):
+                end = start + MAX_ACL_CHANGES
+                await context.services.access.changes.alter_acls(add[start:end], remove[start:end], TIMEOUT_S)
+    except PenstockError as error:
+        return code_of(error), error.message
+    return ErrorCode.NONE, None
+
+
+async def describe_acls(request: DescribeAclsRequest, context: RequestContext) -> DescribeAclsResponse:
+    """Show the ACLs that fit a filter, by resource."""
+    try:
+        context.permissions.check_cluster()
+        found = _found(DeleteAclsFilter(*request), context)
+    except PenstockError as error:
+        return DescribeAclsResponse(0, code_of(error), error.message)
+    resources = []
+    for (kind, name, prefixed), acls in groupby(found, lambda acl: acl[:3]):
+        shown = [AclDescription(acl.principal, acl.host, acl.operation, _permission(acl)) for acl in acls]
+        resources.append(DescribeAclsResource(kind, name, PREFIXED if prefixed else LITERAL, shown))
+    return DescribeAclsResponse(0, ErrorCode.NONE, None, resources)
+
+
+async def delete_acls(request: DeleteAclsRequest, context: RequestContext) -> DeleteAclsResponse:
+    """Delete the ACLs that fit the filters. Each filter has its own result."""
+    return DeleteAclsResponse(0, [await _delete(asked, context) for asked in request.filters[:MAX_FILTERS]])
+
+
+async def _delete(asked: DeleteAclsFilter, context: RequestContext) -> DeleteAclsFilterResult:
+    try:
+        found = _found(asked, context) if context.permissions.may(CLUSTER, CLUSTER_NAME) else ()
+    except PenstockError as error:
+        return DeleteAclsFilterResult(code_of(error), error.message)
+    code, text = await _change_acls((), found, context)
+    return DeleteAclsFilterResult(code, text, () if code else [_deleted(acl) for acl in found])
+
+
+def _deleted(acl: AclInfo) -> DeleteAclsMatchingAcl:
+    pattern = PREFIXED if acl.prefixed else LITERAL
+    return DeleteAclsMatchingAcl(
+        ErrorCode.NONE,
+        None,
+        acl.resource_type,
+        acl.resource_name,
+        pattern,
+        acl.principal,
+        acl.host,
+        acl.operation,
+        _permission(acl),
+    )
+
+
+def _found(asked: DeleteAclsFilter, context: RequestContext) -> list[AclInfo]:
+    """Return the ACLs that fit a filter of Kafka's, in order. Raises INVALID_ARGUMENT."""
+    return [acl for acl in _matching(context.services.image.access.acls, asked) if acl.resource_type != SUBJECT]
+
+
+def _matching(acls: Iterable[AclInfo], asked: DeleteAclsFilter) -> list[AclInfo]:
+    pattern, permission = asked.pattern_type_filter, asked.permission_type
+    if pattern not in {ANY, MATCH, LITERAL, PREFIXED} or permission not in {ANY, DENY, ALLOW}:
+        text = f"a filter cannot have the pattern type {pattern} or the permission type {permission}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    wanted = v1.AclFilter(
+        operation=_number(asked.operation),  # type: ignore[arg-type]  # a plain int
+        resource_type=_number(asked.resource_type_filter),  # type: ignore[arg-type]
+        principal=asked.principal_filter,
+        host=asked.host_filter,
+        resource_name=asked.resource_name_filter,
+        prefixed=pattern == PREFIXED if pattern in {LITERAL, PREFIXED} else None,
+        denies=permission == DENY if permission != ANY else None,
+        affecting=pattern == MATCH,
+    )
+    return matching(acls, wanted)
+
+
+def _number(asked: int) -> int:
+    """Return the number in our filters, where 0 fits everything."""
+    return 0 if asked == ANY else asked
+
+
+def _permission(acl: AclInfo) -> int:
+    return DENY if acl.denies else ALLOW
+
+
+# ---- SCRAM credentials, for `kafka-configs.sh --entity-type users`
+#
+# Clients salt a password before they send it. Here its keys are made, which are all that the cluster keeps.
+
+MAX_SALT = 256
+MAX_SALTED = 64
+"""Bytes of a salted password."""
+Wanted = ScramCredentialDeletion | ScramCredentialUpsertion
+
+
+async def describe_credentials(
+    request: DescribeUserScramCredentialsRequest, context: RequestContext
+) -> DescribeUserScramCredentialsResponse:
+    """Say for which mechanisms users have passwords: those that are named, or all that have one."""
+    try:
+        context.permissions.check_cluster()
+    except PenstockError as error:
+        return DescribeUserScramCredentialsResponse(0, code_of(error), error.message)
+    users = context.services.image.access.users
+    asked = Counter(user.name for user in request.users or ())
+    names = asked or sorted(name for name, user in users.items() if user.scram)
+    results = [_described(name, users.get(name), is_twice=asked[name] > 1) for name in names]
+    return DescribeUserScramCredentialsResponse(0, ErrorCode.NONE, None, results)
+
+
+def _described(name: str, user: UserInfo | None, *, is_twice: bool) -> DescribeUserScramCredentialsResult:
+    if is_twice:
+        return DescribeUserScramCredentialsResult(name, ErrorCode.DUPLICATE_RESOURCE, f"user {name!r} is named twice")
+    if user is None or not user.scram:
+        text = f"no user {name!r} has a password"
+        return DescribeUserScramCredentialsResult(name, ErrorCode.RESOURCE_NOT_FOUND, text)
+    infos = [CredentialInfo(mechanism, one.iterations) for mechanism, one in sorted(user.scram.items())]
+    return DescribeUserScramCredentialsResult(name, ErrorCode.NONE, None, infos)
+
+
+async def alter_credentials(
+    request: AlterUserScramCredentialsRequest, context: RequestContext
+) -> AlterUserScramCredentialsResponse:
+    """Set and delete passwords. Each user has its own result: all of its changes are made, or none."""
+    by_user: dict[str, list[Wanted]] = {}
+    every: Iterable[Wanted] = chain(request.deletions, request.upsertions)
+    for wanted in every:
+        by_user.setdefault(wanted.name, []).append(wanted)
+    results = [await _alter(name, changes, context) for name, changes in by_user.items()]
+    return AlterUserScramCredentialsResponse(0, results)
+
+
+async def _alter(name: str, changes: Sequence[Wanted], context: RequestContext) -> AlterUserScramCredentialsResult:
+    try:
+        with context.permissions.changing(CLUSTER, CLUSTER_NAME):
+            code, text = _problem(name, changes, context.services.image.access.users.get(name))
+            if code == ErrorCode.NONE:
+                await context.services.access.changes.alter_user(_change_user(name, changes), TIMEOUT_S)
+    except PenstockError as error:
+        code, text = code_of(error), error.message
+    return AlterUserScramCredentialsResult(name, code, text)
+
+
+def _problem(name: str, changes: Iterable[Wanted], user: UserInfo | None) -> tuple[ErrorCode, str | None]:
+    """Return why a user cannot be changed like this, in the codes of Kafka."""
+    if not 0 < len(name) <= MAX_USER_NAME or not name.isprintable() or name != name.strip():
+        text = f"a user's name has 1 to {MAX_USER_NAME} printable characters and no space at its ends"
+        return ErrorCode.UNACCEPTABLE_CREDENTIAL, text
+    mechanisms = [change.mechanism for change in changes]
+    if len(set(mechanisms)) < len(mechanisms):
+        return ErrorCode.DUPLICATE_RESOURCE, f"user {name!r} has two changes for the same mechanism"
+    for change in changes:
+        if change.mechanism not in HASHES:
+            return ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"SCRAM mechanism {change.mechanism} is unknown"
+        if isinstance(change, ScramCredentialDeletion):
+            if user is None or change.mechanism not in user.scram:
+                return ErrorCode.RESOURCE_NOT_FOUND, f"user {name!r} has no such password"
+        elif not MIN_ITERATIONS <= change.iterations <= MAX_ITERATIONS:
+            text = f"iterations is {change.iterations}; it must be from {MIN_ITERATIONS} to {MAX_ITERATIONS}"
+            return ErrorCode.UNACCEPTABLE_CREDENTIAL, text
+        elif not 0 < len(change.salt) <= MAX_SALT or not 0 < len(change.salted_password) <= MAX_SALTED:
+            return ErrorCode.UNACCEPTABLE_CREDENTIAL, "the password is empty, or its salt is"
+    return ErrorCode.NONE, None
+
+
+def _change_user(name: str, changes: Iterable[Wanted]) -> metadata.UserChange:
+    change = metadata.UserChange(name=name)
+    for wanted in changes:
+        if isinstance(wanted, ScramCredentialDeletion):
+            change.removed_scram.append(wanted.mechanism)
+            continue
+        proof = proof_of_salted(wanted.salted_password, wanted.mechanism)
+        change.put_scram.add(
+            mechanism=wanted.mechanism,
+            salt=wanted.salt,
+            iterations=wanted.iterations,
+            stored_key=proof.stored_key,
+            server_key=proof.server_key,
+        )
+    return change
+
+
+APIS = (
+    KafkaApi(29, "DescribeAcls", 1, 3, DESCRIBE_ACLS_REQUEST, DESCRIBE_ACLS_RESPONSE, describe_acls),
+    KafkaApi(30, "CreateAcls", 1, 3, CREATE_ACLS_REQUEST, CREATE_ACLS_RESPONSE, create_acls),
+    KafkaApi(31, "DeleteAcls", 1, 3, DELETE_ACLS_REQUEST, DELETE_ACLS_RESPONSE, delete_acls),
+    KafkaApi(
+        50,
+        "DescribeUserScramCredentials",
+        0,
+        0,
+        DESCRIBE_USER_SCRAM_CREDENTIALS_REQUEST,
+        DESCRIBE_USER_SCRAM_CREDENTIALS_RESPONSE,
+        describe_credentials,
+    ),
+    KafkaApi(
+        51,
+        "AlterUserScramCredentials",
+        0,
+        0,
+        ALTER_USER_SCRAM_CREDENTIALS_REQUEST,
+        ALTER_USER_SCRAM_CREDENTIALS_RESPONSE,
+        alter_credentials,
+    ),
+)

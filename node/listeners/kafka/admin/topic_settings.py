@@ -1,0 +1,311 @@
+"""The settings of topics by Kafka's names, in both directions. Pure.
+
+Each value that Kafka takes is taken, and shown as it was set, because programs compare (docs/adr/0048). Settings about
+the files of Kafka's logs and about compression have no effect. Of a value beyond Penstock's limits, the nearest one
+within them is in effect.
+"""
+
+import math
+import re
+from collections.abc import Callable, Iterable, Mapping
+from decimal import Decimal
+from enum import IntEnum
+from functools import partial
+from typing import Any, NamedTuple
+
+from google.protobuf.duration_pb2 import Duration
+
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_DURATION_MS
+from penstock.protocol.reasons import Reason
+from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
+from penstock.raft.metadata.topic_config import TopicConfig
+from penstock.v1 import topic_service_pb2 as pb
+
+# ---- validation
+#
+# Which settings Kafka's topics have, which values it takes for them, and how it shows these.
+#
+# The rules are those of Kafka 4, with three settings that only Kafka 3 has. tests/kafka/rules compares them with its
+# answers, and lists where more is taken here.
+
+MAX_INT, MAX_LONG = 2**31 - 1, 2**63 - 1
+_BLANK = "".join(map(chr, range(33)))
+"""What Java trims."""
+_WHOLE = re.compile(r"[+-]?\d{1,100}")
+_DECIMAL = re.compile(r"([+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[fFdD]?|([+-]?NaN)")
+_REPLICA = re.compile(r"(?:[0-9]+:[0-9]+)?")
+_VERSION = re.compile(r"[0-9]+(?:\.[0-9]+)+(?:-IV[0-9]+)?")
+_SMALLEST_PLAIN = 0.001
+"""Java shows smaller numbers with an exponent."""
+
+
+class ConfigType(IntEnum):
+    """Kafka's numbers for the types of settings."""
+
+    BOOLEAN = 1
+    STRING = 2
+    INT = 3
+    LONG = 5
+    DOUBLE = 6
+    LIST = 7
+
+
+class ConfigValidator(NamedTuple):
+    """The values that Kafka takes for one setting."""
+
+    kind: ConfigType
+    expected: str
+    """In words."""
+    read: Callable[[str], str | None]
+    """Takes a trimmed value, and returns it as it is shown. None: it is refused."""
+
+
+def items(text: str) -> list[str]:
+    """Return the items of a list, each once."""
+    return list(dict.fromkeys(item.strip(_BLANK) for item in text.split(","))) if text else []
+
+
+def _whole(kind: ConfigType, least: int, most: int, but: int | None = None) -> ConfigValidator:
+    def read(text: str) -> str | None:
+        return str(int(text)) if _WHOLE.fullmatch(text) and least <= int(text) <= most and int(text) != but else None
+
+    return ConfigValidator(
+        kind, f"a whole number from {least} to {most}" + ("" if but is None else f" other than {but}"), read
+    )
+
+
+def _int(least: int, most: int = MAX_INT) -> ConfigValidator:
+    return _whole(ConfigType.INT, least, most)
+
+
+def _long(least: int) -> ConfigValidator:
+    return _whole(ConfigType.LONG, least, MAX_LONG)
+
+
+def _one_of(*words: str) -> ConfigValidator:
+    return ConfigValidator(
+        ConfigType.STRING, f"one of {', '.join(words)}", lambda text: text if text in words else None
+    )
+
+
+def _share(text: str) -> str | None:
+    found = _DECIMAL.fullmatch(text)
+    share = math.inf if found is None else float(found[1] or found[2])
+    if math.isnan(share):
+        return "NaN"
+    return shown_share(share) if 0 <= share <= 1 else None
+
+
+def shown_share(share: float) -> str:
+    """Return a number from 0 to 1 as Java shows it."""
+    if not 0 < share < _SMALLEST_PLAIN:
+        return repr(share)
+    digits, exponent = f"{Decimal(repr(share)):E}".split("E")
+    return f"{digits}{'' if '.' in digits else '.0'}E{exponent}"
+
+
+def _policies(text: str) -> str | None:
+    return ",".join(items(text)) if set(items(text)) <= {"compact", "delete"} else None
+
+
+def _replicas(text: str) -> str | None:
+    parts = [part.strip(_BLANK) for part in text.split(",")]
+    return ",".join(parts) if text == "*" or all(map(_REPLICA.fullmatch, parts)) else None
+
+
+_FLAG = ConfigValidator(
+    ConfigType.BOOLEAN, "true or false", lambda text: text.lower() if text.lower() in {"true", "false"} else None
+)
+_REPLICAS = ConfigValidator(ConfigType.LIST, "* or a list of partition:broker", _replicas)
+_SHARE = ConfigValidator(ConfigType.DOUBLE, "a number from 0 to 1", _share)
+_KAFKA_RULES = {
+    "cleanup.policy": ConfigValidator(ConfigType.LIST, "a list of compact and delete", _policies),
+    "compression.gzip.level": _whole(ConfigType.INT, -1, 9, but=0),
+    "compression.lz4.level": _int(1, 17),
+    "compression.type": _one_of("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"),
+    "compression.zstd.level": _int(-131_072, 22),
+    "file.delete.delay.ms": _long(0),
+    "flush.messages": _long(1),
+    "flush.ms": _long(0),
+    "follower.replication.throttled.replicas": _REPLICAS,
+    "index.interval.bytes": _int(0),
+    "internal.segment.bytes": _int(-MAX_INT - 1),
+    "leader.replication.throttled.replicas": _REPLICAS,
+    "local.retention.bytes": _long(-2),
+    "local.retention.ms": _long(-2),
+    "max.compaction.lag.ms": _whole(ConfigType.LONG, -1, MAX_LONG, but=0),
+    "message.downconversion.enable": _FLAG,  # of Kafka 3
+    "message.format.version": ConfigValidator(  # of Kafka 3
+        ConfigType.STRING, "a version such as 3.0-IV1", lambda text: text if _VERSION.fullmatch(text) else None
+    ),
+    "message.timestamp.difference.max.ms": _long(0),  # of Kafka 3
+    "preallocate": _FLAG,
+    "remote.log.copy.disable": _FLAG,
+    "remote.log.delete.on.disable": _FLAG,
+    "remote.storage.enable": _FLAG,
+    "segment.bytes": _int(14),  # as in Kafka 3
+    "segment.index.bytes": _int(4),
+    "segment.jitter.ms": _long(0),
+    "segment.ms": _long(1),
+}
+"""The settings without effect, and those for which Kafka takes other values than their type says."""
+
+
+def rule_of(name: str) -> ConfigValidator:
+    """Return the rule of a setting. Raises INVALID_CONFIG if there is no such setting."""
+    if name not in RULES:
+        text = f"topics have no setting named {name[:100]!r}; they have {', '.join(RULES)}"
+        raise PenstockError(Reason.INVALID_CONFIG, text)
+    return RULES[name]
+
+
+def checked(name: str, value: str) -> str:
+    """Return a value as it is shown. Raises INVALID_CONFIG."""
+    rule = rule_of(name)
+    found = rule.read(value.strip(_BLANK))
+    if found is None:
+        raise PenstockError(Reason.INVALID_CONFIG, f"{name} cannot be {value[:100]!r}: it must be {rule.expected}")
+    return found
+
+
+# ---- conversion
+
+
+class KafkaConfigMapping(NamedTuple):
+    """The conversion between Kafka's text for a setting and the value that is in effect."""
+
+    field: str
+    """Of v1.TopicConfig."""
+    attribute: str
+    """Of TopicConfig."""
+    validator: ConfigValidator
+    """What Kafka takes for a setting of this type."""
+    effect: Callable[[str], Any]
+    """Returns the value that is in effect for one that Kafka takes. None: no limit."""
+    text: Callable[[Any], str] = str
+    """The other way round."""
+    counts_replicas: bool = False
+    """No more than the replication factor is in effect."""
+
+
+def _mapping(setting: TopicSetting) -> KafkaConfigMapping:
+    mapping = partial(KafkaConfigMapping, setting.field, setting.attribute)
+    match setting.type:
+        case SettingType.DURATION if setting.default is None:
+            return mapping(
+                _long(-1),
+                lambda text: max(setting.least, int(text)) if 0 <= int(text) <= MAX_DURATION_MS else None,
+                lambda value: str(setting.kafka_unlimited if value is None else value),
+            )
+        case SettingType.DURATION:
+            return mapping(_long(0), lambda text: min(max(int(text), setting.least), MAX_DURATION_MS))
+        case SettingType.REPLICA_COUNT:
+            return mapping(_int(setting.least), int, counts_replicas=True)
+        case SettingType.CHOICE:
+            numbers = {choice.kafka_name: choice.number for choice in setting.choices}
+            names = {number: name for name, number in numbers.items()}
+            return mapping(_one_of(*numbers), lambda text: numbers[",".join(sorted(items(text)))], names.__getitem__)
+        case SettingType.INTEGER:
+            return mapping(_int(0), lambda text: min(max(int(text), setting.least), setting.most))
+        case SettingType.BYTE_LIMIT:  # here 0 is no limit
+            return mapping(
+                _long(-MAX_LONG - 1),
+                lambda text: 0 if int(text) < 0 else max(1, int(text)),
+                lambda value: str(value or -1),
+            )
+        case SettingType.TEXT:
+            return mapping(ConfigValidator(ConfigType.STRING, "text", str), str)
+        case SettingType.RATIO:  # no share is above NaN
+            return mapping(_SHARE, lambda text: 1.0 if text == "NaN" else abs(float(text)), shown_share)
+        case SettingType.BOOLEAN:
+            return mapping(_FLAG, lambda text: text == "true", lambda value: str(value).lower())
+
+
+SETTINGS: Mapping[str, KafkaConfigMapping] = {
+    setting.kafka_name: _mapping(setting)
+    for setting in sorted(TOPIC_SETTINGS, key=lambda one: (not one.kafka_name.startswith("confluent."), one.kafka_name))
+    if setting.kafka_name
+}
+"""The settings that have an effect, by Kafka's names, in the order in which they are shown."""
+RULES = dict(sorted(({name: one.validator for name, one in SETTINGS.items()} | _KAFKA_RULES).items()))
+"""All settings that are taken."""
+_NAMES = {own: name for name, setting in SETTINGS.items() for own in (setting.field, setting.attribute)}
+_OWN_NAME = re.compile(rf"'[^']*'|\b(?:{'|'.join(_NAMES)})\b")
+"""Or what is quoted, such as the name of a topic."""
+
+
+class TopicConfigChange(NamedTuple):
+    """What a request wants of a topic's settings."""
+
+    config: pb.TopicConfig
+    reset: list[str]
+    """Fields of v1.TopicConfig that get their defaults, and `name=` for kept values that go."""
+
+
+def change(asked: Iterable[tuple[str, str | None]], replication_factor: int = MAX_INT) -> TopicConfigChange:
+    """Return what these settings say; of two with one name, the last. Without a value, a setting gets its default.
+
+    Raises INVALID_CONFIG.
+    """
+    found = TopicConfigChange(pb.TopicConfig(), [])
+    for name, value in dict(asked).items():
+        kept = None if value is None else checked(name, value)
+        if name in SETTINGS:
+            kept = _put(found, SETTINGS[name], kept, replication_factor)
+        if kept is None:
+            found.reset.append(f"{name}=")
+        else:
+            found.config.explicit.append(f"{name}={kept}")
+    return found
+
+
+def _put(
+    found: TopicConfigChange, setting: KafkaConfigMapping, text: str | None, replication_factor: int
+) -> str | None:
+    """Set a field or reset it. Return the text if it must be kept, because the field's value is shown otherwise."""
+    if text is None:
+        found.reset.append(setting.field)
+        return None
+    found.config.explicit.append(setting.field)
+    value, present = _effect(setting, text, replication_factor), getattr(found.config, setting.field)
+    if value is None:
+        found.reset.append(setting.field)
+    elif isinstance(present, Duration):
+        present.FromMilliseconds(value)
+    else:
+        setattr(found.config, setting.field, value)
+    return None if setting.text(value) == text else text
+
+
+def _effect(setting: KafkaConfigMapping, text: str, replication_factor: int) -> Any:
+    value = setting.effect(text)
+    return min(value, replication_factor) if setting.counts_replicas else value
+
+
+def value_of(name: str, config: TopicConfig, replication_factor: int) -> str:
+    """Return one of SETTINGS as it was set. If that does not lead to the value in effect any more, return this."""
+    setting, kept = SETTINGS[name], config.foreign.get(name)
+    value = getattr(config, setting.attribute)
+    try:
+        if kept is not None and _effect(setting, checked(name, kept), replication_factor) == value:
+            return kept
+    except PenstockError:  # a client of gRPC has written it
+        pass
+    return setting.text(value)
+
+
+def in_kafkas_words(error: PenstockError) -> str:
+    """Return the message of an error, with Kafka's names for the settings of topics."""
+    return _OWN_NAME.sub(lambda found: _NAMES.get(found[0], found[0]), error.message)
+
+
+def with_item(present: str, added: str) -> str:
+    """Return a list setting with further items, as IncrementalAlterConfigs appends them."""
+    return ",".join(items(f"{present},{added}" if present else added))
+
+
+def without_item(present: str, removed: str) -> str:
+    """Return a list setting without some items."""
+    gone = set(items(removed))
+    return ",".join(item for item in items(present) if item not in gone)

@@ -1,0 +1,183 @@
+"""Which ACL operation each of Kafka's APIs needs, as one table, and the checks that handlers make with it.
+
+For each kind of resource that a request names, the table has the operation that its user must be allowed to do, as in
+Kafka. Handlers name only the resource, and refuse that part of the request or leave it out. An API that is not in the
+table is refused.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+from penstock.node.guard.access.audit import AuditLog, NoAuditLog
+from penstock.node.guard.access.authorizer import EVERYTHING, CallerPermissions
+from penstock.node.guard.access.call_rules import (
+    ALTER,
+    ALTER_CONFIGS,
+    CLUSTER,
+    CLUSTER_NAME,
+    CREATE,
+    DELETE,
+    DESCRIBE,
+    GROUP,
+    READ,
+    TOPIC,
+    TRANSACTIONAL_ID,
+    WRITE,
+)
+from penstock.node.guard.access.decisions import RequiredPermission
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import access_service_pb2 as v1
+
+DESCRIBE_CONFIGS, IDEMPOTENT_WRITE = v1.OPERATION_DESCRIBE_CONFIGS, v1.OPERATION_IDEMPOTENT_WRITE
+
+Rule = Mapping[int, int]
+"""v1.ResourceType -> v1.Operation."""
+
+FOR_EVERYBODY: Rule = {}
+"""Also for clients that have not said who they are."""
+RULES: dict[str, Rule] = {
+    "Produce": {TOPIC: WRITE, TRANSACTIONAL_ID: WRITE},
+    "Fetch": {TOPIC: READ},
+    "ListOffsets": {TOPIC: DESCRIBE},
+    "Metadata": {TOPIC: DESCRIBE},
+    "OffsetCommit": {GROUP: READ, TOPIC: READ},
+    "OffsetFetch": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
+    "FindCoordinator": {GROUP: DESCRIBE, TRANSACTIONAL_ID: DESCRIBE},
+    "JoinGroup": {GROUP: READ},
+    "Heartbeat": {GROUP: READ},
+    "LeaveGroup": {GROUP: READ},
+    "SyncGroup": {GROUP: READ},
+    "DescribeGroups": {GROUP: DESCRIBE},
+    "ListGroups": {CLUSTER: DESCRIBE, GROUP: DESCRIBE},  # one of them is enough
+    "SaslHandshake": FOR_EVERYBODY,
+    "ApiVersions": FOR_EVERYBODY,
+    "CreateTopics": {CLUSTER: CREATE, TOPIC: CREATE},  # one of them is enough
+    "DeleteTopics": {TOPIC: DELETE},
+    "DeleteRecords": {TOPIC: DELETE},
+    "InitProducerId": {TRANSACTIONAL_ID: WRITE, CLUSTER: IDEMPOTENT_WRITE, TOPIC: WRITE},  # without an id: any topic
+    "OffsetForLeaderEpoch": {TOPIC: DESCRIBE},
+    "AddPartitionsToTxn": {TRANSACTIONAL_ID: WRITE, TOPIC: WRITE},
+    "AddOffsetsToTxn": {TRANSACTIONAL_ID: WRITE, GROUP: READ},
+    "EndTxn": {TRANSACTIONAL_ID: WRITE},
+    "TxnOffsetCommit": {TRANSACTIONAL_ID: WRITE, GROUP: READ, TOPIC: READ},
+    "DescribeAcls": {CLUSTER: DESCRIBE},
+    "CreateAcls": {CLUSTER: ALTER},
+    "DeleteAcls": {CLUSTER: ALTER},
+    "DescribeConfigs": {TOPIC: DESCRIBE_CONFIGS, CLUSTER: DESCRIBE_CONFIGS},
+    "AlterConfigs": {TOPIC: ALTER_CONFIGS, CLUSTER: ALTER_CONFIGS},
+    "DescribeLogDirs": {CLUSTER: DESCRIBE},
+    "SaslAuthenticate": FOR_EVERYBODY,
+    "CreatePartitions": {TOPIC: ALTER},
+    "DeleteGroups": {GROUP: DELETE},
+    "IncrementalAlterConfigs": {TOPIC: ALTER_CONFIGS, CLUSTER: ALTER_CONFIGS},
+    "ElectLeaders": {CLUSTER: ALTER},
+    "AlterPartitionReassignments": {CLUSTER: ALTER},
+    "ListPartitionReassignments": {CLUSTER: DESCRIBE},
+    "OffsetDelete": {GROUP: DELETE, TOPIC: READ},
+    "DescribeClientQuotas": {CLUSTER: DESCRIBE_CONFIGS},
+    "AlterClientQuotas": {CLUSTER: ALTER_CONFIGS},
+    "DescribeUserScramCredentials": {CLUSTER: DESCRIBE},
+    "AlterUserScramCredentials": {CLUSTER: ALTER},
+    "DescribeCluster": {CLUSTER: DESCRIBE},  # only to be told what one may do with it
+    "DescribeProducers": {TOPIC: READ},
+    "DescribeTransactions": {TRANSACTIONAL_ID: DESCRIBE, TOPIC: DESCRIBE},  # other topics are left out
+    "ListTransactions": {TRANSACTIONAL_ID: DESCRIBE},  # others are left out
+    "ConsumerGroupHeartbeat": {GROUP: READ, TOPIC: DESCRIBE},
+    "ConsumerGroupDescribe": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
+    "DescribeTopicPartitions": {TOPIC: DESCRIBE},
+}
+"""By the API's name."""
+
+
+OPERATIONS: dict[int, tuple[int, ...]] = {
+    TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
+    GROUP: (3, 6, 8),
+    CLUSTER: (5, 7, 8, 9, 10, 11, 12),
+}
+"""What can be done with each kind of resource. The numbers are those of Kafka and of v1.Operation."""
+
+
+class RequestPermissions:
+    """A caller's permissions for one API, whose rule says which operation each resource needs. Loop thread only."""
+
+    __slots__ = ("_audit", "_permissions", "_rule")
+
+    def __init__(self, permissions: CallerPermissions, rule: Rule, audit: AuditLog | NoAuditLog) -> None:
+        self._permissions = permissions
+        self._rule = rule
+        self._audit = audit
+
+    @property
+    def asker(self) -> CallerIdentity | None:
+        """Who asks, if answers depend on it."""
+        return self._permissions.identity if self._permissions.is_enforced else None
+
+    @property
+    def caller(self) -> CallerPermissions:
+        """What the caller may do, whatever the request is."""
+        return self._permissions
+
+    def check(self, resource_type: int, name: str) -> None:
+        """Raise ACCESS_DENIED if the caller may not use the resource with this API."""
+        self._permissions.check(self._rule[resource_type], resource_type, name)
+
+    def permits(self, resource_type: int, name: str) -> bool:
+        """Whether the caller may use the resource with this API. If not, it is written down."""
+        return self._permissions.permits(self._rule[resource_type], resource_type, name)
+
+    def may(self, resource_type: int, name: str) -> bool:
+        """Whether the caller may use it. For what is left out of answers."""
+        return self._permissions.may(self._rule[resource_type], resource_type, name)
+
+    def may_some(self, resource_type: int) -> bool:
+        """Whether there may be a resource of this type that the caller may use."""
+        return self._permissions.may_some(self._rule[resource_type], resource_type)
+
+    def check_cluster(self) -> None:
+        """Raise ACCESS_DENIED if the caller may not use the cluster with this API."""
+        self.check(CLUSTER, CLUSTER_NAME)
+
+    @property
+    def has_cluster(self) -> bool:
+        """Whether the caller may use the cluster, where that is enough for all of its topics or groups."""
+        return self._permissions.has(self._rule[CLUSTER], CLUSTER, CLUSTER_NAME)
+
+    def to(self, api: str) -> "RequestPermissions":
+        """Return what the same caller may do with another API."""
+        return RequestPermissions(self._permissions, RULES[api], self._audit)
+
+    def operations(self, resource_type: int, name: str) -> int:
+        """Return what the caller may do with a resource, as a bit for each operation."""
+        may = self._permissions.may
+        return sum(1 << operation for operation in OPERATIONS[resource_type] if may(operation, resource_type, name))
+
+    @contextmanager
+    def changing(self, resource_type: int, name: str, *, is_allowed: bool = False) -> Iterator[None]:
+        """Check a permission unless it `is_allowed` anyway, and write to the audit log how the change ends.
+
+        Raises ACCESS_DENIED, which is written down already.
+        """
+        outcome = Reason.ACCESS_DENIED.name
+        try:
+            if not is_allowed:
+                self.check(resource_type, name)
+            outcome = Reason.OUTCOME_UNKNOWN.name
+            yield
+            outcome = "ok"
+        except PenstockError as error:
+            outcome = error.reason.name
+            raise
+        finally:
+            if outcome != Reason.ACCESS_DENIED.name:
+                need = RequiredPermission(self._rule[resource_type], resource_type, name)
+                self._audit.changed(self._permissions.identity, self._permissions.call, (need,), outcome)
+
+
+def open_permissions(api: str) -> RequestPermissions:
+    """Return the permissions of everybody where access control is off and nothing is written down."""
+    return _OPEN[api]
+
+
+_OPEN = {api: RequestPermissions(EVERYTHING, rule, NoAuditLog()) for api, rule in RULES.items()}

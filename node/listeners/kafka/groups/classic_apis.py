@@ -1,0 +1,343 @@
+"""The classic protocol of consumer groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
+
+The server assigns the partitions: no member leads, and none waits for the others (see reconciliation.py).
+"""
+
+import uuid
+from dataclasses import replace
+
+from penstock.node.coordinators.group.membership.join_request import subscription_of
+from penstock.node.guard.access.call_rules import GROUP
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext, StateKey
+from penstock.node.listeners.kafka.errors import ErrorCode, expected, join_code, member_code
+from penstock.node.listeners.kafka.groups import client_assigned
+from penstock.node.listeners.kafka.groups.client_assigned import is_client_assigned
+from penstock.node.listeners.kafka.groups.consumer_protocol import (
+    ASSIGNORS,
+    CONSUMER,
+    MAX_METADATA_BYTES,
+    MemberClientInfo,
+    Partitions,
+    check_texts,
+    classic_member,
+    indexes_by_name,
+    kafka_subscription,
+    known_protocol,
+    new_member_id,
+    partitions_of,
+    read_subscription,
+    write_assignment,
+)
+from penstock.node.listeners.kafka.groups.members import (
+    FIND_TIMEOUT_S,
+    KafkaGroupMembers,
+    check_instance,
+    coordinator_at,
+    members_at,
+)
+from penstock.node.listeners.kafka.groups.reconciliation import MemberJoinRequest
+from penstock.node.listeners.kafka.late_requests import call_at, late_request_fence
+from penstock.node.listeners.kafka.messages.heartbeat import (
+    HEARTBEAT_REQUEST,
+    HEARTBEAT_RESPONSE,
+    HeartbeatRequest,
+    HeartbeatResponse,
+)
+from penstock.node.listeners.kafka.messages.join_group import (
+    JOIN_GROUP_REQUEST,
+    JOIN_GROUP_RESPONSE,
+    JoinGroupRequest,
+    JoinGroupRequestProtocol,
+    JoinGroupResponse,
+)
+from penstock.node.listeners.kafka.messages.leave_group import (
+    LEAVE_GROUP_REQUEST,
+    LEAVE_GROUP_RESPONSE,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    MemberIdentity,
+    MemberResponse,
+)
+from penstock.node.listeners.kafka.messages.sync_group import (
+    SYNC_GROUP_REQUEST,
+    SYNC_GROUP_RESPONSE,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from penstock.protocol.errors import PenstockError
+
+MEMBER_ID_REQUIRED_SINCE = 4
+NO_GENERATION = 0
+"""Tells a member that the coordinator has changed while it joined. The group may have it already, so it must keep its
+id, which some clients forget after an error (KafkaJS): then nobody would read its partitions for a session timeout. Its
+SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS, so that it joins again. See also `_before_admission`."""
+_GIVEN, _UNASSIGNED = StateKey[str](), StateKey[str]()
+"""In a connection's state: the id of a process that names partitions without being a member, when it has been told
+that id, and when its SyncGroup is due."""
+MEMBERS_SINCE = 3
+"""From this version on, LeaveGroup names several members."""
+
+
+def _code(api: str, error: PenstockError) -> ErrorCode:
+    return expected(api, error, member_code(error, is_classic=True))
+
+
+def _code_in(generation: int, api: str, error: PenstockError) -> ErrorCode:
+    """Who was told NO_GENERATION may be no member yet. It must join again, with the same id."""
+    code = _code(api, error)
+    return (
+        ErrorCode.REBALANCE_IN_PROGRESS if code == ErrorCode.UNKNOWN_MEMBER_ID and generation == NO_GENERATION else code
+    )
+
+
+def _join_code(error: PenstockError) -> ErrorCode:
+    return expected("JoinGroup", error, join_code(error, is_classic=True))
+
+
+# ---- JoinGroup
+
+
+async def join_group(request: JoinGroupRequest, context: RequestContext) -> JoinGroupResponse:
+    """Let a member join, or join again. Answered when the member's partitions are known, and soon are free."""
+    code = _refusal(request, context)
+    is_member = bool(request.member_id)
+    if code == ErrorCode.NONE and not is_member:
+        request = request._replace(member_id=new_member_id(context.client_id, str(uuid.uuid4())))
+    if code == ErrorCode.NONE and (answer := _before_admission(request, context, is_member=is_member)) is not None:
+        return answer
+    if code == ErrorCode.NONE:
+        try:
+            return await _dispatch(request, context, is_member=is_member)
+        except PenstockError as error:
+            code = _join_code(error)
+        except KafkaDecodeError:
+            code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    return client_assigned.refused(code, request)
+
+
+def _refusal(request: JoinGroupRequest, context: RequestContext) -> ErrorCode:
+    if not context.permissions.permits(GROUP, request.group_id):
+        return ErrorCode.GROUP_AUTHORIZATION_FAILED
+    if not request.group_id:
+        return ErrorCode.INVALID_GROUP_ID
+    limits = context.services.config.limits
+    if not limits.group_session_timeout_min_ms <= request.session_timeout_ms <= limits.group_session_timeout_max_ms:
+        return ErrorCode.INVALID_SESSION_TIMEOUT
+    if not request.protocol_type or not request.protocols:
+        return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    if sum(len(protocol.metadata) for protocol in request.protocols) > MAX_METADATA_BYTES:
+        return ErrorCode.INVALID_REQUEST
+    return ErrorCode.NONE
+
+
+def _before_admission(
+    request: JoinGroupRequest, context: RequestContext, *, is_member: bool
+) -> JoinGroupResponse | None:
+    """Return the answer to a process that may not join yet, or None.
+
+    A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static one needs that
+    only if it has dropped its id and still names partitions.
+
+    Nobody is admitted with partitions: others may have read on, or have them now. After UNKNOWN_MEMBER_ID it would ask
+    the same for ever. Java's client and librdkafka drop them when they are told a new id. Whoever names them even then
+    (franz-go, kafka-python) gets a rebalance of its own, outside the group, that assigns it nothing (KIP-429). It joins
+    again when it has revoked them, or after its next heartbeat. Its commits are refused meanwhile.
+    """
+    state, protocol = context.connection.state, _consumer_protocol(request)
+    if is_member and state.pop(_GIVEN) != request.member_id:
+        return None
+    needs_id = not is_member and context.version >= MEMBER_ID_REQUIRED_SINCE
+    if protocol is not None and _names_partitions(protocol):
+        state[_GIVEN if needs_id else _UNASSIGNED] = request.member_id
+        if not needs_id:
+            return _joined(request, protocol, NO_GENERATION)
+    elif not needs_id or request.group_instance_id is not None:
+        return None
+    return client_assigned.refused(ErrorCode.MEMBER_ID_REQUIRED, request)
+
+
+def _consumer_protocol(request: JoinGroupRequest) -> JoinGroupRequestProtocol | None:
+    """Return the protocol by which the server assigns; None: the members do."""
+    return known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
+
+
+def _names_partitions(protocol: JoinGroupRequestProtocol) -> bool:
+    """Return whether a consumer names partitions as its own."""
+    try:
+        return any(indexes for _, indexes in read_subscription(protocol.metadata).owned_partitions)
+    except KafkaDecodeError:  # the join will say it
+        return False
+
+
+async def _dispatch(request: JoinGroupRequest, context: RequestContext, *, is_member: bool) -> JoinGroupResponse:
+    """Let the server assign, unless the member's protocols are not known. `is_member`: it has joined before."""
+    check_texts(request.member_id, request.group_instance_id)
+    await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
+    _check_in_turn(request, context)
+    protocol = _consumer_protocol(request)
+    if protocol is None:
+        return await client_assigned.join(request, context, is_member=is_member)
+    return await _join(request, protocol, context)
+
+
+def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
+    """Raise COORDINATOR_LOADING if the request may be late (rule 46).
+
+    It would give up what the member has got since. With another member id, it would take a static member's place.
+    """
+    group_id, member_id, instance_id = request.group_id, request.member_id, request.group_instance_id
+    coordinator, members = coordinator_at(context, group_id), members_at(context, group_id)
+    holders = client_assigned.instance_ids(group_id, context) or {
+        one.member_id: one.instance_id for one in members.core.group.members.values()
+    }
+    known = late_request_fence(context.services)
+    if instance_id and member_id not in holders:
+        call = call_at(coordinator, ("instance", group_id, instance_id), context.connection)
+        known.check(call, may_begin=instance_id not in holders.values())
+    call = call_at(coordinator, ("JoinGroup", group_id, member_id), context.connection)
+    known.check(call, may_begin=member_id not in holders)
+
+
+async def _join(
+    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: RequestContext
+) -> JoinGroupResponse:
+    members = members_at(context, request.group_id)
+    joining = _joining(request, protocol, context, members)
+    try:
+        generation = await _generation(members, joining, context)
+    except PenstockError as error:
+        if _join_code(error) != ErrorCode.NOT_COORDINATOR:
+            raise
+        generation = NO_GENERATION
+    return _joined(request, protocol, generation)
+
+
+def _joined(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, generation: int) -> JoinGroupResponse:
+    return JoinGroupResponse(
+        generation_id=generation, protocol_type=CONSUMER, protocol_name=protocol.name, member_id=request.member_id
+    )
+
+
+async def _generation(members: KafkaGroupMembers, joining: MemberJoinRequest, context: RequestContext) -> int:
+    """Let a member join. Return the generation to tell it, once its partitions are known."""
+    member = await members.join(joining, context.connection)
+    while hold_ms := member.classic.hold_ms(view := members.view(member), members.now_ms()):
+        await member.changed(hold_ms / 1000)
+    members.check_present(member.member_id, context.connection)
+    members.heard(member.member_id, context.connection)  # it could send no heartbeat meanwhile
+    return member.classic.on_joined(view, joining.reads, joining.number)
+
+
+def _joining(
+    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: RequestContext, members: KafkaGroupMembers
+) -> MemberJoinRequest:
+    said = read_subscription(protocol.metadata)
+    present = members.core.group.members.get(request.member_id)
+    former = None if present is None else subscription_of(present)
+    subscription = kafka_subscription(said.topics, "", members.catalog, former)
+    member = classic_member(
+        request, ASSIGNORS[protocol.name], MemberClientInfo(context.client_id, context.connection.host)
+    )
+    reads = partitions_of(dict(said.owned_partitions), context.services.image)
+    member = replace(member, topics=subscription.topics, pattern=subscription.pattern)
+    return MemberJoinRequest(member, reads, said.generation_id)
+
+
+# ---- SyncGroup, Heartbeat
+
+
+def _check_instance(request: SyncGroupRequest | HeartbeatRequest, context: RequestContext) -> None:
+    instance_id, generation = request.group_instance_id, request.generation_id
+    check_instance(context, request.group_id, request.member_id, instance_id, generation)
+
+
+async def sync_group(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse:
+    """Tell a member its partitions."""
+    if context.connection.state.pop(_UNASSIGNED) == request.member_id and request.generation_id == NO_GENERATION:
+        return _synced(request, {})
+    try:
+        _check_instance(request, context)
+        if is_client_assigned(request.group_id, context):
+            return await client_assigned.sync(request, context)
+        members = members_at(context, request.group_id)
+        members.check_present(request.member_id, context.connection)
+        member = members.heard(request.member_id, context.connection)
+        told = member.classic.on_sync(request.generation_id, members.view(member))
+    except PenstockError as error:
+        return SyncGroupResponse(error_code=_code_in(request.generation_id, "SyncGroup", error))
+    if told is None:
+        return SyncGroupResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
+    return _synced(request, indexes_by_name(told, context.services.image))
+
+
+def _synced(request: SyncGroupRequest, told: Partitions) -> SyncGroupResponse:
+    return SyncGroupResponse(
+        protocol_type=request.protocol_type, protocol_name=request.protocol_name, assignment=write_assignment(told)
+    )
+
+
+async def heartbeat(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse:
+    """Keep a member's session. Its partitions alone decide whether it must join again.
+
+    While the group is loaded, the answer is that all is well, as a Kafka broker's: some clients end when they hear it.
+    """
+    return HeartbeatResponse(error_code=_heartbeat_code(request, context))
+
+
+def _heartbeat_code(request: HeartbeatRequest, context: RequestContext) -> ErrorCode:
+    try:
+        _check_instance(request, context)
+        if is_client_assigned(request.group_id, context):
+            return client_assigned.heartbeat(request.group_id, request.member_id, request.generation_id, context)
+        members = members_at(context, request.group_id)
+        member = members.heard(request.member_id, context.connection)
+        is_settled = member.classic.is_settled(request.generation_id, members.view(member))
+    except PenstockError as error:
+        return _code_in(request.generation_id, "Heartbeat", error)
+    return ErrorCode.NONE if is_settled else ErrorCode.REBALANCE_IN_PROGRESS
+
+
+# ---- LeaveGroup
+
+
+async def leave_group(request: LeaveGroupRequest, context: RequestContext) -> LeaveGroupResponse:
+    """Remove members: the one that asks, or those that an administrator names.
+
+    It counts by any connection: franz-go leaves by an older one than it joins by. No client goes on with an id with
+    which it has asked to leave, so a late request finds nobody who still reads.
+    """
+    asked = request.members if context.version >= MEMBERS_SINCE else [MemberIdentity(request.member_id)]
+    try:
+        members = None if is_client_assigned(request.group_id, context) else members_at(context, request.group_id)
+        leaving = {one.member_id or members.holder(one.group_instance_id or "") for one in asked if members is not None}
+        results = [_leave(request.group_id, identity, context) for identity in asked]
+        if members is not None:
+            await members.until_gone(leaving)
+    except PenstockError as error:
+        return LeaveGroupResponse(error_code=_code("LeaveGroup", error))
+    if context.version >= MEMBERS_SINCE:
+        return LeaveGroupResponse(members=results)
+    return LeaveGroupResponse(error_code=results[0].error_code)
+
+
+def _leave(group_id: str, identity: MemberIdentity, context: RequestContext) -> MemberResponse:
+    """Remove a member. Raises the error that concerns all of them: another node coordinates the group."""
+    member_id, instance_id = identity.member_id, identity.group_instance_id or ""
+    if is_client_assigned(group_id, context):
+        code = client_assigned.leave(group_id, member_id, instance_id, context)
+        return MemberResponse(identity.member_id, identity.group_instance_id, code)
+    members, code = members_at(context, group_id), ErrorCode.NONE
+    try:
+        members.leave(member_id or members.holder(instance_id), identity.reason or "")
+    except PenstockError as error:
+        code = _code("LeaveGroup", error)
+    return MemberResponse(identity.member_id, identity.group_instance_id, code)
+
+
+APIS = (
+    KafkaApi(11, "JoinGroup", 0, 9, JOIN_GROUP_REQUEST, JOIN_GROUP_RESPONSE, join_group),
+    KafkaApi(14, "SyncGroup", 0, 5, SYNC_GROUP_REQUEST, SYNC_GROUP_RESPONSE, sync_group),
+    KafkaApi(12, "Heartbeat", 0, 4, HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, heartbeat),
+    KafkaApi(13, "LeaveGroup", 0, 5, LEAVE_GROUP_REQUEST, LEAVE_GROUP_RESPONSE, leave_group),
+)

@@ -1,0 +1,180 @@
+"""Classic groups with client-side assignment, as those of Kafka Connect, Schema Registry and Kafka Streams.
+
+The groups are those of node/coordinators/group/client_assigned; here are their messages.
+"""
+
+from penstock.node.coordinators.group.client_assigned.core import (
+    AssignmentProtocol,
+    ClassicJoinRequest,
+    ClassicMemberStatus,
+    JoinGroupResult,
+    JoinOrSyncRefusal,
+    SyncGroupResult,
+)
+from penstock.node.coordinators.group.client_assigned.shell import Answer, ClientAssignedGroupManager
+from penstock.node.listeners.kafka.api import DisconnectError, RequestContext, StateKey
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.groups.consumer_protocol import CONSUMER, read_subscription
+from penstock.node.listeners.kafka.groups.members import INSTANCE_WAIT_S, RETRY_S, coordinator_at
+from penstock.node.listeners.kafka.messages.join_group import (
+    JoinGroupRequest,
+    JoinGroupResponse,
+    JoinGroupResponseMember,
+)
+from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest, SyncGroupResponse
+from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from penstock.node.process.clock import loop_s
+from penstock.protocol.limits import MAX_MEMBER_HOST, MAX_MEMBER_ID
+
+CODES = {
+    ClassicMemberStatus.OK: ErrorCode.NONE,
+    ClassicMemberStatus.REBALANCING: ErrorCode.REBALANCE_IN_PROGRESS,
+    ClassicMemberStatus.STALE: ErrorCode.ILLEGAL_GENERATION,
+    ClassicMemberStatus.UNKNOWN: ErrorCode.UNKNOWN_MEMBER_ID,
+    ClassicMemberStatus.FENCED: ErrorCode.FENCED_INSTANCE_ID,
+    ClassicMemberStatus.IN_USE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    ClassicMemberStatus.INCONSISTENT: ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
+    ClassicMemberStatus.FULL: ErrorCode.GROUP_MAX_SIZE_REACHED,
+}
+
+
+async def join(request: JoinGroupRequest, context: RequestContext, *, is_member: bool) -> JoinGroupResponse:
+    """Let a member join. The answer comes when all have joined.
+
+    Raises GROUP_NOT_EMPTY if the server assigns to the group's members, and the errors of the group's coordinator.
+    """
+    coordinator = coordinator_at(context, request.group_id)
+    _check_present(request, context)
+    await coordinator.membership.ensure_group(request.group_id)
+    coordinator.membership.act(request.group_id, lambda core, _: core.on_client_assigned_join())
+    answer = await _join(_join_request(request, context, is_member=is_member), request.group_id, context)
+    if not isinstance(answer, JoinGroupResult):
+        return refused(
+            ErrorCode.REBALANCE_IN_PROGRESS if isinstance(answer, SyncGroupResult) else CODES[answer.verdict], request
+        )
+    return JoinGroupResponse(
+        generation_id=answer.generation,
+        protocol_type=answer.protocol_type,
+        protocol_name=answer.protocol,
+        leader=answer.leader,
+        member_id=answer.member_id,
+        members=[
+            JoinGroupResponseMember(member.member_id, member.instance_id or None, member.metadata)
+            for member in answer.members
+        ],
+    )
+
+
+async def _join(request: ClassicJoinRequest, group_id: str, context: RequestContext) -> Answer:
+    """Let a member join. A process waits for a connected one that has its instance_id, as in other groups."""
+    deadline = loop_s() + INSTANCE_WAIT_S
+    while True:
+        coordinator = coordinator_at(context, group_id)
+        _note_connection(coordinator.client_assigned, request.member_id, group_id, context)
+        answer = await coordinator.client_assigned.join(group_id, request)
+        if (
+            not isinstance(answer, JoinOrSyncRefusal)
+            or answer.verdict is not ClassicMemberStatus.IN_USE
+            or loop_s() >= deadline
+        ):
+            return answer
+        await coordinator.membership.wait_for_change(RETRY_S)
+
+
+_TOLD_OF_CLOSE = StateKey[set[ClientAssignedGroupManager]]()
+
+
+def _note_connection(
+    groups: ClientAssignedGroupManager, member_id: str, group_id: str, context: RequestContext
+) -> None:
+    """Tell the groups by which connection a member is heard, and when that one ends."""
+    connection = context.connection
+    groups.heard(group_id, member_id, connection.id)
+    told = connection.state.get_or_create(_TOLD_OF_CLOSE, set)
+    if groups not in told:
+        told.add(groups)
+        connection.on_close.append(lambda: groups.close_connection(connection.id))
+
+
+def refused(code: ErrorCode, request: JoinGroupRequest) -> JoinGroupResponse:
+    """Return the answer to a join that has failed."""
+    return JoinGroupResponse(error_code=code, protocol_name="", member_id=request.member_id)
+
+
+def _check_present(request: JoinGroupRequest | SyncGroupRequest, context: RequestContext) -> None:
+    """Raise DisconnectError if the request is late: the member has a newer connection (rule 46)."""
+    core = coordinator_at(context, request.group_id).client_assigned.find(request.group_id)
+    if core is not None and core.is_late(request.member_id, context.connection.id):
+        raise DisconnectError(f"member {request.member_id!r} of group {request.group_id!r} has a newer connection")
+
+
+def _join_request(request: JoinGroupRequest, context: RequestContext, *, is_member: bool) -> ClassicJoinRequest:
+    rebalance_ms = request.rebalance_timeout_ms if request.rebalance_timeout_ms > 0 else request.session_timeout_ms
+    return ClassicJoinRequest(
+        request.member_id,
+        request.group_instance_id or "",
+        context.client_id[:MAX_MEMBER_ID],
+        context.connection.host[:MAX_MEMBER_HOST],
+        request.session_timeout_ms,
+        rebalance_ms,
+        request.protocol_type,
+        tuple(AssignmentProtocol(protocol.name, protocol.metadata) for protocol in request.protocols),
+        is_member,
+        context.connection.id,
+    )
+
+
+async def sync(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse:
+    """Tell a member what the leader has assigned to it."""
+    _check_present(request, context)
+    groups = coordinator_at(context, request.group_id).client_assigned
+    _note_connection(groups, request.member_id, request.group_id, context)
+    assignments = {assigned.member_id: assigned.assignment for assigned in request.assignments}
+    answer = await groups.sync(request.group_id, request.member_id, request.generation_id, assignments)
+    if isinstance(answer, SyncGroupResult):
+        return SyncGroupResponse(0, ErrorCode.NONE, answer.protocol_type, answer.protocol, answer.assignment)
+    code = ErrorCode.REBALANCE_IN_PROGRESS if isinstance(answer, JoinGroupResult) else CODES[answer.verdict]
+    return SyncGroupResponse(error_code=code)
+
+
+def heartbeat(group_id: str, member_id: str, generation: int, context: RequestContext) -> ErrorCode:
+    """Keep a member's session."""
+    groups = coordinator_at(context, group_id).client_assigned
+    _note_connection(groups, member_id, group_id, context)
+    return CODES[groups.heartbeat(group_id, member_id, generation)]
+
+
+def leave(group_id: str, member_id: str, instance_id: str, context: RequestContext) -> ErrorCode:
+    """Remove a member, which an administrator may name by its instance_id."""
+    groups = coordinator_at(context, group_id).client_assigned
+    core = groups.find(group_id)
+    members = [] if core is None else core.members
+    found = next(
+        (m.member_id for m in members if member_id in {m.member_id, ""} and instance_id in {m.instance_id, ""}), ""
+    )
+    if not found or not (member_id or instance_id):
+        return ErrorCode.UNKNOWN_MEMBER_ID
+    groups.leave(group_id, found)
+    return ErrorCode.NONE
+
+
+def read_topics(group_id: str, context: RequestContext) -> set[str] | None:
+    """Return the topics that the members of a client-assigned group subscribe to. None: not all of them say it."""
+    core = coordinator_at(context, group_id).client_assigned.find(group_id)
+    if core is None or core.protocol_type != CONSUMER:
+        return None
+    try:
+        return {topic for member in core.members for topic in read_subscription(member.metadata).topics}
+    except KafkaDecodeError:
+        return None
+
+
+def instance_ids(group_id: str, context: RequestContext) -> dict[str, str]:
+    """Return the instance_id of each member of a client-assigned group, by member id; "" if it is not static."""
+    core = coordinator_at(context, group_id).client_assigned.find(group_id)
+    return {} if core is None else {member.member_id: member.instance_id for member in core.members}
+
+
+def is_client_assigned(group_id: str, context: RequestContext) -> bool:
+    """Return whether members that assign by themselves have the group."""
+    return coordinator_at(context, group_id).client_assigned.has_members(group_id)

@@ -1,0 +1,227 @@
+"""Translates between what consumers say of members, subscriptions and assignments and what groups keep. Pure."""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from struct import Struct
+from typing import NamedTuple
+
+from penstock.node.coordinators.group.membership.join_request import MAX_POLL_INTERVAL_MS, invalid
+from penstock.node.coordinators.group.membership.subscription import (
+    MemberSubscription,
+    SubscribableTopics,
+    check_subscription,
+)
+from penstock.node.listeners.kafka.messages.consumer_protocol_assignment import (
+    CONSUMER_PROTOCOL_ASSIGNMENT,
+    ConsumerProtocolAssignment,
+)
+from penstock.node.listeners.kafka.messages.consumer_protocol_assignment import TopicPartition as Assigned
+from penstock.node.listeners.kafka.messages.consumer_protocol_subscription import (
+    CONSUMER_PROTOCOL_SUBSCRIPTION,
+    ConsumerProtocolSubscription,
+)
+from penstock.node.listeners.kafka.messages.consumer_protocol_subscription import TopicPartition as Owned
+from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from penstock.node.listeners.kafka.wire import KafkaDecodeError, WriteBuffer
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import (
+    MAX_MEMBER_HOST,
+    MAX_MEMBER_ID,
+    MAX_PATTERN,
+    MAX_SUBSCRIBED_TOPICS,
+    topic_name_problem,
+)
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition, MetadataImage
+from penstock.v1 import group_service_pb2 as pb
+
+# ---- the bytes inside of JoinGroup and SyncGroup
+#
+# Kafka's consumers agree on these bytes among themselves, so a server that assigns must know them. They begin with
+# their version: 0 to 3 by now, and later ones only add fields at the end.
+
+LATEST = 3
+ASSIGNMENT_VERSION = 0
+"""Every client reads it, and later versions say nothing more."""
+SUBSCRIPTION_VERSION = 1
+"""The first one with the partitions that the member has."""
+_VERSION = Struct(">h")
+
+Partitions = Mapping[str, Sequence[int]]
+"""Partition indexes by topic name."""
+
+
+def read_subscription(data: bytes) -> ConsumerProtocolSubscription:
+    """Return a member's subscription. Raises KafkaDecodeError.
+
+    Fields that its version has and that are not there get their defaults: kafka-go states version 1, and writes what
+    version 0 has. Kafka does not notice, since its brokers let the members read each other's subscriptions.
+    """
+    for version in range(_version(data), 0, -1):
+        with suppress(KafkaDecodeError):
+            return CONSUMER_PROTOCOL_SUBSCRIPTION.read(version, memoryview(data), _VERSION.size)
+    return CONSUMER_PROTOCOL_SUBSCRIPTION.read(0, memoryview(data), _VERSION.size)
+
+
+def read_assignment(data: bytes) -> dict[str, list[int]]:
+    """Return the partitions of an assignment. Raises KafkaDecodeError."""
+    message = CONSUMER_PROTOCOL_ASSIGNMENT.read(_version(data), memoryview(data), _VERSION.size)
+    return {topic: list(partitions) for topic, partitions in message.assigned_partitions}
+
+
+def write_subscription(topics: Iterable[str], owned: Partitions) -> bytes:
+    """Return a subscription's bytes."""
+    message = ConsumerProtocolSubscription(list(topics), owned_partitions=[Owned(*one) for one in owned.items()])
+    out = WriteBuffer()
+    out += _VERSION.pack(SUBSCRIPTION_VERSION)
+    CONSUMER_PROTOCOL_SUBSCRIPTION.writers[SUBSCRIPTION_VERSION](out, message)
+    return bytes(out)
+
+
+def write_assignment(partitions: Partitions) -> bytes:
+    """Return an assignment's bytes."""
+    out = WriteBuffer()
+    out += _VERSION.pack(ASSIGNMENT_VERSION)
+    message = ConsumerProtocolAssignment([Assigned(*one) for one in partitions.items()])
+    CONSUMER_PROTOCOL_ASSIGNMENT.writers[ASSIGNMENT_VERSION](out, message)
+    return bytes(out)
+
+
+def _version(data: bytes) -> int:
+    if len(data) < _VERSION.size:
+        raise KafkaDecodeError("a consumer's metadata has no version")
+    version = int(_VERSION.unpack_from(data)[0])
+    if version < 0:
+        raise KafkaDecodeError(f"a consumer's metadata has version {version}")
+    return min(version, LATEST)
+
+
+# ---- JoinGroup, and a member's first ConsumerGroupHeartbeat
+#
+# The names of assignors are those of Kafka's clients.
+
+CONSUMER = "consumer"
+"""The protocol type of consumers, whose partitions the server assigns."""
+MAX_METADATA_BYTES = 1 << 20
+"""What a member may say about itself in JoinGroup, for all its protocols."""
+ASSIGNORS = {
+    "range": pb.ASSIGNOR_RANGE,
+    "roundrobin": pb.ASSIGNOR_ROUND_ROBIN,
+    "RoundRobinAssigner": pb.ASSIGNOR_ROUND_ROBIN,  # KafkaJS
+    "sticky": pb.ASSIGNOR_STICKY,
+    "cooperative-sticky": pb.ASSIGNOR_STICKY,
+    "uniform": pb.ASSIGNOR_STICKY,  # KIP-848
+}
+_GIVEN_END = re.compile(r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")
+
+
+class MemberClientInfo(NamedTuple):
+    """The client id and host of a member's process."""
+
+    client_id: str
+    host: str
+
+
+def known_protocol(protocols: Sequence[JoinGroupRequestProtocol]) -> JoinGroupRequestProtocol | None:
+    """Return the first protocol whose assignor the server has, or None."""
+    return next((protocol for protocol in protocols if protocol.name in ASSIGNORS), None)
+
+
+def new_member_id(client_id: str, unique: str) -> str:
+    """Return a member id that people recognize in lists, as Kafka does."""
+    return f"{client_id[: MAX_MEMBER_ID - len(unique) - 1]}-{unique}"
+
+
+def is_given(member_id: str) -> bool:
+    """Return whether this is an id that JoinGroup gives. Members of the newer protocol have a bare UUID."""
+    return _GIVEN_END.search(member_id) is not None
+
+
+def check_texts(member_id: str, instance_id: str | None) -> None:
+    """Raise INVALID_ARGUMENT if one is too long."""
+    texts = {"the member id": member_id, "group.instance.id": instance_id or ""}
+    for what, text in texts.items():
+        if len(text) > MAX_MEMBER_ID:
+            raise invalid(f"{what} has {len(text)} characters, the limit is {MAX_MEMBER_ID}")
+
+
+def classic_member(request: JoinGroupRequest, assignor: int, who: MemberClientInfo) -> GroupMemberInfo:
+    """Return the member without its subscription. Its session_timeout is checked already."""
+    rebalance_ms = request.rebalance_timeout_ms if request.rebalance_timeout_ms > 0 else request.session_timeout_ms
+    return GroupMemberInfo(
+        member_id=request.member_id,
+        instance_id=request.group_instance_id or "",
+        client_id=who.client_id[:MAX_MEMBER_ID],
+        host=who.host[:MAX_MEMBER_HOST],
+        assignor=assignor,
+        session_timeout_ms=request.session_timeout_ms,
+        rebalance_timeout_ms=min(rebalance_ms, MAX_POLL_INTERVAL_MS),
+    )
+
+
+# ---- subscriptions
+#
+# Kafka's consumers may name topics that do not exist yet, and get their partitions once they are created. Penstock's
+# groups take such names only as a part of the pattern.
+
+
+def kafka_subscription(
+    names: Iterable[str], regex: str, catalog: SubscribableTopics, present: MemberSubscription | None
+) -> MemberSubscription:
+    """Return the subscription to these names and to what matches `regex`, an RE2 expression or "".
+
+    `present`: the member's subscription until now. It is returned if it says the same, since a change would start a
+    rebalance. Names that no topic can have are left out. Raises INVALID_SUBSCRIPTION.
+    """
+    wanted = {name for name in names if topic_name_problem(name) is None}
+    if len(wanted) > MAX_SUBSCRIBED_TOPICS:
+        text = f"the subscription names {len(wanted)} topics, the limit is {MAX_SUBSCRIBED_TOPICS}: use a pattern"
+        raise PenstockError(Reason.INVALID_SUBSCRIPTION, text)
+    if present is not None and _says(present, wanted, regex):
+        return present
+    known = {name for name in wanted if name in catalog.ids}
+    pattern = _pattern(regex, wanted - known)
+    if len(pattern) > MAX_PATTERN:
+        text = f"the pattern and the names of {len(wanted - known)} topics that do not exist have {len(pattern)}"
+        raise PenstockError(Reason.INVALID_SUBSCRIPTION, f"{text} characters, the limit is {MAX_PATTERN}")
+    if pattern:
+        check_subscription((), pattern)
+    return MemberSubscription(tuple(sorted(known)), pattern)
+
+
+def _says(present: MemberSubscription, wanted: set[str], regex: str) -> bool:
+    missing = wanted.difference(present.topics)
+    return wanted.issuperset(present.topics) and present.pattern == _pattern(regex, missing)
+
+
+def _pattern(regex: str, missing: Iterable[str]) -> str:
+    names = [name.replace(".", r"\.") for name in sorted(missing)]
+    if not names:
+        return regex
+    return "|".join([f"(?:{regex})", *names] if regex else names)
+
+
+# ---- partitions: older messages have them by topic name, groups by topic id
+
+
+def partitions_of(indexes: Mapping[str, Iterable[int]], image: MetadataImage) -> frozenset[GroupPartition]:
+    """Return the partitions of the topics that exist."""
+    known = ((image.topic_ids.get(name), some) for name, some in indexes.items())
+    return frozenset(GroupPartition(topic_id, index) for topic_id, some in known if topic_id for index in some)
+
+
+def indexes_by_topic(partitions: Iterable[GroupPartition]) -> dict[bytes, list[int]]:
+    """Return the indexes of each topic, both in order."""
+    found: dict[bytes, list[int]] = {}
+    for topic_id, index in sorted(partitions):
+        found.setdefault(topic_id, []).append(index)
+    return found
+
+
+def indexes_by_name(partitions: Iterable[GroupPartition], image: MetadataImage) -> dict[str, Sequence[int]]:
+    """Do the same by name. Topics that were deleted are left out."""
+    topics = image.topics
+    return {
+        topics[topic_id].name: some for topic_id, some in indexes_by_topic(partitions).items() if topic_id in topics
+    }

@@ -1,0 +1,422 @@
+"""Keeps the members that speak Kafka's protocols between their requests: for their group, each is one more stream.
+
+Loop thread only. A static member makes room for its successor at once if its connection is closed, or if the successor
+uses the same one: then it is the same client, which has subscribed anew. Otherwise it keeps its place until it leaves
+or is silent.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Collection, Sequence
+
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.coordinators.group.membership.join_request import MembershipRequest
+from penstock.node.coordinators.group.membership.member_session import not_a_member
+from penstock.node.coordinators.group.membership.outputs import Outputs, SendJoinResponse
+from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
+from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
+from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
+from penstock.node.guard.access.call_rules import GROUP
+from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, RequestContext, StateKey
+from penstock.node.listeners.kafka.groups.reconciliation import (
+    ClassicMember,
+    ConsumerMember,
+    ConsumerSubscription,
+    MemberAssignmentView,
+    MemberJoinRequest,
+    StaleConnectionFence,
+    attach,
+    begin_join,
+    generation_of,
+    is_admitted,
+    view_of,
+)
+from penstock.node.process.clock import loop_s, wait_with_timeout
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
+
+ADMISSION_S = 10.0
+"""How long a member waits until the group shows it."""
+INSTANCE_WAIT_S = 20.0
+"""How long a static member waits for its connected predecessor, before its client has to ask again. Clients wait 30 s
+for an answer."""
+RETRY_S = 0.5
+GONE_S = 1.0
+"""How long the answer to a member that leaves may wait for the group's next generation."""
+
+
+class KafkaGroupMember:
+    """A member that speaks one of Kafka's protocols. To its group it looks like the stream of a gRPC member."""
+
+    def __init__(
+        self, number: int, group_id: str, member_id: str, ended: "Callable[[KafkaGroupMember], object]"
+    ) -> None:
+        self.number = number
+        self.group_id = group_id
+        self.member_id = member_id
+        self.classic = ClassicMember()
+        self.consumer = ConsumerMember()
+        self.subscription = ConsumerSubscription()
+        self.speaks_classic = True
+        self.order = StaleConnectionFence()
+        self.connection_id = 0
+        """The connection of its latest request; 0: that one is closed."""
+        self.is_ended = False
+        self.error: PenstockError | None = None
+        self._neighbours: set[KafkaGroupMember] = set()
+        """The members whose latest request came by the same connection."""
+        self._ended = ended
+        self._changed = asyncio.Event()
+
+    def send_joined(self, joined: SendJoinResponse) -> None:
+        """The member is in the group."""
+        del joined
+        self._changed.set()
+
+    def send_assignment(self) -> None:
+        """Its assignment may have changed."""
+        self._changed.set()
+
+    def end(self, error: PenstockError | None) -> None:
+        """It is no longer a member, or this node no longer coordinates the group."""
+        if not self.is_ended:
+            self.is_ended, self.error = True, error
+            self._changed.set()
+        self._ended(self)
+
+    def forget_connection(self) -> None:
+        """Nobody asks for its connection any more."""
+        self._neighbours.discard(self)
+
+    def note_connection(self, connection: ConnectionState) -> None:
+        """Its latest request came by this connection."""
+        if self.connection_id != connection.id:
+            self._neighbours.discard(self)
+            self._neighbours = _members_of(connection)
+            self._neighbours.add(self)
+            self.connection_id = connection.id
+
+    async def changed(self, timeout_s: float) -> None:
+        """Wait for one of these calls, or until the time is over."""
+        self._changed.clear()
+        await wait_with_timeout(self._changed, timeout_s)
+
+    def check_open(self) -> None:
+        """Raise the error with which the membership ended."""
+        if self.is_ended:
+            raise self.error or not_a_member(self.group_id, self.member_id, None, returning=False)
+
+
+_MEMBERS = StateKey[set[KafkaGroupMember]]()
+
+
+def _members_of(connection: ConnectionState) -> set[KafkaGroupMember]:
+    """Return the members that use a connection. When it is closed, they learn that."""
+    members = connection.state.get(_MEMBERS)
+    if members is None:
+        members = connection.state[_MEMBERS] = set()
+        connection.on_close.append(lambda: _disconnect(members))
+    return members
+
+
+def _disconnect(members: set[KafkaGroupMember]) -> None:
+    for member in members:
+        member.connection_id = 0
+
+
+class KafkaGroupMembers:
+    """The members of one group that speak Kafka's protocols.
+
+    `shell`: the members' shell at the group's coordinator.
+    """
+
+    def __init__(self, shell: GroupMembershipManager, group_id: str) -> None:
+        self._shell = shell
+        self._group_id = group_id
+
+    @property
+    def core(self) -> ConsumerGroupCore:
+        """The group. Raises NOT_SERVING."""
+        return self._shell.serving_core(self._group_id)
+
+    @property
+    def catalog(self) -> SubscribableTopics:
+        """The topics that groups may read."""
+        return self._shell.catalog
+
+    def now_ms(self) -> int:
+        """Return the monotonic time."""
+        return self._shell.now_ms()
+
+    async def join(self, joining: MemberJoinRequest, connection: ConnectionState) -> KafkaGroupMember:
+        """Let a member join, or join again. Returns when the group has it with its subscription.
+
+        Raises UNKNOWN_MEMBER, INSTANCE_FENCED, INSTANCE_IN_USE, GROUP_FULL, and the errors that end a stream.
+        """
+        member = await self._begin(joining, connection)
+        try:
+            await self._until_admitted(member, joining.member)
+        except BaseException:  # such as a closed connection: nobody would get the answer
+            self._shell.close_stream(member)
+            raise
+        return member
+
+    async def end_removal(self, member_id: str) -> None:
+        """A process joins with the id that it had: it reads nothing, so its removal need not wait for its session."""
+        if self._is_being_removed(member_id):
+            self._leave(member_id, "", returning=False)
+            await self.until_gone({member_id})
+
+    def _is_being_removed(self, member_id: str) -> bool:
+        session = self.core.sessions.get(member_id)
+        return session is not None and session.removal is not None
+
+    def unconfirmed(self, member_id: str) -> frozenset[GroupPartition]:
+        """Return what a member may still read although it joins: its first request here may be a late one (rule 46)."""
+        session = self.core.sessions.get(member_id)
+        if session is None or not session.is_awaited:
+            return frozenset()
+        return frozenset(self.core.group.members[member_id].owned)
+
+    async def subscribe(self, member: KafkaGroupMember, wanted: GroupMemberInfo) -> None:
+        """Change a member's subscription. Returns when the group shows it."""
+        request = MembershipRequest(wanted, generation=0)
+
+        def change(core: ConsumerGroupCore, now_ms: int) -> Outputs:
+            del now_ms
+            core.on_subscribe(request)
+            return []
+
+        self._shell.act(self._group_id, change)
+        await self._until_admitted(member, wanted)
+
+    async def _until_admitted(self, member: KafkaGroupMember, wanted: GroupMemberInfo) -> None:
+        deadline = loop_s() + ADMISSION_S
+        while not is_admitted(self.core, wanted):
+            member.check_open()
+            if loop_s() >= deadline:
+                text = f"group {self._group_id!r} could not be changed in time; try again"
+                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+            await member.changed(deadline - loop_s())
+
+    async def _begin(self, joining: MemberJoinRequest, connection: ConnectionState) -> KafkaGroupMember:
+        deadline = loop_s() + INSTANCE_WAIT_S
+        self._end_former_selves(joining, connection)
+        while True:
+            try:
+                return self._try_to_join(joining, connection)
+            except PenstockError as error:
+                if error.reason is not Reason.INSTANCE_IN_USE or loop_s() >= deadline:
+                    raise
+                if self._make_room(error.metadata["member_id"], connection):
+                    continue
+            await self._shell.wait_for_change(RETRY_S)
+
+    def _end_former_selves(self, joining: MemberJoinRequest, connection: ConnectionState) -> None:
+        """The removal of a member need not wait for its session if its process joins anew."""
+        wanted = joining.member
+        holder = self.holder(wanted.instance_id) if wanted.instance_id else ""
+        if holder != wanted.member_id and self._is_being_removed(holder):
+            self._make_room(holder, connection)
+        for member in () if joining.reads else list(_members_of(connection)):
+            if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
+                self._leave(member.member_id, "", returning=False)
+
+    def _try_to_join(self, joining: MemberJoinRequest, connection: ConnectionState) -> KafkaGroupMember:
+        member_id = joining.member.member_id
+        self.check_present(member_id, connection)
+        member = self._act(
+            member_id, connection, lambda core, stream, now_ms: begin_join(core, stream, joining, now_ms)
+        )
+        member.order.admits(connection.id)
+        return member
+
+    def _make_room(self, member_id: str, connection: ConnectionState) -> bool:
+        """Return whether the present holder of an instance_id has left: its connection is closed, or used anew."""
+        holder = self._known(member_id)
+        if holder is None or holder.connection_id not in {0, connection.id}:
+            return False
+        self._leave(member_id, "", returning=True)
+        return True
+
+    def check_present(self, member_id: str, connection: ConnectionState) -> None:
+        """Take a request by which a member joins, leaves or says what it reads.
+
+        Raises DisconnectError if it is late: the member has a newer connection. Nobody waits for the answer.
+        """
+        core = self.core
+        for stream in (core.stream_of(member_id), core.joining_stream_of(member_id)):
+            member = self._shell.streams.find(stream)
+            if isinstance(member, KafkaGroupMember) and not member.order.admits(connection.id):
+                raise DisconnectError(f"member {member_id!r} of group {self._group_id!r} has a newer connection")
+
+    # ---- members that have joined
+
+    def heard(self, member_id: str, connection: ConnectionState) -> KafkaGroupMember:
+        """Take a sign of life. Raises UNKNOWN_MEMBER, INSTANCE_FENCED."""
+        member = self._known(member_id)
+        if member is None:  # it joined at a former coordinator, or not at all
+            return self._act(
+                member_id, connection, lambda core, stream, now_ms: attach(core, stream, member_id, now_ms)
+            )
+        self.core.on_heartbeat(member_id, 0, self._shell.now_ms())
+        member.note_connection(connection)
+        return member
+
+    def view(self, member: KafkaGroupMember) -> MemberAssignmentView:
+        """Return what a member has now. Raises the error with which its membership ended."""
+        member.check_open()
+        view = view_of(self.core, member.member_id, self._shell.now_ms())
+        if view is None:
+            raise not_a_member(self._group_id, member.member_id, None, returning=False)
+        return view
+
+    def release(self, member: KafkaGroupMember, partitions: Sequence[GroupPartition]) -> None:
+        """A member has given up revoked partitions."""
+
+        def give_up(core: ConsumerGroupCore, now_ms: int) -> Outputs:
+            del now_ms
+            core.on_release(member.member_id, core.group.generation, partitions)
+            return []
+
+        if partitions:
+            self._shell.act(self._group_id, give_up)
+
+    def leave(self, member_id: str, reason: str, *, returning: bool = False) -> None:
+        """A member leaves. Raises UNKNOWN_MEMBER."""
+        self.check(member_id)
+        self._leave(member_id, reason, returning=returning)
+
+    async def until_gone(self, member_ids: Collection[str]) -> None:
+        """Return when the group is without these members, or after a moment: they have left in any case.
+
+        So who hears that they have left can delete the group, or change its offsets.
+        """
+        deadline = loop_s() + GONE_S
+        with contextlib.suppress(PenstockError):  # another node coordinates the group now
+            while self.core.group.members.keys() & member_ids and loop_s() < deadline:
+                await self._shell.wait_for_change(deadline - loop_s())
+
+    def _leave(self, member_id: str, reason: str, *, returning: bool) -> None:
+        self._shell.act(
+            self._group_id, lambda core, now_ms: core.on_leave(member_id, reason, now_ms, returning=returning)
+        )
+
+    def check(self, member_id: str) -> None:
+        """Raise UNKNOWN_MEMBER if the group does not have this member."""
+        if member_id not in self.core.group.members:
+            raise not_a_member(self._group_id, member_id, None, returning=False)
+
+    def is_classic(self, member_id: str) -> bool:
+        """Return whether a member speaks the classic protocol, as far as this coordinator knows."""
+        member = self._known(member_id)
+        return member is None or member.speaks_classic
+
+    def held_back(self, member_id: str) -> frozenset[GroupPartition]:
+        """Return the partitions whose commits by this member would mean a deleted topic of the same name.
+
+        Those of other members count too: Java's consumer repeats a commit that is refused as stale until its rebalance
+        timeout, and gives nothing up meanwhile.
+        """
+        member = self._known(member_id)
+        if member is None:
+            return frozenset()
+        held_back = member.consumer.held_back | member.classic.held_back
+        if all(one.topic_id in self.catalog.counts for one in member.consumer.named):
+            return held_back
+        targets = frozenset().union(*(one.target for one in self.core.group.members.values()))
+        return held_back | (targets - member.consumer.named)
+
+    def holder(self, instance_id: str) -> str:
+        """Return the member of an instance_id, or ""."""
+        members = self.core.group.members.values()
+        return next((one.member_id for one in members if instance_id and one.instance_id == instance_id), "")
+
+    # ---- streams
+
+    def _known(self, member_id: str) -> KafkaGroupMember | None:
+        stream = self._shell.streams.find(self.core.stream_of(member_id))
+        return stream if isinstance(stream, KafkaGroupMember) else None
+
+    def _act(
+        self, member_id: str, connection: ConnectionState, action: Callable[[ConsumerGroupCore, int, int], Outputs]
+    ) -> KafkaGroupMember:
+        """Let a member act on its stream, which is a new one unless the group knows one."""
+        known = self._known(member_id)
+        member = known or self._shell.streams.open(
+            lambda number: KafkaGroupMember(number, self._group_id, member_id, self._close)
+        )
+        try:
+            self._shell.act(self._group_id, lambda core, now_ms: action(core, member.number, now_ms))
+        except PenstockError:
+            if known is None:
+                self._shell.close_stream(member)
+            raise
+        member.note_connection(connection)
+        return member
+
+    def _close(self, member: KafkaGroupMember) -> None:
+        asyncio.get_running_loop().call_soon(self._forget, member)  # not while the core's outputs are performed
+
+    def _forget(self, member: KafkaGroupMember) -> None:
+        """Keep a member until its removal is done, which ends its stream again: a successor asks for its connection."""
+        with contextlib.suppress(PenstockError):  # this node does not serve the group
+            if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
+                return
+        member.forget_connection()
+        self._shell.close_stream(member)
+
+
+# ---- the group of a request that only its coordinator answers
+
+FIND_TIMEOUT_S = 10.0
+"""How long a call waits for the creation of __offsets."""
+
+
+def coordinator_at(context: RequestContext, group_id: str) -> GroupCoordinator:
+    """Return the group's coordinator if it is on this node, and the client may use the group.
+
+    Raises ACCESS_DENIED, INVALID_GROUP_ID, NOT_COORDINATOR, COORDINATOR_LOADING, LEADER_NOT_AVAILABLE, NOT_SERVING,
+    and UNKNOWN_GROUP if no group has ever been created.
+    """
+    context.permissions.check(GROUP, group_id)
+    return context.services.groups.coordinators.find(group_id)
+
+
+def group_at(context: RequestContext, group_id: str) -> ConsumerGroupMetadata:
+    """Return a group that is coordinated here. Raises UNKNOWN_GROUP, and the errors of `coordinator_at`."""
+    coordinator_at(context, group_id)
+    group = context.services.image.groups.get(group_id)
+    if group is None:
+        raise unknown_group(group_id)
+    return group
+
+
+def members_at(context: RequestContext, group_id: str) -> KafkaGroupMembers:
+    """Return the group's members if it is coordinated here. Raises the errors of `coordinator_at`."""
+    return KafkaGroupMembers(coordinator_at(context, group_id).membership, group_id)
+
+
+def check_instance(
+    context: RequestContext, group_id: str, member_id: str, instance_id: str | None, generation: int
+) -> None:
+    """Raise INSTANCE_FENCED if another process has taken the place of a static member, and the errors of
+    `coordinator_at`.
+
+    `generation`: as the member names it. Without one it may have joined a moment ago, while the coordinator moved. Then
+    the group does not know it yet. Without a member id, it has given up its membership and is about to join again:
+    librdkafka does so when it has not reached the coordinator for its session timeout, and heartbeats meanwhile.
+    """
+    if not instance_id or not member_id or generation <= 0:
+        return
+    coordinator = coordinator_at(context, group_id)
+    coordinator.client_assigned.check_instance(group_id, member_id, instance_id)
+    coordinator.membership.serving_core(group_id).check_instance(member_id, instance_id)
+
+
+def generation_at(context: RequestContext, group_id: str, number: int) -> int:
+    """Return the generation that a member of any protocol names with its commits."""
+    is_client_assigned = coordinator_at(context, group_id).client_assigned.has_members(group_id)
+    return max(0, number) if is_client_assigned else generation_of(number)

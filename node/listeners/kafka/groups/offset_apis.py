@@ -1,0 +1,392 @@
+"""The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients use the same ones."""
+
+from collections.abc import Mapping, Sequence, Set
+
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.group.membership.join_request import subscription_of
+from penstock.node.guard.access.call_rules import GROUP, TOPIC
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
+from penstock.node.listeners.kafka.errors import GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode, expected, group_code, member_code
+from penstock.node.listeners.kafka.groups import client_assigned
+from penstock.node.listeners.kafka.groups.consumer_protocol import indexes_by_topic, is_given
+from penstock.node.listeners.kafka.groups.members import (
+    FIND_TIMEOUT_S,
+    check_instance,
+    coordinator_at,
+    generation_at,
+    group_at,
+    members_at,
+)
+from penstock.node.listeners.kafka.groups.reconciliation import generation_of
+from penstock.node.listeners.kafka.late_requests import call_at, late_request_fence, may_be_late
+from penstock.node.listeners.kafka.messages.offset_commit import (
+    OFFSET_COMMIT_REQUEST,
+    OFFSET_COMMIT_RESPONSE,
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitResponse,
+    OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic,
+)
+from penstock.node.listeners.kafka.messages.offset_delete import (
+    OFFSET_DELETE_REQUEST,
+    OFFSET_DELETE_RESPONSE,
+    OffsetDeleteRequest,
+    OffsetDeleteRequestTopic,
+    OffsetDeleteResponse,
+    OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic,
+)
+from penstock.node.listeners.kafka.messages.offset_fetch import (
+    OFFSET_FETCH_REQUEST,
+    OFFSET_FETCH_RESPONSE,
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopics,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic,
+    OffsetFetchResponseTopics,
+)
+from penstock.protocol.errors import PenstockError, from_status
+from penstock.protocol.limits import MAX_MEMBER_ID, MAX_OFFSET_METADATA
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage, TopicInfo
+from penstock.v1 import group_service_pb2 as pb
+
+COMMIT_IDS_SINCE = 10
+"""From this version on, OffsetCommit names topics by id."""
+EPOCHS_SINCE = 9
+"""From this version on, members of the newer protocol can commit."""
+DELETE_TIMEOUT_S = 10.0
+
+
+# ---- OffsetCommit
+
+
+async def offset_commit(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommitResponse:
+    """Commit offsets. The answer comes when they are durable on all in-sync replicas."""
+    codes: list[int] = []
+    commits: list[pb.OffsetCommit] = []
+    image, by_id = context.services.image, context.version >= COMMIT_IDS_SINCE
+    is_permitted = context.permissions.permits(GROUP, request.group_id)
+    held_back = _held_back(request, context) if is_permitted and request.member_id else frozenset()
+    for topic in request.topics:
+        info = image.topics.get(topic.topic_id if by_id else image.topic_ids.get(topic.name, b""))
+        denied = ErrorCode.NONE if is_permitted else ErrorCode.GROUP_AUTHORIZATION_FAILED
+        name = topic.name if info is None else info.name
+        if is_permitted and name and not context.permissions.permits(TOPIC, name):
+            denied = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        for partition in topic.partitions:
+            codes.append(denied or _refusal(info, partition, by_id=by_id))
+            if info is not None and GroupPartition(info.topic_id, partition.partition_index) in held_back:
+                codes[-1] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # it means the deleted topic of this name
+            if info is not None and codes[-1] == ErrorCode.NONE:
+                commits.append(_commit_of(info, partition))
+    answers = iter(await _commit(request, commits, context) if commits else ())
+    final = iter([code or next(answers) for code in codes])
+    topics = []
+    for topic in request.topics:
+        partitions = [OffsetCommitResponsePartition(one.partition_index, next(final)) for one in topic.partitions]
+        topics.append(OffsetCommitResponseTopic(topic.name, topic.topic_id, partitions))
+    return OffsetCommitResponse(topics=topics)
+
+
+def _held_back(request: OffsetCommitRequest, context: RequestContext) -> frozenset[GroupPartition]:
+    """Return what the member has, but does not know yet."""
+    try:
+        return members_at(context, request.group_id).held_back(request.member_id)
+    except PenstockError:  # the commit will say it
+        return frozenset()
+
+
+def _refusal(topic: TopicInfo | None, partition: OffsetCommitRequestPartition, *, by_id: bool) -> int:
+    """Return the code of an offset that no coordinator needs to see, or NONE."""
+    if topic is None:
+        return ErrorCode.UNKNOWN_TOPIC_ID if by_id else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if not 0 <= partition.partition_index < len(topic.partitions):
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if len((partition.committed_metadata or "").encode()) > MAX_OFFSET_METADATA:
+        return ErrorCode.OFFSET_METADATA_TOO_LARGE
+    return ErrorCode.NONE
+
+
+def _commit_of(topic: TopicInfo, partition: OffsetCommitRequestPartition) -> pb.OffsetCommit:
+    return pb.OffsetCommit(
+        topic_id=topic.topic_id,
+        partition=partition.partition_index,
+        offset=partition.committed_offset,
+        leader_epoch=partition.committed_leader_epoch if partition.committed_leader_epoch >= 0 else None,
+        metadata=partition.committed_metadata or "",
+    )
+
+
+async def _commit(
+    request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: RequestContext
+) -> list[int]:
+    """Return the code of each offset."""
+    is_classic = True
+    try:
+        if not request.member_id:
+            await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
+        else:
+            is_classic = _is_classic(request, context)
+            generation = request.generation_id_or_member_epoch
+            check_instance(context, request.group_id, request.member_id, request.group_instance_id, generation)
+            _check_in_turn(request, commits, context)
+        commit = pb.CommitOffsetsRequest(
+            group_id=request.group_id,
+            member_id=request.member_id,
+            generation=generation_at(context, request.group_id, request.generation_id_or_member_epoch),
+            offsets=commits,
+        )
+        coordinator = coordinator_at(context, request.group_id)
+        # Without a member, somebody sets the offsets by hand. From a member, such an offset is one of a deleted topic.
+        is_by_hand = not request.member_id
+        answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_hand, may_delete=True)
+    except PenstockError as error:
+        return [_code(error, is_classic=is_classic)] * len(commits)
+    return [
+        _code(from_status(result.error), is_classic=is_classic) if result.HasField("error") else ErrorCode.NONE
+        for result in answer.results
+    ]
+
+
+def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: RequestContext) -> None:
+    """Raise COORDINATOR_LOADING if a member's commit may be late, and would take back one of its later ones (rule 46).
+
+    All others are taken by any connection: some clients have several, and many do not repeat a commit.
+    """
+    coordinator, known = coordinator_at(context, request.group_id), late_request_fence(context.services)
+    caller = "OffsetCommit", request.group_id, request.member_id[:MAX_MEMBER_ID]
+    call = call_at(coordinator, caller, context.connection)
+    is_overtaken = known.is_overtaken(call)
+    if is_overtaken or not known.knows(call):
+        offsets = {GroupPartition(one.topic_id, one.partition): one.offset for one in commits}
+        goes_back = any(
+            offsets[partition] < stored.offset and stored.member_id in {request.member_id, ""}  # "": client-assigned
+            for partition, stored in coordinator.offsets(request.group_id, offsets.keys()).items()
+        )
+        if is_overtaken and (goes_back or members_at(context, request.group_id).core.is_in_flight(offsets)):
+            raise may_be_late()  # also the second time: a client has several commits in flight, even equal ones
+        if goes_back:
+            known.check(call)
+    known.hear(call)
+
+
+def _is_classic(request: OffsetCommitRequest, context: RequestContext) -> bool:
+    """Return whether the member speaks the classic protocol. A new coordinator may have had no heartbeat of it yet."""
+    may_be = members_at(context, request.group_id).is_classic(request.member_id)
+    return may_be and (context.version < EPOCHS_SINCE or is_given(request.member_id))
+
+
+def _code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
+    return expected("OffsetCommit", error, member_code(error, is_classic=is_classic))
+
+
+# ---- OffsetDelete
+
+
+async def offset_delete(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDeleteResponse:
+    """Delete committed offsets of topics that no member subscribes to."""
+    try:
+        read = _read_topics(group_at(context, request.group_id), context)
+        topics = [(topic, _deletion_refusal(topic, read, context)) for topic in request.topics]
+        image = context.services.image
+        chosen = {
+            GroupPartition(image.topic_ids[topic.name], partition.partition_index)
+            for topic, code in topics
+            for partition in topic.partitions
+            if code == ErrorCode.NONE
+        }
+        if chosen:
+            with context.permissions.changing(GROUP, request.group_id):
+                coordinator = coordinator_at(context, request.group_id)
+                await coordinator.delete_offsets(request.group_id, chosen, DELETE_TIMEOUT_S)
+    except PenstockError as error:
+        return OffsetDeleteResponse(error_code=group_code(error))
+    return OffsetDeleteResponse(topics=[_deleted(topic, code) for topic, code in topics])
+
+
+def _read_topics(group: ConsumerGroupMetadata, context: RequestContext) -> frozenset[bytes]:
+    """Return the topics that the group's members subscribe to.
+
+    Raises GROUP_NOT_EMPTY if members that assign the work themselves do not say what they read.
+    """
+    coordinator = coordinator_at(context, group.group_id)
+    catalog = coordinator.membership.catalog
+    if coordinator.client_assigned.has_members(group.group_id):
+        names = client_assigned.read_topics(group.group_id, context)
+        if names is None:
+            coordinator.check_unused(group.group_id)
+        return frozenset(catalog.ids[name] for name in names or () if name in catalog.ids)
+    subscriptions = {subscription_of(member) for member in group.members.values()}
+    return frozenset().union(*(subscription.selected(catalog) for subscription in subscriptions))
+
+
+def _deletion_refusal(topic: OffsetDeleteRequestTopic, read: frozenset[bytes], context: RequestContext) -> int:
+    if not context.permissions.permits(TOPIC, topic.name):
+        return ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    topic_id = context.services.image.topic_ids.get(topic.name)
+    if topic_id is None:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    return GROUP_SUBSCRIBED_TO_TOPIC if topic_id in read else ErrorCode.NONE
+
+
+def _deleted(topic: OffsetDeleteRequestTopic, code: int) -> OffsetDeleteResponseTopic:
+    return OffsetDeleteResponseTopic(
+        topic.name, [OffsetDeleteResponsePartition(partition.partition_index, code) for partition in topic.partitions]
+    )
+
+
+# ---- OffsetFetch
+
+GROUPS_SINCE = 8
+"""From this version on, a request names several groups."""
+FETCH_IDS_SINCE = 10
+ERRORS_SINCE = 2
+"""Before, only partitions have errors."""
+SETTLED_S = 1.0
+"""How long to wait for the end of a transaction, or of a commit. Then the client asks again."""
+NOTHING = -1
+"""Instead of an offset."""
+
+Offsets = Mapping[GroupPartition, pb.CommittedOffset]
+
+
+async def offset_fetch(request: OffsetFetchRequest, context: RequestContext) -> OffsetFetchResponse:
+    """Return committed offsets. With `require_stable`, none that a commit in flight or a transaction may change."""
+    if context.version >= GROUPS_SINCE:
+        groups = [await _fetch(group, context, stable=request.require_stable) for group in request.groups]
+        return OffsetFetchResponse(groups=groups)
+    topics = None
+    if request.topics is not None:
+        topics = [
+            OffsetFetchRequestTopics(topic.name, partition_indexes=topic.partition_indexes) for topic in request.topics
+        ]
+    asked = OffsetFetchRequestGroup(request.group_id, topics=topics)
+    return _as_one(await _fetch(asked, context, stable=request.require_stable), topics or (), context.version)
+
+
+def _as_one(
+    group: OffsetFetchResponseGroup, asked: Sequence[OffsetFetchRequestTopics], version: int
+) -> OffsetFetchResponse:
+    """Return the answer for one group, as the older versions have it."""
+    found = group.topics
+    if group.error_code and version < ERRORS_SINCE:
+        found = [_nothing(topic, group.error_code) for topic in asked]
+    topics = [
+        OffsetFetchResponseTopic(topic.name, [OffsetFetchResponsePartition(*one) for one in topic.partitions])
+        for topic in found
+    ]
+    return OffsetFetchResponse(topics=topics, error_code=group.error_code)
+
+
+async def _fetch(group: OffsetFetchRequestGroup, context: RequestContext, *, stable: bool) -> OffsetFetchResponseGroup:
+    """Answer for one group. One that does not exist has no offsets."""
+    asked = None if group.topics is None else [_with_id(topic, context) for topic in group.topics]
+    try:
+        offsets = await _offsets(group, asked, context, stable=stable)
+    except PenstockError as error:
+        if error.reason is Reason.GROUP_IN_TRANSACTION and asked is not None:
+            topics = [_nothing(topic, ErrorCode.UNSTABLE_OFFSET_COMMIT) for topic in asked]
+            return OffsetFetchResponseGroup(group.group_id, topics)
+        if error.reason is not Reason.UNKNOWN_GROUP:
+            code = expected("OffsetFetch", error, member_code(error, is_classic=False))
+            return OffsetFetchResponseGroup(group.group_id, error_code=code)
+        offsets = {}
+    if asked is None:
+        every = _every(offsets, context.services.image)
+        asked = [topic for topic in every if context.permissions.may(TOPIC, topic.name)]
+    return OffsetFetchResponseGroup(group.group_id, [_found(topic, offsets, context) for topic in asked])
+
+
+def _with_id(topic: OffsetFetchRequestTopics, context: RequestContext) -> OffsetFetchRequestTopics:
+    if context.version >= FETCH_IDS_SINCE:
+        return topic
+    return topic._replace(topic_id=context.services.image.topic_ids.get(topic.name, b""))
+
+
+async def _offsets(
+    group: OffsetFetchRequestGroup,
+    asked: Sequence[OffsetFetchRequestTopics] | None,
+    context: RequestContext,
+    *,
+    stable: bool,
+) -> Offsets:
+    coordinator = coordinator_at(context, group.group_id)
+    if group.member_id:
+        _check_member(group, context)
+    if stable:
+        partitions = None
+        if asked is not None:
+            partitions = {GroupPartition(topic.topic_id, index) for topic in asked for index in topic.partition_indexes}
+        await _settled(coordinator, group.group_id, partitions, context)
+    return coordinator.offsets(group.group_id)
+
+
+async def _settled(
+    coordinator: GroupCoordinator, group_id: str, partitions: Set[GroupPartition] | None, context: RequestContext
+) -> None:
+    """Wait until no commit in flight can change the offsets.
+
+    If the log is slow, the coordinator cannot show in time that it still leads. As long as no other one is known, the
+    client must ask it again: after NOT_COORDINATOR, librdkafka hands its program an error, and many end.
+    """
+    try:
+        await coordinator.settled(group_id, partitions, SETTLED_S)
+    except PenstockError as error:
+        if error.reason is not Reason.LEADER_NOT_AVAILABLE:
+            raise
+        coordinator_at(context, group_id)
+        raise PenstockError(Reason.COORDINATOR_LOADING, error.message) from error
+
+
+def _check_member(group: OffsetFetchRequestGroup, context: RequestContext) -> None:
+    """Raise UNKNOWN_MEMBER, or STALE_GENERATION if the member names a generation that the group does not have."""
+    members = members_at(context, group.group_id)
+    members.check(group.member_id or "")
+    generation = generation_of(group.member_epoch)
+    if generation > members.core.group.generation:
+        text = f"group {group.group_id!r} has not reached generation {generation}"
+        raise PenstockError(Reason.STALE_GENERATION, text)
+
+
+def _every(offsets: Offsets, image: MetadataImage) -> list[OffsetFetchRequestTopics]:
+    """Return the topics that have offsets."""
+    return [
+        OffsetFetchRequestTopics(image.topics[topic_id].name, topic_id, indexes)
+        for topic_id, indexes in indexes_by_topic(offsets).items()
+        if topic_id in image.topics
+    ]
+
+
+def _found(topic: OffsetFetchRequestTopics, offsets: Offsets, context: RequestContext) -> OffsetFetchResponseTopics:
+    if context.version >= FETCH_IDS_SINCE and topic.topic_id not in context.services.image.topics:
+        return _nothing(topic, ErrorCode.UNKNOWN_TOPIC_ID)
+    info = context.services.image.topics.get(topic.topic_id)
+    if not context.permissions.permits(TOPIC, topic.name if info is None else info.name):
+        return _nothing(topic, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    partitions = []
+    for index in topic.partition_indexes:
+        committed = offsets.get(GroupPartition(topic.topic_id, index))
+        if committed is None:
+            partitions.append(OffsetFetchResponsePartitions(index, NOTHING))
+            continue
+        epoch = committed.leader_epoch if committed.HasField("leader_epoch") else NOTHING
+        partitions.append(OffsetFetchResponsePartitions(index, committed.offset, epoch, committed.metadata))
+    return OffsetFetchResponseTopics(topic.name, topic.topic_id, partitions)
+
+
+def _nothing(topic: OffsetFetchRequestTopics, code: int) -> OffsetFetchResponseTopics:
+    partitions = [OffsetFetchResponsePartitions(index, NOTHING, error_code=code) for index in topic.partition_indexes]
+    return OffsetFetchResponseTopics(topic.name, topic.topic_id, partitions)
+
+
+APIS = (
+    KafkaApi(8, "OffsetCommit", 2, 10, OFFSET_COMMIT_REQUEST, OFFSET_COMMIT_RESPONSE, offset_commit, side_by_side=True),
+    KafkaApi(47, "OffsetDelete", 0, 0, OFFSET_DELETE_REQUEST, OFFSET_DELETE_RESPONSE, offset_delete),
+    KafkaApi(9, "OffsetFetch", 1, 10, OFFSET_FETCH_REQUEST, OFFSET_FETCH_RESPONSE, offset_fetch),
+)

@@ -1,0 +1,451 @@
+"""Reconciles a member of either of Kafka's protocols with the partitions that its group has for it. Pure.
+
+The group's core assigns. This module knows what a member has been told and what it may still read, and decides when a
+revoked partition is released (rule 46). None of it is stored. Its shell is members.py.
+"""
+
+from collections.abc import Collection, Container, Mapping, Sequence
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import NamedTuple
+
+from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.coordinators.group.membership.join_request import MembershipRequest, subscription_of
+from penstock.node.coordinators.group.membership.member_session import NO_STREAM, not_a_member
+from penstock.node.coordinators.group.membership.outputs import Outputs
+from penstock.node.coordinators.group.membership.readable_pattern import AuthorizedPatternResolver
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
+
+# ---- generations and member epochs
+#
+# Kafka's members repeat one number in each request: the generation, or the member epoch. Penstock gives them `2 *
+# generation + 1` if the member has its whole target, and `2 * generation` if it has not. A partition is granted in
+# the generation in which it gets into a target. So a whole assignment and its number say the same, and a new
+# coordinator knows what a member was told without having told it.
+#
+# A member that may still read a deleted topic keeps a number from before its successor was granted. Commits name
+# topics by their names, so only the number tells every coordinator which of the two a commit means.
+
+
+class MemberAssignmentView(NamedTuple):
+    """A member's assigned and revoked partitions at one moment."""
+
+    generation: int
+    partitions: Mapping[GroupPartition, int]
+    """To be read, each with the generation in which it was granted."""
+    revoked: frozenset[GroupPartition]
+    """To be given up."""
+    is_whole: bool
+    """The member has its whole target, and nothing else. The metadata says so too, since a release can be lost."""
+    revoked_grants: Mapping[GroupPartition, int] = MappingProxyType({})
+    """When those that are to be given up were granted."""
+    kept_number: int = 0
+    """Positive: the member keeps this number for now."""
+
+    @property
+    def number(self) -> int:
+        """The generation as Kafka's members get it."""
+        return self.kept_number if self.kept_number > 0 else 2 * self.generation + self.is_whole
+
+
+def view_of(core: ConsumerGroupCore, member_id: str, now_ms: int) -> MemberAssignmentView | None:
+    """Return what a member has, or None if it is not in the group or is being removed."""
+    assigned = core.assignment(member_id, now_ms)
+    if assigned is None:
+        return None
+    member = core.group.members[member_id]
+    is_whole = member.owned.keys() == member.target and len(assigned.partitions) == len(member.target)
+    grants = {one: member.owned[one] for one in assigned.revoked if one in member.owned}
+    return MemberAssignmentView(
+        assigned.generation, dict(assigned.partitions), frozenset(assigned.revoked), is_whole, grants
+    )
+
+
+def generation_of(number: int) -> int:
+    """Return the generation that a Kafka member names; 0: none."""
+    return max(0, number) // 2
+
+
+def was_told(number: int, view: MemberAssignmentView) -> bool:
+    """Return whether a member that names this number certainly knows what it has now."""
+    told_whole = number > 0 and number % 2 == 1
+    latest = max(view.partitions.values(), default=0)
+    return told_whole and view.is_whole and latest <= generation_of(number)
+
+
+# ---- late requests (rule 46)
+#
+# A client that gets no answer in time closes its connection and asks again by another one. What it wrote to the first
+# may still arrive later. Kafka's protocol does not say which of two requests is the later one, but their connections
+# do.
+#
+# Only requests count by which a member joins, leaves or says what it reads. Each client sends all of these by the
+# same connection, while heartbeats of the classic protocol may come by another one (franz-go).
+
+
+class StaleConnectionFence:
+    """A fence against requests from a member's older connections. Connections have rising numbers."""
+
+    def __init__(self) -> None:
+        self._present = 0
+
+    def admits(self, connection_id: int) -> bool:
+        """Take a request. Return False if the member has a newer connection: then the request is void."""
+        if connection_id < self._present:
+            return False
+        self._present = connection_id
+        return True
+
+
+# ---- the classic protocol: JoinGroup, SyncGroup, Heartbeat
+#
+# The server assigns, so there is no leader and no barrier. Each member joins again only when its own partitions
+# change. Invariants:
+#
+# - A member is told to join again until it has been told what it has now, and has given up what was revoked. That may
+#   be a partition of which it never heard: granted and revoked between two heartbeats.
+# - A revoked partition is released only by a JoinGroup that does not name it any more.
+# - What SyncGroup tells is what JoinGroup has promised, if that was the member's whole target.
+# - A member that reads a partition of a deleted topic is told the one with the same name only when it has given that
+#   up. It cannot tell them apart, and would go on at its old offset. A coordinator that has told it nothing yet goes
+#   by the number that the member came with: it cannot be reading what was granted later. Until then the member gets a
+#   number from before that grant (see above), and nothing else that was granted since.
+#
+# States: JoinGroup is answered (promised) -> SyncGroup is answered (told) -> Heartbeat until the partitions differ.
+
+HOLD_MS = 5_000
+"""How long a JoinGroup waits in a generation for partitions that other members have yet to give up. Their next
+heartbeat tells them, which Kafka's clients send every 3 s. Without the wait, each partition costs another JoinGroup."""
+
+
+def released_by_join(view: MemberAssignmentView, owned: Container[GroupPartition]) -> list[GroupPartition]:
+    """Return what a JoinGroup gives up. `owned`: the partitions that the member still reads.
+
+    An eager member names none, but keeps what it is to have: else every rebalance would cause the next one.
+    """
+    return sorted(partition for partition in view.revoked if partition not in owned)
+
+
+class ClassicMember:
+    """The coordinator's record of what it has told a member of the classic protocol. It is not stored."""
+
+    def __init__(self) -> None:
+        self._number = 0
+        """The number in the latest answer to a JoinGroup."""
+        self._promised: MemberAssignmentView | None = None
+        self._told: Mapping[GroupPartition, int] | None = None
+        self._heard_of: frozenset[GroupPartition] | None = None
+        """Those of its partitions that it was told here at some time; None: it was told nothing yet."""
+        self._came_with = 0
+        """The number that it had from a former coordinator; not positive: none is known."""
+        self.held_back: frozenset[GroupPartition] = frozenset()
+        """Partitions that it has, and takes for those of a deleted topic, and those that were granted after them."""
+        self._held_generation = 0
+        self._held_until_ms = 0
+
+    def hold_ms(self, view: MemberAssignmentView, now_ms: int) -> int:
+        """Return how long the answer to a JoinGroup should wait at most; 0: answer now."""
+        if view.is_whole or view.revoked:  # what is revoked is given up only after the answer
+            return 0
+        if view.generation != self._held_generation:
+            self._held_generation, self._held_until_ms = view.generation, now_ms + HOLD_MS
+        return max(0, self._held_until_ms - now_ms)
+
+    def on_joined(self, view: MemberAssignmentView, reads: Container[GroupPartition] = (), named: int = 0) -> int:
+        """A JoinGroup is answered. Return the number that it tells the member.
+
+        `reads`: the partitions that it named, as those of the topics that have these names now. `named`: the number
+        with which it got them, if it says so.
+        """
+        self._note(named)
+        untold = self._untold(view)
+        first = min((granted for one, granted in untold.items() if one in reads), default=None)
+        self.held_back = frozenset(one for one, granted in untold.items() if first is not None and granted >= first)
+        if first is not None:
+            view = view._replace(kept_number=2 * (first - 1))
+        self._number, self._promised, self._told = view.number, view, None
+        return self._number
+
+    def _note(self, number: int) -> None:
+        if self._promised is None and self._came_with <= 0:
+            self._came_with = number
+
+    def _untold(self, view: MemberAssignmentView) -> dict[GroupPartition, int]:
+        """Return its partitions that it has never heard of, revoked ones too, with their grants."""
+        if self._heard_of is None and self._came_with <= 0:
+            return {}
+        heard_of, latest = self._heard_of or frozenset(), generation_of(self._came_with)
+        owned = {**view.partitions, **view.revoked_grants}
+        return {one: granted for one, granted in owned.items() if granted > latest and one not in heard_of}
+
+    def on_sync(self, number: int, view: MemberAssignmentView) -> Mapping[GroupPartition, int] | None:
+        """Return the partitions to tell the member. None: it must join again."""
+        promised = self._promised
+        if promised is None or number != self._number:
+            return None
+        if promised.is_whole and view.partitions != promised.partitions:
+            return None
+        told = {one: granted for one, granted in view.partitions.items() if one not in self.held_back}
+        self._told = told
+        self._heard_of = frozenset(told) | ((self._heard_of or frozenset()) & (view.revoked | view.partitions.keys()))
+        return told
+
+    def is_settled(self, number: int, view: MemberAssignmentView) -> bool:
+        """Return whether the member can go on. Otherwise it must join again."""
+        self._note(number)
+        if number != self._number or self._promised is None:
+            return self._promised is None and was_told(number, view)
+        return self._told is None or (self._told == view.partitions and not view.revoked)
+
+
+# ---- the consumer protocol (KIP-848): ConsumerGroupHeartbeat
+#
+# A member works on one assignment at a time, for as long as its application's callbacks take, and then *names* its
+# partitions in one heartbeat. The others name nothing. After an error it sends a *full* request, which names what it
+# finished last. It is silent about an assignment that equals what it has.
+#
+# The coordinator keeps three sets: what the member has `named`, what it was `told`, and all that it `may_read` now or
+# soon. `pending` is `may_read - named`; `wanted` is what the group has for it. The first row that applies counts:
+#
+#     state        when                     the answer tells          the wait ends, if the member says nothing
+#     UNKNOWN      a new connection, and    nothing                   every other answer is an error, to which clients
+#                  it may have missed news                            reply with a full request
+#     REVOKING     named - told             the same again            by the rebalance timeout: it must speak
+#     OUTDATED     named - wanted           told & wanted             at once: it is REVOKING
+#     WITHDRAWING  pending - wanted         pending, with and         one of the two is news to it, so it speaks; else
+#                                           without these by turns    by the rebalance timeout
+#     ASSIGNING    pending                  named | pending           after PATIENCE it is told the rest too
+#     STABLE       otherwise                wanted                    there is no wait
+#
+# Invariants:
+#
+# - A revoked partition is released when it is not in `may_read`, which only an acknowledgement narrows (rule 46).
+# - Clients keep their positions by the topic's name. So a member that has named a deleted topic is told nothing new,
+#   and one that may read such a topic keeps its epoch (see above).
+#
+# Nothing of this is stored: a new coordinator takes all that the member owns for `may_read` (ADR 43).
+
+Partitions = frozenset[GroupPartition]
+
+IDLE_INTERVAL_MS = 3_000
+BUSY_INTERVAL_MS = 250
+"""While partitions move, since members learn of them by heartbeats only."""
+PATIENCE = 40
+"""Heartbeats for which new partitions wait behind pending ones. A client never names a topic that it cannot find."""
+TURN = 4
+"""Heartbeats for which WITHDRAWING tells each of its two assignments."""
+
+
+class MemberHeartbeat(NamedTuple):
+    """The part of a ConsumerGroupHeartbeat that is about the member's partitions."""
+
+    connection: int
+    """A client that misses an answer closes its connection. So it has got all former answers of this one."""
+    epoch: int
+    named: Partitions | None = None
+    is_full: bool = False
+    resubscribes: bool = False
+    """It has changed the member's subscription."""
+
+
+class HeartbeatResult(NamedTuple):
+    """The result of a heartbeat: the partitions to release, and what to tell the member."""
+
+    released: list[GroupPartition]
+    epoch: int
+    interval_ms: int
+    assignment: Partitions | None = None
+    """None: as before."""
+    revokes: Partitions = frozenset()
+    """What the member is told to give up from now on. Its rebalance timeout for these begins."""
+    asks_for_all: bool = False
+    """Answer with a retriable error instead."""
+
+
+class ConsumerSubscription:
+    """A member's subscription, of which heartbeats say only what has changed."""
+
+    def __init__(self) -> None:
+        self.names: tuple[str, ...] = ()
+        self.regex = ""
+        self.readable = AuthorizedPatternResolver()
+
+    def update(self, names: Sequence[str] | None, regex: str | None) -> bool:
+        """Take what a heartbeat says. Return whether it says anything."""
+        if names is not None:
+            self.names = tuple(names)
+        if regex is not None:
+            self.regex = regex
+        return names is not None or regex is not None
+
+
+@dataclass(slots=True)
+class ConsumerMember:
+    """A coordinator's knowledge of what one member reads. It is lost with the coordinator."""
+
+    may_read: Partitions | None = None
+    """Includes `named` and `told`. None before the first heartbeat, unless the member has joined here."""
+    named: Partitions = frozenset()
+    told: Partitions = frozenset()
+    connection: int | None = None
+    """That of the latest heartbeat that was not UNKNOWN."""
+    waited: int = 0
+    """Heartbeats since the member has last named something else or got more, while there was something to wait for."""
+    held_back: Partitions = frozenset()
+    """Those granted after the epoch that it keeps: a commit may mean a deleted topic of the same name."""
+
+    def is_unknown(self, beat: MemberHeartbeat) -> bool:
+        """Return whether requests or answers may have been lost since the member last said everything.
+
+        One that has named all that it was told has missed nothing. It is not asked: franz-go 1.20 would start afresh.
+        """
+        is_settled = self.connection is not None and self.named == self.told == self.may_read
+        return not beat.is_full and not is_settled and beat.connection != self.connection
+
+    def on_heartbeat(
+        self, beat: MemberHeartbeat, view: MemberAssignmentView, topics: Container[bytes]
+    ) -> HeartbeatResult:
+        """Take a heartbeat. `topics`: the ids of those that exist."""
+        owned = frozenset(one for one in (*view.partitions, *view.revoked) if one.topic_id in topics)
+        wanted = owned - view.revoked
+        may_read = owned if self.may_read is None else self.may_read
+        if self.is_unknown(beat):
+            self.may_read, self.waited = may_read, self.waited + 1
+            released = sorted(view.revoked - may_read)
+            return HeartbeatResult(released, beat.epoch, BUSY_INTERVAL_MS, asks_for_all=self.waited % 2 == 0)
+        former = self.named
+        if beat.named is not None:
+            may_read = self._narrowed(may_read, beat, beat.named, owned)
+        self.connection = beat.connection
+        told = self._assignment(may_read - self.named, wanted, owned)
+        if self.named - owned:  # of a deleted topic
+            told &= self.named
+        has_changed = told != self.told or beat.is_full
+        is_busy = told != wanted or not view.is_whole
+        self.waited = self.waited + 1 if is_busy and told <= may_read else 0
+        revokes = ((self.told & self.named) | (self.named - former)) - told
+        self.told, self.may_read = told, may_read | told
+        keeps_epoch = beat.epoch > 0 and any(one.topic_id not in topics for one in may_read)
+        epoch = beat.epoch if keeps_epoch else view.number
+        self.held_back = frozenset(one for one in wanted if view.partitions[one] > generation_of(epoch))
+        return HeartbeatResult(
+            sorted(view.revoked - self.may_read),
+            epoch,
+            BUSY_INTERVAL_MS if is_busy else IDLE_INTERVAL_MS,
+            told if has_changed else None,
+            revokes,
+        )
+
+    def _narrowed(
+        self, may_read: Partitions, beat: MemberHeartbeat, named: Partitions, owned: Partitions
+    ) -> Partitions:
+        """Take a naming, and return what the member may read after it.
+
+        It is an acknowledgement if the member has finished an assignment since the last answer, and has got that
+        answer. Then it can have begun no other assignment than the one that it was told last.
+        """
+        former, self.named = self.named, named
+        has_got_answer = beat.connection == self.connection
+        if self.connection is None:
+            self.told = named
+        elif beat.resubscribes and beat.is_full and has_got_answer:
+            self.told -= former - named  # franz-go drops a topic by itself, and says no more about it
+        if named != former:
+            self.waited = 0
+        if has_got_answer and (named != former or not beat.is_full):
+            return named | self.told
+        deleted = may_read - owned if named & self.held_back else former - owned  # those that it is done with
+        return named | self.told | (may_read - deleted)
+
+    def _assignment(self, pending: Partitions, wanted: Partitions, owned: Partitions) -> Partitions:
+        """Return what the module's table tells."""
+        named, told = self.named, self.told
+        if named - told:  # REVOKING
+            return told
+        if named - wanted:  # OUTDATED
+            return told & wanted
+        rest = wanted if self.waited >= PATIENCE else frozenset()
+        if pending - wanted:  # WITHDRAWING
+            return named | (pending & (wanted if self.waited // TURN % 2 else owned)) | rest
+        if pending:  # ASSIGNING
+            return named | pending | rest
+        return wanted  # STABLE
+
+
+# ---- joining, and joining again
+#
+# `begin_join` passes a request to the group's core. Until `is_admitted`, the group does not show it yet.
+
+
+class MemberJoinRequest(NamedTuple):
+    """A member's request to join, in either protocol."""
+
+    member: GroupMemberInfo
+    reads: Collection[GroupPartition] = ()
+    """The partitions that it still reads."""
+    number: int = 0
+    """The number with which it got them; not positive: it does not say."""
+
+
+def begin_join(core: ConsumerGroupCore, stream: int, joining: MemberJoinRequest, now_ms: int) -> Outputs:
+    """Let a member join, or join again with what may be another subscription. Releases what it no longer reads.
+
+    A static member that has announced a restart may come back with its own id.
+    Raises UNKNOWN_MEMBER if the member was removed and does not know it, and the errors of ConsumerGroupCore.on_join.
+    """
+    wanted = joining.member
+    if wanted.member_id not in core.group.members:
+        _check_not_removed(core, joining, now_ms)
+        return core.on_join(MembershipRequest(wanted, generation=0), stream, now_ms)
+    if core.sessions[wanted.member_id].returning and not joining.reads:
+        outputs = core.on_join(MembershipRequest(wanted, core.group.generation), stream, now_ms)
+    else:
+        outputs = attach(core, stream, wanted.member_id, now_ms)
+    core.on_heartbeat(wanted.member_id, 0, now_ms)
+    if not is_admitted(core, wanted):
+        core.on_subscribe(MembershipRequest(wanted, generation=0))
+    view = view_of(core, wanted.member_id, now_ms)
+    if view is not None:
+        release(core, wanted.member_id, view, released_by_join(view, joining.reads))
+    return outputs
+
+
+def _check_not_removed(core: ConsumerGroupCore, joining: MemberJoinRequest, now_ms: int) -> None:
+    """A member that still reads partitions must learn that it has lost them, and a replaced one must not come back."""
+    try:
+        core.on_heartbeat(joining.member.member_id, 0, now_ms)
+    except PenstockError as error:
+        if joining.reads or error.reason is Reason.INSTANCE_FENCED:
+            raise
+
+
+def attach(core: ConsumerGroupCore, stream: int, member_id: str, now_ms: int) -> Outputs:
+    """Make this the stream of a member, which a new coordinator does not know yet.
+
+    Raises UNKNOWN_MEMBER or INSTANCE_FENCED if there is no such member, or if it is connected in another way.
+    """
+    core.on_heartbeat(member_id, 0, now_ms)
+    member, session = core.group.members[member_id], core.sessions[member_id]
+    if session.stream == stream:
+        return []
+    if session.stream != NO_STREAM:
+        raise not_a_member(core.group_id, member_id, None, returning=False)
+    return core.on_join(MembershipRequest(member, core.group.generation), stream, now_ms)
+
+
+def release(
+    core: ConsumerGroupCore, member_id: str, view: MemberAssignmentView, partitions: Sequence[GroupPartition]
+) -> None:
+    """The member has given up these partitions, which were revoked by `view`."""
+    if partitions:
+        core.on_release(member_id, view.generation, partitions)
+
+
+def is_admitted(core: ConsumerGroupCore, wanted: GroupMemberInfo) -> bool:
+    """Return whether the group has the member with the subscription that it asked for."""
+    member = core.group.members.get(wanted.member_id)
+    if member is None:
+        return False
+    return subscription_of(member) == subscription_of(wanted) and member.assignor == wanted.assignor

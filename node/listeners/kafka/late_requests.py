@@ -1,0 +1,101 @@
+"""Which requests to a coordinator may be late, by the connections on which they have come (rules 45, 46).
+
+Many of Kafka's requests do not say what they follow: EndTxn ends whatever transaction is open, and JoinGroup gives up
+whatever it does not name. A client that gets no answer closes the connection and asks again on another one. What was
+stuck in the former one may still arrive. So a request is refused once if its client has been heard on a later
+connection, or perhaps where this coordinator does not know of it. It is taken when it comes again on the same
+connection. Nobody repeats what is late.
+
+Loop thread only.
+"""
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import NamedTuple, TypeVar
+
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
+from penstock.node.listeners.kafka.api import ConnectionState, HandlerDependencies, StateKey
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+REMEMBERED = 100_000
+"""Callers: those that were heard last. One that was forgotten is refused once more."""
+REFUSED_CONNECTIONS = 8
+"""Of one caller. Several processes may ask for one name at a time."""
+
+Value = TypeVar("Value")
+
+
+class CoordinatorCall(NamedTuple):
+    """A request at a coordinator. Later connections have higher numbers."""
+
+    caller: Hashable
+    term: Hashable
+    """Changes whenever the caller may have gone on unheard, as with each leader epoch of the coordinator."""
+    connection: int
+    is_new: bool = False
+    """The connection was opened in this term. So whatever the caller has said since this request, it has said here."""
+
+
+def may_be_late() -> PenstockError:
+    """Return the error after which a client sends its request again, on the same connection."""
+    return PenstockError(Reason.COORDINATOR_LOADING, "the request may have been stuck in a connection; send it again")
+
+
+class LateRequestFence:
+    """A fence against late requests: it knows the connection on which each producer and member was heard last."""
+
+    def __init__(self) -> None:
+        self._heard: OrderedDict[Hashable, CoordinatorCall] = OrderedDict()
+        self._refused: OrderedDict[Hashable, dict[CoordinatorCall, Hashable]] = OrderedDict()
+        """By caller: the requests that must come again, until one of its requests is taken."""
+
+    def knows(self, call: CoordinatorCall) -> bool:
+        """Return whether the caller has been heard in this term."""
+        heard = self._heard.get(call.caller)
+        return heard is not None and heard.term == call.term
+
+    def is_overtaken(self, call: CoordinatorCall) -> bool:
+        """Return whether the caller has been heard on a later connection in this term."""
+        return self.knows(call) and call.connection < self._heard[call.caller].connection
+
+    def hear(self, call: CoordinatorCall) -> None:
+        """Take a request without a check. From now on the caller is known in this term."""
+        if not self.is_overtaken(call):
+            _note(self._heard, call.caller, call)
+
+    def check(self, call: CoordinatorCall, request: Hashable = None, *, may_begin: bool = False) -> None:
+        """Take a request, or raise `may_be_late()`. `request` tells a repetition from another request.
+
+        `may_begin`: there is nothing yet that it could be late for, so the caller need not be known.
+        """
+        is_in_turn = not self.is_overtaken(call) if self.knows(call) else may_begin or call.is_new
+        refused = self._refused.pop(call.caller, {})
+        if not is_in_turn and (call, request) not in refused.items():
+            others = list(refused.items())[1 - REFUSED_CONNECTIONS :]
+            _note(self._refused, call.caller, dict([*others, (call, request)]))
+            raise may_be_late()
+        _note(self._heard, call.caller, call)
+
+
+_FENCE = StateKey[LateRequestFence]()
+
+
+def late_request_fence(services: HandlerDependencies) -> LateRequestFence:
+    """Return what this node knows of the connections on which producers and members ask their coordinators."""
+    return services.state.get_or_create(_FENCE, LateRequestFence)
+
+
+def call_at(
+    coordinator: GroupCoordinator | TransactionCoordinator, caller: Hashable, connection: ConnectionState
+) -> CoordinatorCall:
+    """Return a request as it comes in a coordinator's term."""
+    return CoordinatorCall(caller, coordinator.leader_epoch, connection.id, connection.opened_ms > coordinator.began_ms)
+
+
+def _note(known: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
+    known[key] = value
+    known.move_to_end(key)
+    if len(known) > REMEMBERED:
+        known.popitem(last=False)

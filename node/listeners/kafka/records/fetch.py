@@ -1,0 +1,265 @@
+"""Fetch: committed batches for Kafka's consumers, as they are stored.
+
+A request waits until there is enough, its time is over, or another request comes behind it on the connection. Batches
+that gRPC producers wrote are converted once (`batch_formats`). Nothing is sent of aborted transactions, so a client is
+never told of any.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext, StateKey
+from penstock.node.listeners.kafka.errors import ErrorCode, expected
+from penstock.node.listeners.kafka.messages.fetch import (
+    FETCH_REQUEST,
+    FETCH_RESPONSE,
+    EpochEndOffset,
+    FetchableTopicResponse,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    LeaderIdAndEpoch,
+    NodeEndpoint,
+    PartitionData,
+)
+from penstock.node.listeners.kafka.records.fetch_session import (
+    FINAL_EPOCH,
+    INITIAL_EPOCH,
+    MAX_PARTITIONS,
+    NO_SESSION,
+    FetchPartitionKey,
+    FetchSession,
+    asked,
+    forgotten,
+)
+from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
+from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
+from penstock.node.partitions import Partition, PartitionReadRequest
+from penstock.node.process.clock import loop_s
+from penstock.node.process.counters import TopicTrafficCounters
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.storage import LogBatch
+from penstock.v1 import common_pb2 as common
+
+IDS_SINCE = 13
+DIVERGENCE_SINCE = 12
+MAX_RESPONSE_BYTES = 8 << 20
+"""Whatever a client asks for: so much may wait for a client that does not read. A single batch may be larger."""
+MAX_READ_BYTES = 1 << 20
+"""Read from one partition at a time, as in a Consume stream."""
+MAX_WAIT_MS = 60_000
+ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
+_SESSION = StateKey[FetchSession]()
+
+
+class _DelayedFetch:
+    """A Fetch that waits for enough records: what was found so far, and what else may come."""
+
+    def __init__(
+        self,
+        request: FetchRequest,
+        wanted: dict[FetchPartitionKey, FetchPartition],
+        context: RequestContext,
+        room: int | None,
+    ) -> None:
+        """`room`: for records, in bytes. None: the client is above its limit, and gets none."""
+        self._request = request
+        self._wanted = wanted
+        self._context = context
+        self._by_id = context.version >= IDS_SINCE
+        self._services = context.services
+        self._isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
+        self._room = MAX_RESPONSE_BYTES if room is None else room
+        self._may_read = room is not None
+        self._bytes = 0
+        self._is_urgent = False  # an error must not wait
+        self._changed = asyncio.Event()
+        self._ready: dict[FetchPartitionKey, None] = {}
+        self._sent: dict[FetchPartitionKey, tuple[TopicTrafficCounters, int, int]] = {}
+        """Records and bytes of what was found."""
+        self.found: dict[FetchPartitionKey, PartitionData] = {}
+        self.leaders: set[LeaderHint] = set()
+
+    async def run(self) -> None:
+        """Read until there is enough, or the request's time is over."""
+        deadline = loop_s() + max(0, min(self._request.max_wait_ms, MAX_WAIT_MS)) / 1000
+        await self._read(list(self._wanted))
+        if self._is_enough() or deadline <= loop_s():
+            return
+        connection, ends = self._context.connection, self._watch()
+        connection.on_next = self._changed.set
+        try:
+            await self._read([place for place in self._wanted if not self.found[place].records])
+            while not self._is_enough() and not connection.queued and (left := deadline - loop_s()) > 0:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(left):
+                        await self._changed.wait()
+                self._changed.clear()
+                ready, self._ready = list(self._ready), {}
+                await self._read(ready)
+        finally:
+            connection.on_next = None
+            for end in ends:
+                end()
+
+    def count(self) -> None:
+        """Count what was found as sent."""
+        for traffic, records, size in self._sent.values():
+            traffic.sent_records += records
+            traffic.sent_bytes += size
+        charge_fetched(self._context, self._bytes)
+
+    def _is_enough(self) -> bool:
+        return self._is_urgent or self._bytes >= self._request.min_bytes or self._bytes >= self._room
+
+    def _watch(self) -> list[Any]:
+        """Learn when a partition has something new. Returns the functions that end this."""
+        ends = []
+        for place in self._wanted:
+            with contextlib.suppress(PenstockError):
+                ends.append(self._partition(place).on_progress(partial(self._on_progress, place)))
+        return ends
+
+    def _on_progress(self, place: FetchPartitionKey) -> None:
+        self._ready[place] = None
+        self._changed.set()
+
+    def _partition(self, place: FetchPartitionKey) -> Partition:
+        topic = topic_of(self._context, place.topic)
+        return self._services.locator.leader_of(topic.topic_id, place.partition)
+
+    async def _read(self, places: Iterable[FetchPartitionKey]) -> None:
+        """Read what these partitions have now, as far as there is room."""
+        for place in places:
+            former = self.found.get(place)
+            if former is not None and former.error_code:
+                continue
+            if former is not None:  # there may be more by now
+                self._bytes -= sum(map(len, former.records or ()))
+            try:
+                self.found[place] = await self._read_one(place, self._wanted[place])
+            except PenstockError as error:
+                self._is_urgent = True
+                self.found[place] = self._refused(place, error)
+
+    async def _read_one(self, place: FetchPartitionKey, wanted: FetchPartition) -> PartitionData:
+        leading = self._partition(place)
+        epoch, last_epoch = wanted.current_leader_epoch, wanted.last_fetched_epoch
+        if epoch > leading.leader_epoch:
+            return PartitionData(place.partition, ErrorCode.UNKNOWN_LEADER_EPOCH, -1)
+        request = PartitionReadRequest(
+            wanted.fetch_offset,
+            min(max(1, wanted.partition_max_bytes), max(1, self._room - self._bytes)),
+            self._isolation,
+            epoch if epoch >= 0 else None,
+            last_epoch if last_epoch >= 0 else None,
+        )
+        buffers: list[bytes] = []
+        records = 0
+        if self._may_read and (self._bytes < self._room or not self._bytes):
+            buffers, records = await self._buffers(leading, request)
+        size = sum(map(len, buffers))
+        if self._bytes and self._bytes + size > self._room:  # one batch alone is sent even if it is too large (KIP-74)
+            buffers, records, size = [], 0, 0
+        self._bytes += size
+        self._sent[place] = (leading.traffic, records, size)
+        return PartitionData(
+            place.partition,
+            ErrorCode.NONE,
+            leading.high_watermark,
+            leading.last_stable_offset,
+            leading.log_start_offset,
+            aborted_transactions=None,
+            records=buffers,
+        )
+
+    async def _buffers(self, leading: Partition, request: PartitionReadRequest) -> tuple[list[bytes], int]:
+        """Read up to the request's size, in pieces that do not keep others waiting. Return also how many records."""
+        buffers: list[bytes] = []
+        size = records = 0
+        while size < request.max_bytes:
+            piece = request._replace(max_bytes=min(MAX_READ_BYTES, request.max_bytes - size))
+            batches = await leading.read(piece)
+            if buffers and batches and size + _first_size(batches) > request.max_bytes:
+                break
+            found = await self._services.converted.kafka_bytes(leading.key, batches, leading.last_stable_offset)
+            if not found:
+                break
+            buffers += found
+            size += sum(map(len, found))
+            records += sum(batch.header.record_count for batch in batches)
+            last = batches[-1]
+            request = request._replace(offset=last.last_offset + 1, last_fetched_epoch=None)
+        return buffers, records
+
+    def _refused(self, place: FetchPartitionKey, error: PenstockError) -> PartitionData:
+        code = expected("Fetch", error, code_for(error, by_id=self._by_id))
+        data = PartitionData(place.partition, code, -1, aborted_transactions=None)
+        if error.reason is Reason.DIVERGED and self._context.version >= DIVERGENCE_SINCE:
+            end = EpochEndOffset(int(error.metadata["leader_epoch"]), int(error.metadata["end_offset"]))
+            return data._replace(error_code=ErrorCode.NONE, diverging_epoch=end)
+        image = self._services.image
+        topic_id = place.topic if isinstance(place.topic, bytes) else image.topic_ids.get(place.topic, b"")
+        leader = leader_after(code, image, topic_id, place.partition)
+        if leader is None:
+            return data
+        self.leaders.add(leader)
+        return data._replace(current_leader=LeaderIdAndEpoch(*leader))
+
+
+def _first_size(batches: list[LogBatch]) -> int:
+    return len(batches[0].payload)
+
+
+async def handle(request: FetchRequest, context: RequestContext) -> FetchResponse:
+    """Read for a client, in its session if it has one."""
+    by_id, state = context.version >= IDS_SINCE, context.connection.state
+    changed = asked(request, by_id=by_id)
+    session = state.get(_SESSION)
+    if request.session_epoch in {FINAL_EPOCH, INITIAL_EPOCH}:
+        state.pop(_SESSION)
+        session = None
+        if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= MAX_PARTITIONS:
+            session = state[_SESSION] = FetchSession(_new_id(context), by_id=by_id)
+            session.wanted = changed
+    else:
+        problem = ErrorCode.FETCH_SESSION_ID_NOT_FOUND if session is None else session.problem(request, by_id=by_id)
+        if session is None or problem is not None:
+            return FetchResponse(0, problem or ErrorCode.NONE)
+        session.update(changed, forgotten(request, by_id=by_id))
+        if len(session.wanted) > MAX_PARTITIONS:
+            state.pop(_SESSION)
+            return FetchResponse(0, ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+    room = await fetch_bytes(context, max(0, min(request.max_bytes, MAX_RESPONSE_BYTES)))
+    fetch = _DelayedFetch(request, changed if session is None else session.wanted, context, room)
+    await fetch.run()
+    fetch.count()
+    found = fetch.found if session is None else session.changes(fetch.found)
+    nodes = [NodeEndpoint(*node) for node in endpoints(context.services.image, fetch.leaders)]
+    return FetchResponse(
+        0, ErrorCode.NONE, NO_SESSION if session is None else session.session_id, _topics(found), nodes
+    )
+
+
+def _new_id(context: RequestContext) -> int:
+    """Return an id that no other connection of this node has, and that is not 0."""
+    return context.connection.id % (2**31 - 1) + 1
+
+
+def _topics(found: dict[FetchPartitionKey, PartitionData]) -> list[FetchableTopicResponse]:
+    topics: dict[bytes | str, list[PartitionData]] = {}
+    for place, data in found.items():
+        topics.setdefault(place.topic, []).append(data)
+    return [
+        FetchableTopicResponse(topic_id=topic, partitions=data)
+        if isinstance(topic, bytes)
+        else FetchableTopicResponse(topic=topic, partitions=data)
+        for topic, data in topics.items()
+    ]
+
+
+APIS = (KafkaApi(1, "Fetch", 4, 18, FETCH_REQUEST, FETCH_RESPONSE, handle),)

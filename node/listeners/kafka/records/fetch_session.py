@@ -1,0 +1,102 @@
+"""Fetch sessions (KIP-227): a client names its partitions once, and then only what has changed. Pure.
+
+A session belongs to one connection, and a connection has at most one. A client whose session is not known begins a new
+one by itself.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.messages.fetch import FetchPartition, FetchRequest, PartitionData
+
+MAX_PARTITIONS = 10_000
+"""A request with more gets no session."""
+NO_SESSION = 0
+FINAL_EPOCH = -1
+"""Of a request without a session. It ends the present one."""
+INITIAL_EPOCH = 0
+"""Of a request that wants a new session."""
+_MAX_EPOCH = 2**31 - 1
+
+
+class FetchPartitionKey(NamedTuple):
+    """A partition, by the id or the name of its topic, as the client asks for it."""
+
+    topic: bytes | str
+    partition: int
+
+
+class _ReportedOffsets(NamedTuple):
+    """The offsets of a partition that the client was told last."""
+
+    high_watermark: int
+    last_stable_offset: int
+    log_start_offset: int
+
+
+class FetchSession:
+    """The partitions of a client, in the order in which they are read."""
+
+    def __init__(self, session_id: int, *, by_id: bool = False) -> None:
+        self.session_id = session_id
+        self._by_id = by_id
+        self.epoch = 1
+        """Of the next request."""
+        self.wanted: dict[FetchPartitionKey, FetchPartition] = {}
+        self._shown: dict[FetchPartitionKey, _ReportedOffsets] = {}
+
+    def problem(self, request: FetchRequest, *, by_id: bool = False) -> ErrorCode | None:
+        """Return why a request does not continue this session.
+
+        Java's client changes between ids and names within a session while it knows no id of a topic. It begins a new
+        one after any refusal. Kafka has a code of its own for this, which older clients do not know.
+        """
+        if request.session_id != self.session_id or by_id != self._by_id:
+            return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
+        return None if request.session_epoch == self.epoch else ErrorCode.INVALID_FETCH_SESSION_EPOCH
+
+    def update(self, changed: dict[FetchPartitionKey, FetchPartition], forgotten: Iterable[FetchPartitionKey]) -> None:
+        """Take over what a request has changed."""
+        for place in forgotten:
+            self.wanted.pop(place, None)
+            self._shown.pop(place, None)
+        self.wanted.update(changed)
+        self.epoch = 1 if self.epoch == _MAX_EPOCH else self.epoch + 1
+
+    def changes(self, found: dict[FetchPartitionKey, PartitionData]) -> dict[FetchPartitionKey, PartitionData]:
+        """Return those results that the client does not know already.
+
+        Partitions with records are read last the next time, so that each gets its turn.
+        """
+        changes = {}
+        for place, data in found.items():
+            shown = _ReportedOffsets(data.high_watermark, data.last_stable_offset, data.log_start_offset)
+            if data.records:
+                self.wanted[place] = self.wanted.pop(place)
+            is_cut = data.diverging_epoch.end_offset >= 0
+            if data.records or data.error_code or is_cut or self._shown.get(place) != shown:
+                changes[place] = data
+            if data.error_code:
+                self._shown.pop(place, None)  # the end of the error is a change again
+            else:
+                self._shown[place] = shown
+        return changes
+
+
+def asked(request: FetchRequest, *, by_id: bool) -> dict[FetchPartitionKey, FetchPartition]:
+    """Return the partitions that a request names."""
+    return {
+        FetchPartitionKey(topic.topic_id if by_id else topic.topic, partition.partition): partition
+        for topic in request.topics
+        for partition in topic.partitions
+    }
+
+
+def forgotten(request: FetchRequest, *, by_id: bool) -> list[FetchPartitionKey]:
+    """Return the partitions that a request takes out of its session."""
+    return [
+        FetchPartitionKey(topic.topic_id if by_id else topic.topic, partition)
+        for topic in request.forgotten_topics_data
+        for partition in topic.partitions
+    ]

@@ -1,0 +1,137 @@
+"""Lookups of offsets: ListOffsets, and the end of a leader epoch (KIP-320)."""
+
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
+from penstock.node.listeners.kafka.errors import ErrorCode, code_of, expected
+from penstock.node.listeners.kafka.messages.list_offsets import (
+    LIST_OFFSETS_REQUEST,
+    LIST_OFFSETS_RESPONSE,
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+)
+from penstock.node.listeners.kafka.messages.offset_for_leader_epoch import (
+    OFFSET_FOR_LEADER_EPOCH_REQUEST,
+    OFFSET_FOR_LEADER_EPOCH_RESPONSE,
+    EpochEndOffset,
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    OffsetForLeaderPartition,
+    OffsetForLeaderTopicResult,
+)
+from penstock.node.listeners.kafka.topic_lookup import topic_of
+from penstock.node.partitions import Partition, TimestampAndOffset
+from penstock.node.process.clock import wall_ms
+from penstock.protocol.errors import PenstockError, from_status
+from penstock.v1 import common_pb2 as common
+from penstock.v1 import consumer_service_pb2 as pb
+
+LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
+"""What a negative timestamp of a request asks for."""
+TIERED = (LAST_TIERED, EARLIEST_PENDING_UPLOAD)
+"""Nothing is there: all records are on the nodes' own disks."""
+LOOKUP_TIMEOUT_S = 5.0
+ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
+NOTHING = -1
+
+
+async def list_offsets(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
+    """Find an offset in each partition. One that fails does not affect the others."""
+    isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
+    topics = []
+    for topic in request.topics:
+        results = []
+        for partition in topic.partitions:
+            try:
+                found = await _find(topic.name, partition, isolation, context)
+            except PenstockError as error:
+                code = expected("ListOffsets", error, code_of(error))
+                found = ListOffsetsPartitionResponse(partition.partition_index, code)
+            results.append(found)
+        topics.append(ListOffsetsTopicResponse(topic.name, results))
+    return ListOffsetsResponse(0, topics)
+
+
+async def _find(
+    name: str, asked: ListOffsetsPartition, isolation: int, context: RequestContext
+) -> ListOffsetsPartitionResponse:
+    services, index = context.services, asked.partition_index
+    topic = topic_of(context, name)
+    epoch = asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None
+    query = pb.OffsetQuery(topic_id=topic.topic_id, partition=max(0, index), leader_epoch=epoch)
+    if asked.timestamp == LARGEST_TIME:
+        found = await largest_time(services.locator.leader_of(topic.topic_id, index), epoch, isolation)
+        time_ms = NOTHING if found is None or found.timestamp_ms is None else found.timestamp_ms
+        place = (NOTHING, NOTHING) if found is None else (found.offset, found.leader_epoch)
+        return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, *place)
+    if asked.timestamp in TIERED:
+        services.locator.leader_of(topic.topic_id, index).earliest(epoch)  # is it the leader, in this epoch?
+        return ListOffsetsPartitionResponse(index)
+    if asked.timestamp == LATEST:
+        query.latest.SetInParent()
+    elif asked.timestamp in (EARLIEST, EARLIEST_LOCAL):
+        query.earliest.SetInParent()
+    elif asked.timestamp >= 0:
+        query.timestamp_ms = asked.timestamp
+    else:
+        return ListOffsetsPartitionResponse(index, ErrorCode.UNSUPPORTED_VERSION)
+    wanted = pb.ListOffsetsRequest(queries=[query], isolation=isolation)  # type: ignore[arg-type]  # a plain int
+    result = (await services.offset_lookup.answer(wanted, LOOKUP_TIMEOUT_S)).results[0]
+    if result.HasField("error"):
+        raise from_status(result.error)
+    is_there = asked.timestamp < 0 or result.found.HasField("timestamp_ms")
+    time_ms = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else NOTHING
+    offset = result.found.offset if is_there else NOTHING
+    return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, offset, result.found.leader_epoch)
+
+
+async def largest_time(partition: Partition, leader_epoch: int | None, isolation: int) -> TimestampAndOffset | None:
+    """Return the first record with the largest timestamp of a partition. None: it has no records.
+
+    The store finds the first record at or after a time, so that some 40 such lookups find the largest time.
+    """
+    found, largest, above = None, -1, wall_ms() * 2
+    while largest + 1 < above:
+        middle = (largest + 1 + above) // 2
+        later = await partition.find_timestamp(middle, leader_epoch, isolation)
+        if later.timestamp_ms is None:
+            above = middle
+        else:
+            found, largest = later, later.timestamp_ms
+    return None if found is None else await partition.find_timestamp(largest, leader_epoch, isolation)
+
+
+async def epoch_ends(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:
+    """Return where the leader epochs end that the client has read last, so that it notices a log that was cut."""
+    topics = []
+    for topic in request.topics:
+        results = []
+        for partition in topic.partitions:
+            try:
+                results.append(_epoch_end(topic.topic, partition, context))
+            except PenstockError as error:
+                code = expected("OffsetForLeaderEpoch", error, code_of(error))
+                results.append(EpochEndOffset(code, partition.partition))
+        topics.append(OffsetForLeaderTopicResult(topic.topic, results))
+    return OffsetForLeaderEpochResponse(0, topics)
+
+
+def _epoch_end(name: str, asked: OffsetForLeaderPartition, context: RequestContext) -> EpochEndOffset:
+    locator = context.services.locator
+    partition = locator.leader_of(topic_of(context, name).topic_id, asked.partition)
+    if asked.current_leader_epoch > partition.leader_epoch:
+        return EpochEndOffset(ErrorCode.UNKNOWN_LEADER_EPOCH, asked.partition)
+    partition.earliest(asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None)  # is it current?
+    found = partition.shell.leading().log.epochs.end_of(asked.leader_epoch)
+    if found is None:
+        return EpochEndOffset(ErrorCode.NONE, asked.partition)
+    return EpochEndOffset(ErrorCode.NONE, asked.partition, found.leader_epoch, found.end_offset)
+
+
+APIS = (
+    KafkaApi(2, "ListOffsets", 1, 11, LIST_OFFSETS_REQUEST, LIST_OFFSETS_RESPONSE, list_offsets),
+    KafkaApi(
+        23, "OffsetForLeaderEpoch", 2, 4, OFFSET_FOR_LEADER_EPOCH_REQUEST, OFFSET_FOR_LEADER_EPOCH_RESPONSE, epoch_ends
+    ),
+)

@@ -1,0 +1,264 @@
+"""Which batch of a Kafka producer is the next in sequence, where the log alone cannot tell (rule 45).
+
+A batch that may be late is refused once, and taken when its client sends it again.
+"""
+
+import struct
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeVar
+
+from penstock.node.listeners.kafka.api import HandlerDependencies, StateKey
+from penstock.node.partitions import AppendRequest, Done, Partition
+from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey
+from penstock.protocol.batch import MAX_SEQUENCE, NO_PRODUCER, BatchHeader, advance_sequence
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.kafka_batch import with_stamp
+from penstock.protocol.reasons import Reason
+
+# ---- refused batches
+#
+# The log usually says which batch comes next. Sometimes it cannot: it has forgotten a producer that was idle, or a
+# batch may be one that was stuck in a connection since long ago. Kafka's clients send a batch again when all before
+# it are answered, and in order. What is late has nobody to repeat it: its client has given up the connection. So what
+# comes again on the same connection, with none before it since then, is next.
+#
+# Loop thread only. Invariant: each batch that is refused before it is appended is noted here, whatever the reason.
+# Else the one behind it could be taken in its place.
+
+REMEMBERED = 100_000
+"""Producers in partitions that have refused batches. The oldest are forgotten first, and are refused once more."""
+REFUSED_BATCHES = 100
+"""Of one producer in one partition. Clients have 5 in flight."""
+_STAMP = struct.Struct(">qhi")
+_STAMP_AT = 43
+"""Where a Kafka batch has its producer's id and epoch, and its first sequence number."""
+
+
+class ProducerPartition(NamedTuple):
+    """A producer in a partition, as the client names them."""
+
+    topic: str | bytes
+    partition: int
+    producer_id: int
+    producer_epoch: int
+
+
+class BatchArrival(NamedTuple):
+    """One arrival of a batch: its producer, sequence and connection. Later connections have higher numbers."""
+
+    place: ProducerPartition
+    base_sequence: int
+    connection: int
+
+
+def arrival_of(topic: str | bytes, partition: int, batch: "bytes | memoryview", connection: int) -> BatchArrival | None:
+    """Return what identifies a Kafka batch, which need not be valid. None: it has no producer."""
+    if len(batch) < _STAMP_AT + _STAMP.size:
+        return None
+    producer_id, epoch, sequence = _STAMP.unpack_from(batch, _STAMP_AT)
+    return (
+        None
+        if producer_id == NO_PRODUCER
+        else BatchArrival(ProducerPartition(topic, partition, producer_id, epoch), sequence, connection)
+    )
+
+
+def is_behind(sequence: int, other: int) -> bool:
+    """Whether a sequence number comes before another one. After 2^31-1 they begin anew."""
+    return 0 < (other - sequence) & MAX_SEQUENCE <= MAX_SEQUENCE // 2
+
+
+def come_again(why: str) -> PenstockError:
+    """Return the error after which a client sends the batch again."""
+    return PenstockError(Reason.UNKNOWN_PRODUCER, f"{why}; send it again")
+
+
+class RefusedBatchTracker:
+    """A record of refused batches, which tells a retry from a late batch. Whoever refuses one calls `refuse`."""
+
+    def __init__(self) -> None:
+        self._refused: dict[ProducerPartition, dict[int, int]] = {}
+        """By sequence number: the connection. Those that were refused last are the last ones."""
+
+    def is_next(self, arrival: BatchArrival) -> bool:
+        """Whether the batch was refused on this connection, and none before it has come since then."""
+        refused = self._refused.get(arrival.place, {})
+        if refused.get(arrival.base_sequence) != arrival.connection:
+            return False
+        sequences = list(refused)
+        since = sequences[sequences.index(arrival.base_sequence) + 1 :]
+        return not any(is_behind(other, arrival.base_sequence) for other in since)
+
+    def refuse(self, arrival: BatchArrival) -> None:
+        """The batch was refused."""
+        refused = self._refused.pop(arrival.place, {})
+        refused.pop(arrival.base_sequence, None)
+        refused[arrival.base_sequence] = arrival.connection
+        if len(refused) > REFUSED_BATCHES:
+            del refused[next(iter(refused))]
+        self._refused[arrival.place] = refused
+        if len(self._refused) > REMEMBERED:
+            del self._refused[next(iter(self._refused))]
+
+    def append(self, arrival: BatchArrival, partition: Partition, request: AppendRequest, done: Done) -> None:
+        """Do the same as `Partition.append_batch`, but take the next batch of a producer that the log has forgotten.
+
+        A batch that comes too early is refused with UNKNOWN_PRODUCER the first time.
+        """
+        try:
+            partition.append_batch(request, done)
+        except PenstockError as error:
+            is_next = self.is_next(arrival)
+            if error.reason is Reason.UNKNOWN_PRODUCER and is_next:
+                partition.append_batch(request._replace(continues_sequence=True), done)
+            elif error.reason is Reason.OUT_OF_ORDER_SEQUENCE and not is_next:
+                raise come_again(error.message) from error
+            else:
+                raise
+        self._refused.pop(arrival.place, None)
+
+
+_REFUSED = StateKey[RefusedBatchTracker]()
+
+
+def refused_batches(services: HandlerDependencies) -> RefusedBatchTracker:
+    """Return what this node knows of batches that it has refused."""
+    return services.state.get_or_create(_REFUSED, RefusedBatchTracker)
+
+
+# ---- producers without KIP-890
+#
+# They keep one epoch and one sequence for all their transactions.
+#
+# In Penstock each transaction has an epoch of its own (rule 32), and its sequences begin with 0. So the leader asks
+# the coordinator for the producer's present transaction before it appends the first batch of one, and stamps the
+# batch with that. Whether this batch is really the next one, and not a late one of a former transaction, the log
+# says: it knows how the last transaction has ended, and with which sequence. Late batches of aborted transactions may
+# be missing in the log, so what may be one must come again (rule 45).
+
+REMEMBERED_PRODUCERS = 100_000
+"""Producers: those that were used last."""
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
+
+
+class DuplicateBatchError(Exception):
+    """A batch that is part of a former transaction, and was acknowledged there."""
+
+
+class _ProducerConnection(NamedTuple):
+    """A producer on one connection."""
+
+    producer: TransactionKey
+    connection: int
+
+
+class EpochStampedBatch(NamedTuple):
+    """A batch with the id and epoch of its producer's present transaction. Append it with `continues_sequence`."""
+
+    header: BatchHeader
+    payload: bytes
+
+
+class TransactionEpochStamper:
+    """A stamper that gives batches of producers without KIP-890 the epoch of their present transaction.
+
+    `find` asks the coordinator for that transaction. Loop thread only.
+    """
+
+    def __init__(
+        self, find: Callable[[str, TransactionKey], Awaitable[CurrentTransaction]], refused: RefusedBatchTracker
+    ) -> None:
+        self._find = find
+        self._refused_batches = refused
+        self._present: OrderedDict[tuple[str, TransactionKey], CurrentTransaction] = OrderedDict()
+        self._taken: OrderedDict[_ProducerConnection, TransactionKey] = OrderedDict()
+        """In which transaction a batch has come last."""
+        self._refused: OrderedDict[_ProducerConnection, tuple[TransactionKey, frozenset[BatchArrival]]] = OrderedDict()
+        """What must come again in this transaction."""
+
+    async def stamp(
+        self, transactional_id: str, partition: Partition, header: BatchHeader, payload: bytes, arrival: BatchArrival
+    ) -> EpochStampedBatch:
+        """Make the batch a part of the producer's present transaction.
+
+        Raises the coordinator's errors, UNKNOWN_PRODUCER if the batch must come again, and DuplicateBatchError.
+        """
+        kept = TransactionKey(header.producer_id, header.producer_epoch)
+        known = self._present.get((transactional_id, kept))
+        if known is None or partition.registered_transaction(known.transaction.producer_id) != known.transaction:
+            known = await self._find(transactional_id, kept)
+            _note(self._present, (transactional_id, kept), known)
+        present = known.transaction
+        if partition.open_transaction(present.producer_id) is None:
+            for producer_id in (kept.producer_id, present.producer_id):
+                await partition.recall_producer(producer_id, with_end=True)
+        self._check_connection(_ProducerConnection(kept, arrival.connection), known, arrival)
+        if partition.open_transaction(present.producer_id) is None:
+            self._check_first(partition, kept, present, arrival)
+        stamped = header._replace(producer_id=present.producer_id, producer_epoch=present.producer_epoch)
+        return EpochStampedBatch(stamped, with_stamp(payload, *present))
+
+    def _check_connection(self, sender: _ProducerConnection, known: CurrentTransaction, arrival: BatchArrival) -> None:
+        """Refuse what may have been stuck in a connection since before an abort.
+
+        A connection keeps the order. Once a batch of a later transaction has come on it, nothing is left of that one.
+        """
+        present, latest = known.transaction, self._taken.get(sender, sender.producer)
+        if latest.producer_id != present.producer_id or latest.producer_epoch < known.committed_since:
+            transaction, refused = self._refused.get(sender, (None, frozenset[BatchArrival]()))
+            if transaction != present or len(refused) >= REFUSED_BATCHES:
+                refused = frozenset()
+            if arrival not in refused:
+                _note(self._refused, sender, (present, refused | {arrival}))
+                raise come_again("the batch may be part of an aborted transaction")
+        _note(self._taken, sender, present)
+
+    def _check_first(
+        self, partition: Partition, kept: TransactionKey, present: TransactionKey, arrival: BatchArrival
+    ) -> None:
+        """Check the first batch of a transaction. It goes on with the sequence of the former one."""
+        if (partition.producer_epoch(present.producer_id) or 0) > present.producer_epoch:
+            text = f"epoch {present.producer_epoch} of producer {present.producer_id} is over here; try again"
+            raise PenstockError(Reason.TRANSACTION_ENDING, text)  # a replaced coordinator has answered
+        sequence, expected = arrival.base_sequence, _next_sequence(partition, kept, present)
+        if sequence == expected:
+            return
+        if expected and is_behind(sequence, expected):
+            raise DuplicateBatchError
+        if not self._refused_batches.is_next(arrival):
+            follows = "what follows is not known" if expected is None else f"{expected} follows"
+            raise come_again(f"the batch begins with sequence {sequence}, but {follows}")
+
+
+_STAMPER = StateKey[TransactionEpochStamper]()
+
+
+def epoch_stamper(services: HandlerDependencies) -> TransactionEpochStamper:
+    """Return what this node knows of producers that keep one epoch for all their transactions."""
+    return services.state.get_or_create(
+        _STAMPER, lambda: TransactionEpochStamper(services.transactions.find_present, refused_batches(services))
+    )
+
+
+def _next_sequence(partition: Partition, kept: TransactionKey, present: TransactionKey) -> int | None:
+    """Return the sequence with which the producer goes on in this partition. None: the log does not say it.
+
+    After a commit, it goes on behind the last batch. After an abort, it may not know that this was written, and use its
+    sequence again.
+    """
+    for producer_id in (present.producer_id, kept.producer_id):  # its epochs may have run out
+        over = partition.producer_epoch(producer_id)
+        if over is not None and (producer_id != kept.producer_id or over > kept.producer_epoch):
+            end = partition.last_end(producer_id)
+            return None if end is None or not end.committed else advance_sequence(end.last_sequence, 1)
+    return 0
+
+
+def _note(known: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+    known[key] = value
+    known.move_to_end(key)
+    if len(known) > REMEMBERED_PRODUCERS:
+        known.popitem(last=False)

@@ -1,0 +1,288 @@
+"""Who the client of a connection is: by its certificate or by a SASL login, and whether it must say so first."""
+
+import asyncio
+import hmac
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from penstock.node.guard.access.audit import NoAuditLog
+from penstock.node.guard.access.authorizer import CallerPermissions
+from penstock.node.guard.access.identity import CallerIdentity, anonymous
+from penstock.node.guard.access.scram_exchange import MECHANISMS, LoginError, ScramExchange
+from penstock.node.listeners.kafka.api import (
+    ConnectionState,
+    DisconnectError,
+    HandlerDependencies,
+    KafkaApi,
+    RequestContext,
+    StateKey,
+)
+from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES, RequestPermissions, open_permissions
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.messages.sasl_authenticate import (
+    SASL_AUTHENTICATE_REQUEST,
+    SASL_AUTHENTICATE_RESPONSE,
+    SaslAuthenticateRequest,
+    SaslAuthenticateResponse,
+)
+from penstock.node.listeners.kafka.messages.sasl_handshake import (
+    SASL_HANDSHAKE_REQUEST,
+    SASL_HANDSHAKE_RESPONSE,
+    SaslHandshakeRequest,
+    SaslHandshakeResponse,
+)
+from penstock.node.listeners.kafka.server import frames
+from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError
+from penstock.node.parts.access import AccessControlSubsystem
+from penstock.node.process.clock import machine_ms
+from penstock.node.settings.config import Endpoint
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.scram import ITERATIONS
+from penstock.raft.metadata.access import ScramCredential
+
+
+class ConnectionAuthenticator:
+    """The check before each request: who the client is, and whether its login still holds. Loop thread only."""
+
+    def __init__(self, access: AccessControlSubsystem, wall_ms: Callable[[], int]) -> None:
+        self._access = access
+        self._wall_ms = wall_ms
+        self._is_idle = isinstance(access.audit, NoAuditLog)
+
+    def must_log_in(self, connection: ConnectionState) -> bool:
+        """Whether the client of a new connection may do nothing without a login."""
+        access = self._access
+        if self._is_idle or not (access.is_on and access.authorizer.enforces):
+            return False
+        try:
+            identity = self._without_login(connection)
+            if connection.certificate_subject is None:
+                access.authorizer.check_admits(identity)
+        except PenstockError:
+            return True
+        return False
+
+    def identify(self, connection: ConnectionState, api: str) -> None:
+        """Name a client after its certificate if it goes on without a login. `permissions` says whether it may."""
+        if not self._is_idle and self._access.is_on and RULES.get(api) is not FOR_EVERYBODY:
+            with suppress(PenstockError):
+                connection.identity = self._without_login(connection)
+
+    def permissions(self, connection: ConnectionState, api: str) -> RequestPermissions:
+        """Return what the client may do with an API.
+
+        Raises DisconnectError if it may not call it: it has not said who it is, or too long ago.
+        """
+        if self._is_idle:
+            return open_permissions(api)
+        rule = RULES.get(api)
+        if rule is None:
+            raise DisconnectError(f"nobody may call {api}: it has no rule")
+        access = self._access
+        identity = connection.identity or anonymous(connection.host)
+        if access.is_on and rule is not FOR_EVERYBODY:
+            identity = self._admitted(connection, api)
+        return RequestPermissions(
+            CallerPermissions(access.authorizer if access.is_on else None, identity, api), rule, access.audit
+        )
+
+    def _admitted(self, connection: ConnectionState, api: str) -> CallerIdentity:
+        access = self._access
+        try:
+            if connection.identity is None:
+                connection.identity = self._without_login(connection)
+            access.authorizer.check_admits(connection.identity)
+        except PenstockError as error:
+            access.audit.unknown(connection.host, api, error.message)
+            if access.authorizer.enforces:
+                raise DisconnectError(f"{api}: {error.message}") from None
+            connection.identity = anonymous(connection.host)
+        if 0 < connection.identity.expires_ms <= self._wall_ms():
+            raise DisconnectError(f"the login of {connection.identity.user!r} has expired")
+        if access.authorizer.enforces and access.authorizer.is_revoked(connection.identity):
+            raise DisconnectError(f"the token or password of {connection.identity.user!r} was revoked")
+        return connection.identity
+
+    def _without_login(self, connection: ConnectionState) -> CallerIdentity:
+        subject = connection.certificate_subject
+        if subject is None:
+            return anonymous(connection.host)
+        return self._access.authenticator.by_certificate(connection.host, subject)
+
+
+# ---- SaslHandshake, SaslAuthenticate
+#
+# A client says who it is, and says it again before its login expires (KIP-368).
+#
+# A login that fails is answered late, so that guessing passwords takes long. After that the connection is where it
+# was: without a login it may ask for nothing else.
+#
+# After version 0 of SaslHandshake, which aiokafka up to 0.12 sends, the mechanism's messages come without a request
+# around them. They have no place for an error, so a login that fails ends the connection.
+
+READABLE = frozenset({"PLAIN", "OAUTHBEARER"})
+"""Mechanisms that send a secret as it is. Without TLS they are offered to clients on the same machine only."""
+FAILED_S = 0.1
+"""How late a failed login is answered: as by Kafka."""
+MAX_FAILED = 1_000
+"""Failed logins that wait for their answer. Further connections are closed at once."""
+BARE_TOKENS = 0
+"""The version of SaslHandshake after which a client sends what is no request."""
+_SECRET = secrets.token_bytes(32)
+
+
+class _SaslStepResult(NamedTuple):
+    """The result of one SASL message of the client."""
+
+    answer: bytes
+    identity: CallerIdentity | None
+    """Who it is. None: its next message will tell."""
+
+
+class _SaslLogin:
+    """A login that has begun."""
+
+    def __init__(self, mechanism: str, services: HandlerDependencies) -> None:
+        self.mechanism = mechanism
+        self._services = services
+        self._scram: ScramExchange | None = None
+
+    async def step(self, message: bytes, host: str) -> _SaslStepResult:
+        """Take the client's next message. Raises LoginError, PenstockError."""
+        authenticator = self._services.access.authenticator
+        if self.mechanism == "PLAIN":
+            return _SaslStepResult(b"", await authenticator.by_password(host, *_plain(message)))
+        if self.mechanism == "OAUTHBEARER":
+            return _SaslStepResult(b"", authenticator.by_token(host, _bearer(message)))
+        if self._scram is None:
+            self._scram = ScramExchange(self.mechanism, self._credential, secrets.token_urlsafe(24))
+            return _SaslStepResult(self._scram.begin(message), None)
+        answer = self._scram.end(message)
+        return _SaslStepResult(
+            answer, CallerIdentity(self._scram.user, host, "password", credential=self._scram.credential)
+        )
+
+    def _credential(self, user: str) -> ScramCredential:
+        """Return what is kept of a password, or what looks like it: nobody shall learn which users exist."""
+        known, mechanism = self._services.image.access.users.get(user), MECHANISMS[self.mechanism]
+        found = None if known is None else known.scram.get(mechanism)
+        salt = hmac.digest(_SECRET, user.encode(), "sha256")[:16]
+        return found or ScramCredential(mechanism, salt, ITERATIONS, b"", b"")
+
+
+class _FailedLoginCount:
+    """The number of failed logins that wait for their answer."""
+
+    waiting = 0
+
+
+_LOGIN = StateKey[_SaslLogin]()
+_FAILURES = StateKey[_FailedLoginCount]()
+
+
+async def handshake(request: SaslHandshakeRequest, context: RequestContext) -> SaslHandshakeResponse:
+    """Say which mechanisms there are, and begin with one of them."""
+    connection, offered = context.connection, _offered(context)
+    connection.state.pop(_LOGIN)
+    if request.mechanism not in offered:
+        return SaslHandshakeResponse(ErrorCode.UNSUPPORTED_SASL_MECHANISM, offered)
+    connection.state[_LOGIN] = _SaslLogin(request.mechanism, context.services)
+    connection.sends_bare_tokens = context.version == BARE_TOKENS
+    return SaslHandshakeResponse(ErrorCode.NONE, offered)
+
+
+def _offered(context: RequestContext) -> tuple[str, ...]:
+    mechanisms, connection = context.services.config.access.sasl_mechanisms, context.connection
+    if connection.is_encrypted or Endpoint(connection.host, 0).is_loopback:
+        return mechanisms
+    return tuple(name for name in mechanisms if name not in READABLE)
+
+
+async def authenticate(request: SaslAuthenticateRequest, context: RequestContext) -> SaslAuthenticateResponse:
+    """Take a message of the mechanism."""
+    connection = context.connection
+    login = connection.state.get(_LOGIN)
+    if login is None:
+        return SaslAuthenticateResponse(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake comes first")
+    try:
+        answer, identity = await login.step(request.auth_bytes, connection.host)
+        if identity is None:
+            return SaslAuthenticateResponse(ErrorCode.NONE, None, answer)
+        _check_same(connection, identity)
+    except (LoginError, PenstockError) as error:
+        return await _failed(error, context)
+    connection.state.pop(_LOGIN)
+    connection.identity, connection.sends_bare_tokens = identity, False
+    left_ms = max(1, identity.expires_ms - machine_ms()) if identity.expires_ms else 0
+    return SaslAuthenticateResponse(ErrorCode.NONE, None, answer, left_ms)
+
+
+def _check_same(connection: ConnectionState, identity: CallerIdentity) -> None:
+    former = connection.identity
+    if former is not None and former.method not in {"", "certificate"} and former.user != identity.user:
+        raise LoginError("a connection keeps its user: open another one")
+
+
+async def _failed(error: LoginError | PenstockError, context: RequestContext) -> SaslAuthenticateResponse:
+    """Answer a login that has failed, after a while."""
+    if isinstance(error, PenstockError) and error.reason is not Reason.UNAUTHENTICATED:
+        raise DisconnectError(str(error)) from None  # clients try again then
+    text, services = error.message if isinstance(error, PenstockError) else str(error), context.services
+    context.connection.state.pop(_LOGIN)
+    services.access.audit.unknown(context.connection.host, "SaslAuthenticate", text)
+    failures = services.state.get_or_create(_FAILURES, _FailedLoginCount)
+    if failures.waiting >= MAX_FAILED:
+        raise DisconnectError(f"too many logins fail: {text}")
+    failures.waiting += 1
+    try:
+        await asyncio.sleep(FAILED_S)
+    finally:
+        failures.waiting -= 1
+    return SaslAuthenticateResponse(ErrorCode.SASL_AUTHENTICATION_FAILED, f"Authentication failed: {text}")
+
+
+def _plain(message: bytes) -> tuple[str, str]:
+    """Return name and password (RFC 4616)."""
+    try:
+        other, user, password = message.decode().split("\0")
+    except ValueError:
+        raise LoginError("the message of PLAIN is malformed") from None
+    if other not in {"", user}:
+        raise LoginError("nobody can log in for another user")
+    return user, password
+
+
+def _bearer(message: bytes) -> str:
+    """Return the token (RFC 7628)."""
+    header, *fields = message.decode("utf-8", "replace").split("\1")
+    found = [field.partition("=")[2] for field in fields if field.startswith("auth=")]
+    scheme, _, token = found[0].partition(" ") if found else ("", "", "")
+    if not header.startswith(("n,", "y,")) or scheme.lower() != "bearer":
+        raise LoginError("the message of OAUTHBEARER is malformed")
+    return token.strip()
+
+
+def as_request(token: memoryview) -> SaslAuthenticateRequest:
+    """Return the request that a bare token stands for. Raises KafkaDecodeError."""
+    if len(token) > frames.MAX_LOGIN_BYTES:
+        raise KafkaDecodeError(f"a message of SASL cannot have {len(token)} bytes")
+    return SaslAuthenticateRequest(bytes(token))
+
+
+def as_token(response: SaslAuthenticateResponse) -> list[Buffer]:
+    """Return the frame that answers a bare token. Raises DisconnectError if the login has failed."""
+    if response.error_code:
+        raise DisconnectError(response.error_message or "the login has failed")
+    return frames.bare(bytes(response.auth_bytes))
+
+
+AUTHENTICATE = KafkaApi(
+    36, "SaslAuthenticate", 0, 2, SASL_AUTHENTICATE_REQUEST, SASL_AUTHENTICATE_RESPONSE, authenticate
+)
+APIS = (
+    KafkaApi(17, "SaslHandshake", 0, 1, SASL_HANDSHAKE_REQUEST, SASL_HANDSHAKE_RESPONSE, handshake),
+    AUTHENTICATE,
+)

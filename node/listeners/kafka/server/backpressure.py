@@ -1,0 +1,296 @@
+"""Backpressure on Kafka's port: when a connection is read, and when its Produce requests may begin.
+
+A busy node refuses nothing. It stops reading, so that TCP slows the clients down. The connection asks these classes,
+and pauses and resumes its transport itself. Quotas are in throttling.py.
+"""
+
+import asyncio
+import contextlib
+import socket
+from collections import deque
+from collections.abc import Callable
+from typing import Generic, Protocol, TypeVar
+
+from penstock.node.network.in_flight_limit import LITTLE_BYTES, QUEUE_S, InFlightLimit
+from penstock.node.process.clock import loop_s
+
+# ---- the memory for the requests of all clients (ADR 45)
+#
+# A full node reads nothing more from connections that wait for an answer. But half a request frees nothing, so the
+# others may finish theirs, from a reserve as large as the limit. Each takes at once all that its request still needs;
+# one that needs more than the reserve goes alone. Those that wait go on in the order in which they came, one in each
+# turn of the loop: each has read by the time that the next one is considered. Only who needs nothing passes them.
+# When the line stands still, slow requests make way for others, but not for each other.
+
+STALLED_S = 10.0
+"""How long a connection that is silent or slow may keep others waiting in a full node."""
+
+
+class PausableConnection(Protocol):
+    """A connection that stops reading while the pool has no memory for it."""
+
+    @property
+    def needed_bytes(self) -> int:
+        """The memory that the request which is arriving has yet to take."""
+        ...
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether that request takes longer to arrive than others should wait."""
+        ...
+
+    def check_room(self) -> None:
+        """Ask again whether to read."""
+        ...
+
+
+R = TypeVar("R", bound=PausableConnection)
+
+
+class RequestMemoryPool(Generic[R]):
+    """The node's budget for bytes of requests that are unanswered or still arriving. Loop thread only."""
+
+    def __init__(self, limit: int, now_s: Callable[[], float] = loop_s) -> None:
+        self.limit = limit
+        self.used = 0
+        self._now_s = now_s
+        self._finishing: dict[R, int] = {}
+        """Who may go on with its request although the node is full, and with how much. Empty while it is not."""
+        self._reserved = 0
+        """The sum of these reservations."""
+        self._moved_s = now_s()
+        """When somebody last got a part of the reserve."""
+        self._line: dict[R, None] = {}
+        """Who waits for room."""
+        self._stuck: dict[R, float] = {}
+        """Those of them that wait for no answer, which would free some of their memory, and since when."""
+        self._is_due = False
+
+    @property
+    def is_full(self) -> bool:
+        """Whether more than the limit is used."""
+        return self.used > self.limit
+
+    def count(self, size: int) -> None:
+        """So much more is used; less, if negative."""
+        self.used += size
+        if self._finishing and not self.is_full:
+            self._finishing.clear()
+            self._reserved = 0
+        self._look_soon()
+
+    def may_read(self, reader: R, *, has_unanswered: bool) -> bool:
+        """Return whether a connection that holds memory may take more. If not, it is told when to ask again."""
+        if self.is_full and (has_unanswered or not self._reserve(reader)):
+            self._line[reader] = None
+            if not has_unanswered:
+                self._stuck.setdefault(reader, self._now_s())
+            return False
+        self.step_out(reader)
+        return True
+
+    def step_out(self, reader: R) -> None:
+        """The connection does not wait for memory."""
+        if reader in self._line:
+            del self._line[reader]
+            self._stuck.pop(reader, None)
+            self._look_soon()
+
+    def arrived(self, reader: R) -> None:
+        """The connection holds no part of a request any more."""
+        if reader in self._finishing:
+            self._reserved -= self._finishing.pop(reader)
+            self._look_soon()
+
+    def leave(self, reader: R) -> None:
+        """The connection has ended."""
+        self.step_out(reader)
+        self.arrived(reader)
+
+    def overdue(self, now_s: float) -> list[R]:
+        """Let one that is not slow go first if the line has stood still for STALLED_S. Return who must end for it.
+
+        These are as few slow ones as leave it enough of the reserve; none, if all of them would not.
+        """
+        waiter = next((reader for reader in self._stuck if not reader.is_slow), None)
+        if waiter is None or now_s - max(self._stuck[waiter], self._moved_s) <= STALLED_S:
+            return []
+        self._stuck = {waiter: self._stuck[waiter]} | self._stuck
+        self._look_soon()
+        slow = sorted((reader for reader in self._finishing if reader.is_slow), key=self._finishing.__getitem__)
+        ending, reserved = list[R](), self._reserved
+        while not self._fits(waiter.needed_bytes, reserved):
+            if not slow:
+                return []
+            ending.append(slow.pop())
+            reserved -= self._finishing[ending[-1]]
+        return ending
+
+    def _fits(self, size: int, reserved: int) -> bool:
+        return not reserved or reserved + size <= self.limit
+
+    def _reserve(self, reader: R) -> bool:
+        """Return whether the connection has all that its request needs. That grows once, when its size is known."""
+        size = reader.needed_bytes
+        if reader in self._finishing and size <= self._finishing[reader]:
+            return True
+        self.arrived(reader)
+        if size:
+            if next(iter(self._stuck), reader) is not reader or not self._fits(size, self._reserved):
+                return False
+            self._moved_s = self._now_s()
+        self._finishing[reader] = size
+        self._reserved += size
+        return True
+
+    def _look_soon(self) -> None:
+        if not self._is_due and (self._stuck if self.is_full else self._line):
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._tell_next)
+
+    def _tell_next(self) -> None:
+        self._is_due = False
+        reader = next(iter(self._stuck if self.is_full else self._line), None)
+        if reader is not None and (not self.is_full or self._reserve(reader)):
+            self.step_out(reader)
+            reader.check_room()
+
+
+# ---- admission of Produce
+#
+# A connection's Produce requests take turns with those of all other clients of the node: see `InFlightLimit`.
+
+
+class ProduceAdmission:
+    """One connection's place in the node's admission queue. Its requests ask one after the other. Loop thread only."""
+
+    def __init__(self, of_node: InFlightLimit, on_turn: Callable[[], None]) -> None:
+        """`on_turn` is called when a request that had to wait may begin."""
+        self._of_node = of_node
+        self._on_turn = on_turn
+        self._running = 0
+        """Bytes of requests that have begun and are not answered."""
+        self._running_little = 0
+        """Of these."""
+        self._granted = 0
+        """Bytes of the next request, once the node has counted it."""
+        self._is_little = False
+        """How the next request is counted."""
+        self._waiting: asyncio.Task[None] | None = None
+
+    def may_begin(self, size: int) -> bool:
+        """Return whether it is the turn of the next request. If not, it is in line. May be asked again."""
+        if not self._granted and self._waiting is None:
+            is_little = self._is_little = size + self._running <= LITTLE_BYTES
+            if self._of_node.enter(size, is_little=is_little):
+                self._granted = size
+            else:
+                self._waiting = asyncio.create_task(self._wait(size, is_little=is_little))
+        return bool(self._granted)
+
+    def begin(self) -> bool:
+        """The request whose turn it is has begun. Return whether it counts as little."""
+        self._running += self._granted
+        if self._is_little:
+            self._running_little += self._granted
+        self._granted = 0
+        return self._is_little
+
+    def answered(self, size: int, *, is_little: bool) -> None:
+        """A request that had begun is answered. `is_little`: what `begin` has returned for it."""
+        self._running -= size
+        if is_little:
+            self._running_little -= size
+        self._of_node.remove(size, is_little=is_little)
+
+    def close(self) -> None:
+        """The connection has ended: leave the line, and give back all room."""
+        if self._waiting is not None:
+            self._waiting.cancel()
+        self.begin()
+        size, little, self._running, self._running_little = self._running, self._running_little, 0, 0
+        self._of_node.release(little, is_little=True)
+        self._of_node.release(size - little)
+
+    async def _wait(self, size: int, *, is_little: bool) -> None:
+        if not self._of_node.enter(size, is_little=is_little):  # room may have come before this task began
+            await self._of_node.turn(size, is_little=is_little, every_s=2 * QUEUE_S, waits_on=lambda: None)
+        self._waiting, self._granted = None, size
+        self._on_turn()
+
+
+# ---- the time that requests have waited, unread, in the operating systems' buffers
+#
+# A client's timeout runs from when it has handed a request to its socket. While the node reads, that is about when
+# the request arrives. After a stop it may be as early as the stop began, until the node has caught up, or has read
+# more than those buffers hold.
+
+BUFFERED_BYTES = 16 << 20
+"""What the sockets at both ends hold together, with Linux's defaults, and a request that the client is writing."""
+CAUGHT_UP_S = 1.0
+"""A node that has read for so long without a stop has emptied the sockets."""
+MAX_STOPS = 256
+"""That are remembered. Leaving one out makes requests seem older than they are, never younger."""
+
+
+class SendTimeEstimator:
+    """An estimate of when a connection's requests were sent. Times are seconds of any clock that never goes back."""
+
+    __slots__ = ("_read_bytes", "_stops")
+
+    def __init__(self) -> None:
+        self._read_bytes = 0
+        self._stops: deque[tuple[float, int]] = deque()
+        """When reading has stopped, and how much was read by then."""
+
+    def stopped(self, now_s: float) -> None:
+        """Reading has stopped."""
+        stops = self._stops
+        if not stops or self._read_bytes - stops[-1][1] >= BUFFERED_BYTES // MAX_STOPS:
+            stops.append((now_s, self._read_bytes))
+
+    def received(self, size: int, reading_s: float) -> None:
+        """So many bytes were read, `reading_s` after the end of the last stop."""
+        stops = self._stops
+        if not stops:
+            return
+        self._read_bytes += size
+        if reading_s > CAUGHT_UP_S:
+            stops.clear()
+        while len(stops) > 1 and stops[1][1] + BUFFERED_BYTES <= self._read_bytes:
+            stops.popleft()
+
+    def sent_s(self, now_s: float) -> float:
+        """Return the earliest time at which the client may have sent what was read last."""
+        return self._stops[0][0] if self._stops else now_s
+
+
+# ---- reading in large pieces
+#
+# The operating system gathers a long request, so that the event loop wakes up for large pieces only.
+#
+# Clients send with TLS in small pieces: without this, a node would be woken six times as often for the same bytes.
+# Never asks for more than the client is about to send: the rest of a request that has begun.
+
+PIECE_BYTES = 64 << 10
+"""The loop wakes up when so much has arrived. More would look like silence if the client is slow."""
+TLS_RECORD_BYTES = (16 << 10) + 300
+"""The largest record of TLS. So much may have arrived, and yet count as missing, because it cannot be decrypted."""
+
+
+class ReceiveLowWatermark:
+    """A socket's SO_RCVLOWAT: how much must arrive before the event loop is told."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._socket: socket.socket | None = transport.get_extra_info("socket")
+        self._hidden = 0 if transport.get_extra_info("sslcontext") is None else TLS_RECORD_BYTES
+        self._least = 1
+
+    def expect(self, missing: int) -> None:
+        """So many bytes are missing of a request that has begun; 0: none has."""
+        least = max(1, min(missing - self._hidden, PIECE_BYTES))
+        if least == self._least or self._socket is None:
+            return
+        self._least = least
+        with contextlib.suppress(OSError):  # the connection has ended
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, least)

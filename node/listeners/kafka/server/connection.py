@@ -1,0 +1,668 @@
+"""One connection of a Kafka client: requests in, responses out.
+
+Requests are begun in order and answered in order. Produce and OffsetCommit run side by side, so that a client with
+several of them in flight does not wait for each commit; anything else begins when all before it is answered. Produce
+also waits for its turn in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading
+stops while too much is unanswered, here or in the whole node, or while the client does not take its responses. What is
+no request of Kafka's ends the connection, and a gRPC connection is passed on.
+"""
+
+import asyncio
+import logging
+import socket
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, NamedTuple, cast
+
+from penstock.node.guard.quotas.throttling import admit
+from penstock.node.guard.quotas.usage import MeteredCaller
+from penstock.node.listeners.kafka import throttling
+from penstock.node.listeners.kafka.api import (
+    ConnectionState,
+    DisconnectError,
+    EncodedResponse,
+    HandlerDependencies,
+    KafkaApi,
+    RequestContext,
+)
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.messages.fetch import FetchResponse
+from penstock.node.listeners.kafka.messages.produce import ProduceResponse
+from penstock.node.listeners.kafka.server import authentication, frames
+from penstock.node.listeners.kafka.server.authentication import ConnectionAuthenticator
+from penstock.node.listeners.kafka.server.backpressure import (
+    STALLED_S,
+    ProduceAdmission,
+    ReceiveLowWatermark,
+    RequestMemoryPool,
+    SendTimeEstimator,
+)
+from penstock.node.listeners.kafka.server.versions import API_VERSIONS, APIS
+from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError
+from penstock.node.network.tls.subject import subject_of_connection
+from penstock.node.process.clock import machine_ms
+from penstock.node.process.counters import KAFKA, NodeCounters
+from penstock.node.process.log_output import RateLimitedLogger
+from penstock.protocol.address import unmapped
+
+_log = logging.getLogger("penstock.node.listeners.kafka.connection")
+
+MAX_WAITING = 100
+"""Requests of a connection that have not begun. Above this number, reading stops."""
+MAX_UNSENT_BYTES = 1 << 20
+"""Of responses. Above this size no further request begins until the client has taken them."""
+PIECE_BYTES = 256 << 10
+THROTTLED_BYTES = 256 << 10
+"""Of requests. Above this size, reading stops while the next one waits for its client's quotas."""
+LITTLE_SHARE = 1 / 64
+"""Of the node's memory for requests. A client that holds no more may be slow to take responses, as consumers are."""
+SLOW_S = 60.0
+"""A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
+CLOSE_S = 10.0
+"""How long a connection that is closed waits until the client has taken its responses."""
+
+
+class KafkaListenerState:
+    """The state that all connections of a listener share."""
+
+    def __init__(self, services: HandlerDependencies, pass_on: Callable[[asyncio.Transport, bytes], None]) -> None:
+        self.services = services
+        self.authenticator = ConnectionAuthenticator(services.access, machine_ms)
+        self.counts = KafkaRequestCounter(services.locator.counters)
+        self.pass_on = pass_on
+        """Takes over a gRPC connection, of which these bytes were read."""
+        self.room = memoryview(bytearray(frames.ROOM_BYTES))
+        self.connections: dict[int, KafkaConnection] = {}
+        self.opened = 0
+        self.memory: RequestMemoryPool[KafkaConnection] = RequestMemoryPool(services.config.limits.produce_node_bytes)
+        self.stopping = False
+        self._complaints = RateLimitedLogger(_log)
+
+    def complain(self, text: str) -> None:
+        """Log what is wrong with a client."""
+        self._complaints.say(text)
+
+
+class QueuedRequest(NamedTuple):
+    """A request that waits for its turn."""
+
+    api: KafkaApi
+    version: int
+    correlation: int | None
+    """None: it came as a bare token of SASL, and is answered so."""
+    message: Any
+    client_id: str
+    size: int
+    sent_s: float = 0.0
+    """The earliest time at which the client may have sent it, by the loop's clock."""
+
+
+class _PendingResponse:
+    """The response to a request that has begun. It is sent when all before it are."""
+
+    __slots__ = ("buffers", "future", "is_little", "request")
+
+    def __init__(self, request: QueuedRequest, *, is_little: bool) -> None:
+        self.request = request
+        self.is_little = is_little
+        """How a Produce counts in the node (see `ProduceAdmission`)."""
+        self.future: asyncio.Future[Any] | None = None
+        self.buffers: Sequence[Buffer] | None = None
+
+
+class KafkaConnection(asyncio.BufferedProtocol):
+    """A connection of a Kafka client: reads requests, calls their handlers, answers in order. Loop thread only."""
+
+    def __init__(self, shared: KafkaListenerState) -> None:
+        self._shared = shared
+        self._frames = frames.FrameReader(shared.room)
+        self._waiting: deque[QueuedRequest] = deque()
+        self._running: deque[_PendingResponse] = deque()
+        self._admission = ProduceAdmission(shared.services.in_flight, self._proceed)
+        self._throttle = throttling.QuotaThrottle(shared.services.quotas, self, self._proceed)
+        self._send_times = SendTimeEstimator()
+        self._unsent: list[Buffer] = []
+        self._has_probed = False  # the first byte of the next response is sent
+        self._bytes = 0  # of unanswered requests, and of what has arrived of the next ones
+        self._held = 0  # the second part of it
+        self._may_write = True
+        self._may_read = True
+        self._is_open = False
+        self._is_lost = False  # but still open: requests without acknowledgements have yet to begin
+        self._is_aborted = False
+        self._has_shed = False
+        self._pause: asyncio.TimerHandle | None = None  # while its address has opened too many connections
+        self._transport: asyncio.Transport
+        self._low_watermark: ReceiveLowWatermark
+        self.info: ConnectionState
+        self.used_s = 0.0
+        """When something arrived last, by the loop's clock."""
+        self._resumed_s = 0.0  # when reading went on after a stop
+        self._arriving_s = 0.0  # for how long the request that is arriving was read, until `used_s`
+        self._blocked_s = 0.0  # when the client stopped to take its responses
+
+    # ---- of asyncio
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Count the connection, or refuse it."""
+        stream = self._transport = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
+        shared = self._shared
+        self._low_watermark = ReceiveLowWatermark(stream)
+        shared.opened += 1
+        peer = transport.get_extra_info("peername") or ("",)
+        self.info = ConnectionState(shared.opened, unmapped(str(peer[0])), subject_of_connection(transport))
+        self.info.is_encrypted = transport.get_extra_info("sslcontext") is not None
+        limit = shared.services.config.limits.kafka_connections
+        if len(shared.connections) >= limit or shared.stopping:
+            shared.complain(
+                f"refused a Kafka client at {self.info.host}: {len(shared.connections)} connections are open"
+            )
+            stream.abort()
+            return
+        self._loop = asyncio.get_running_loop()
+        hosts = (other.info.host for other in shared.connections.values())
+        pause_s = admit(shared.services.quotas, self.info.host, hosts)
+        if pause_s is None:
+            shared.complain(
+                f"refused a Kafka client at {self.info.host}: the address has as many connections as it may"
+            )
+            stream.abort()
+            return
+        stream.set_write_buffer_limits(MAX_UNSENT_BYTES)
+        shared.connections[self.info.id] = self
+        shared.services.quotas.connected.add(self)
+        self._is_open = True
+        if shared.authenticator.must_log_in(self.info):
+            self._frames.limit = frames.MAX_LOGIN_BYTES
+        self.used_s = self._loop.time()
+        if pause_s:
+            self._pause = self._loop.call_later(pause_s, self._resume)
+            self.check_room()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Return where to receive."""
+        del sizehint
+        return self._frames.room()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Something was received."""
+        now_s = self._loop.time()
+        self._arriving_s = self._arriving_s + self._silent_s(now_s) if self._held else 0.0
+        self.used_s = now_s
+        self._send_times.received(nbytes, now_s - self._resumed_s)
+        self._frames.received(nbytes)
+        self._take_all()
+
+    def eof_received(self) -> bool:
+        """The client sends nothing more. Kafka's clients never close half a connection."""
+        return False
+
+    def pause_writing(self) -> None:
+        """The client does not take its responses."""
+        self._may_write = False
+        self._blocked_s = self._loop.time()
+
+    def resume_writing(self) -> None:
+        """The client has taken them."""
+        self._may_write = True
+        self._proceed()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End what runs for this client. Batches that were appended stay so, and those that count as sent go on."""
+        del exc
+        if self._is_open and not self._is_aborted and any(map(_is_unacknowledged, self._waiting)):
+            self._is_lost, self._may_write = True, True
+            self._shared.memory.leave(self)
+            if not _is_unacknowledged(self._waiting[0]):
+                self._throttle.close()
+            self._proceed()
+        else:
+            self._end()
+
+    def _end(self) -> None:
+        self._is_open = self._is_lost = False
+        self._forget()
+        self._count(-self._bytes)
+        self._admission.close()
+        self._throttle.close()
+        self._waiting.clear()
+        for pending in self._running:
+            if pending.future is not None:
+                pending.future.cancel()
+        self._running.clear()
+        if self._pause is not None:
+            self._pause.cancel()
+        for callback in self.info.on_close:
+            callback()
+
+    # ---- requests
+
+    def _take_all(self) -> None:
+        """Take the requests that have arrived, and stop reading if there is no room for more."""
+        self._frames.has_headers = not self.info.sends_bare_tokens
+        try:
+            while len(self._waiting) < MAX_WAITING and (frame := self._frames.following()) is not None:
+                self._take(frame)
+                if not self._is_open:
+                    return
+        except frames.GrpcPrefaceError:
+            self._pass_on()
+            return
+        except KafkaDecodeError as error:
+            self.refuse(str(error))
+            return
+        self._frames.keep()
+        if not self._is_lost:
+            self._low_watermark.expect(self._frames.missing_bytes)
+        held, self._held = self._held, self._frames.held_bytes
+        self._count(self._held - held)
+        if not self._held:
+            self._shared.memory.arrived(self)
+        self.check_room()
+
+    def _take(self, frame: memoryview) -> None:
+        if not self._frames.has_headers:
+            self._enqueue(
+                QueuedRequest(
+                    authentication.AUTHENTICATE,
+                    0,
+                    None,
+                    authentication.as_request(frame),
+                    self.info.client_id,
+                    len(frame),
+                )
+            )
+            return
+        header = frames.header_of(frame)
+        api = APIS.get(header.key)
+        if api is None or not api.first <= header.version <= api.last:
+            if header.key != API_VERSIONS:
+                raise KafkaDecodeError(f"API {header.key} in version {header.version} is not offered")
+            self._enqueue(QueuedRequest(APIS[API_VERSIONS], 0, header.correlation, None, "", len(frame)))
+            return
+        client_id, at = frames.client_id_of(frame, flexible=header.version >= api.request.flexible)
+        if self._waiting or self._throttle.may_hold(client_id) or not self._may_begin(api, len(frame)):
+            frame = self._frames.lasting(frame)  # its records are read when it begins
+        message = api.request.read(header.version, frame, at)
+        sent_s = self._send_times.sent_s(self.used_s)
+        self._enqueue(QueuedRequest(api, header.version, header.correlation, message, client_id, len(frame), sent_s))
+
+    def _enqueue(self, request: QueuedRequest) -> None:
+        self._count(request.size)
+        self._waiting.append(request)
+        self._begin_next()
+        if self._waiting and self.info.on_next is not None:
+            self.info.on_next()
+
+    def _may_begin(self, api: KafkaApi, size: int, request: QueuedRequest | None = None) -> bool:
+        """Whether the next request may begin now. If only quotas or the node's room hold it back, it gets in line.
+
+        `request`: None if it is not read yet, and no limit can hold it back.
+        """
+        if not self._may_write or self.info.is_held or self._pause is not None:
+            return False
+        if self._running and not (api.side_by_side and self._running[-1].request.api.side_by_side):
+            return False
+        if self.info.identity is None and self.info.certificate_subject is not None:
+            self._shared.authenticator.identify(self.info, api.name)  # whose quotas hold
+        if request is not None and not self.is_stranger and not self._throttle.may_begin(request):
+            return False
+        return api.key != throttling.PRODUCE or self._admission.may_begin(size)
+
+    def _proceed(self) -> None:
+        """What the connection has waited for has happened."""
+        self._begin_next()
+        self._go_on()
+        if self._is_lost and not self._running and not self._waiting:
+            self._end()
+
+    def _begin_next(self) -> None:
+        waiting = self._waiting
+        while waiting and self._is_open:
+            if self._is_lost and not _is_unacknowledged(waiting[0]):
+                self._count(-waiting.popleft().size)
+            elif self._may_begin(waiting[0].api, waiting[0].size, waiting[0]):
+                self._begin(waiting.popleft())
+            else:
+                break
+        self.info.queued = len(waiting)
+
+    def _begin(self, request: QueuedRequest) -> None:
+        pending = _PendingResponse(request, is_little=self._admission.begin())
+        self._throttle.begin()
+        self._running.append(pending)
+        shared, info = self._shared, self.info
+        shared.counts.begin(request.api.name)
+        try:
+            permissions = shared.authenticator.permissions(info, request.api.name)
+            context = RequestContext(request.version, request.client_id, info, shared.services, permissions)
+            info.client_id = request.client_id
+            quotas = shared.services.quotas
+            noted = (quotas.measures or quotas.table()) and not self.is_stranger
+            work = throttling.begin(request, context) if noted else request.api.handle(request.message, context)
+            pending.future = asyncio.ensure_future(work)
+        except DisconnectError as error:
+            self.refuse(str(error))
+            return
+        except Exception:  # noqa: BLE001  the boundary
+            self._fail(request)
+            return
+        pending.future.add_done_callback(partial(self._answered, pending))
+
+    # ---- responses
+
+    def _answered(self, pending: _PendingResponse, future: "asyncio.Future[Any]") -> None:
+        if future.cancelled() or not self._is_open:
+            return
+        request = pending.request
+        if request.api.key == throttling.PRODUCE:
+            self._admission.answered(request.size, is_little=pending.is_little)
+        if self.is_stranger and self.info.identity is not None:
+            self._frames.limit = frames.MAX_FRAME_BYTES
+        try:
+            response = future.result()
+            pending.buffers = self._written(request, response)
+            self._shared.counts.look(request.api.name, response)
+        except DisconnectError as error:
+            self.refuse(str(error))
+            return
+        except Exception:  # noqa: BLE001  the boundary
+            self._fail(request)
+            return
+        while self._running and self._running[0].buffers is not None:
+            done = self._running.popleft()
+            if not self._unsent:
+                self._loop.call_soon(self._send)
+            self._unsent += done.buffers or ()
+            self._count(-done.request.size)
+        if sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
+            self._send()  # so that the next request begins only if the client takes this
+        self._proceed()
+
+    def _written(self, request: QueuedRequest, message: Any) -> Sequence[Buffer]:
+        """Write a response. It says how long the client must pause, if it is above a quota."""
+        quotas = self._shared.services.quotas
+        if quotas.table() and (pause_s := throttling.pause_after(request, quotas, self.info)):
+            message = throttling.with_pause(message, pause_s)
+        return _encoded(request, message)
+
+    def _fail(self, request: QueuedRequest) -> None:
+        """Log the current exception, and let the client look for another node."""
+        _log.exception("unexpected error in %s of Kafka's protocol, version %d", request.api.name, request.version)
+        self.abort()
+
+    def _send(self) -> None:
+        """Send what was answered in this turn of the loop.
+
+        With TLS, asyncio sees only what waits to be encrypted. It encrypts a piece as soon as the one before is almost
+        sent, so large ones would wait unseen.
+        """
+        unsent, self._unsent = self._unsent, []
+        if unsent and self._is_open and not self._is_lost:
+            if self._has_probed:
+                unsent[0], self._has_probed = unsent[0][1:], False
+            for piece in _pieces(unsent) if self.info.is_encrypted else (unsent,):
+                self._transport.writelines(piece)
+
+    # ---- room
+
+    def _count(self, size: int) -> None:
+        self._bytes += size
+        self._shared.memory.count(size)
+
+    def _go_on(self) -> None:
+        """Take what has arrived already, then read on if there is room."""
+        if self._is_open and self._frames.is_behind and len(self._waiting) < MAX_WAITING:
+            self._take_all()
+        else:
+            self.check_room()
+
+    def check_room(self) -> None:
+        """Stop reading, or go on with it."""
+        if not self._is_open or self._is_lost:
+            return
+        has_room = self._may_go_on()
+        if has_room and self._bytes:
+            has_room = self._shared.memory.may_read(self, has_unanswered=self._bytes > self._held)
+        else:
+            self._shared.memory.step_out(self)
+        if has_room and not self._may_read:
+            self._may_read, self._resumed_s = True, self._loop.time()
+            self._transport.resume_reading()
+        elif not has_room and self._may_read:
+            self._may_read = False
+            self._send_times.stopped(self._loop.time())
+            self._transport.pause_reading()
+            if self.info.is_encrypted and self._holds_back_unacknowledged:
+                # TLS reads ahead, and drops what it has read when it finds the connection's end.
+                cast("Any", self._transport).set_read_buffer_limits(1, 0)
+
+    @property
+    def needed_bytes(self) -> int:
+        """The memory that the request which is arriving has yet to take."""
+        return self._frames.needed_bytes
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether that request will take more than SLOW_S to arrive. The time in which it was not read is left out."""
+        return self._arriving_s > max(STALLED_S, SLOW_S * self._frames.arrived_share)
+
+    def stalled_s(self, now_s: float) -> float:
+        """Return for how long the client has held memory and done nothing that would free it."""
+        if not self._may_write and self._bytes > LITTLE_SHARE * self._shared.memory.limit:
+            return now_s - self._blocked_s
+        return self._silent_s(now_s) if self._held and self._may_read else 0.0
+
+    def _silent_s(self, now_s: float) -> float:
+        return now_s - max(self.used_s, self._resumed_s)
+
+    def _may_go_on(self) -> bool:
+        """Whether this connection's own limits let it read. A request that has begun must be able to arrive whole."""
+        if self._pause is not None or self._frames.is_behind or len(self._waiting) >= MAX_WAITING:
+            return False
+        if self._throttle.is_paying:
+            return False
+        if self._throttle.is_waiting and (
+            self._has_shed or self._waits_unacknowledged or self._bytes > THROTTLED_BYTES
+        ):
+            return False
+        return self._bytes == self._held or self._bytes <= self._shared.services.config.limits.produce_stream_bytes
+
+    # ---- quotas
+
+    @property
+    def _waits_unacknowledged(self) -> bool:
+        """Whether the request that waits for its quotas counts as sent: its client may close the connection."""
+        return self._throttle.is_waiting and bool(self._waiting) and _is_unacknowledged(self._waiting[0])
+
+    @property
+    def _holds_back_unacknowledged(self) -> bool:
+        """Whether quotas keep requests unread that may count as sent."""
+        return self._throttle.is_paying or (self._throttle.is_waiting and any(map(_is_unacknowledged, self._waiting)))
+
+    @property
+    def throttled_bytes(self) -> int:
+        """The memory of requests that wait for their client's quotas."""
+        return self._bytes if self._throttle.is_waiting else 0
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether requests that wait for their clients' quotas take half of the node's memory for requests."""
+        shared, most = self._shared, self._shared.memory.limit // 2
+        return shared.memory.used > most and sum(one.throttled_bytes for one in shared.connections.values()) > most
+
+    def shed(self) -> bool:
+        """Forget the requests that wait, if the node is crowded with such.
+
+        Return whether that was so. Nothing more is read then, and the connection must end.
+        """
+        if not self.is_crowded:
+            return False
+        self._has_shed = True
+        while self._waiting:
+            self._count(-self._waiting.pop().size)
+        self.check_room()
+        return True
+
+    @property
+    def has_answered(self) -> bool:
+        """Whether the responses of all requests that have begun are sent."""
+        return not self._running and not self._unsent and not self._transport.get_write_buffer_size()
+
+    def probe(self) -> None:
+        """Find out whether the client has closed the connection, of which the news would wait behind unread requests.
+
+        A closed socket answers any byte with a reset. The response to the Produce that waits is shorter than 16 MiB,
+        so its first byte is known.
+        """
+        if not self._may_read and not self._has_probed and self.has_answered:
+            self._has_probed = True
+            self._transport.write(b"\0")
+
+    @property
+    def is_reset(self) -> bool:
+        """Whether the client's machine has reset the connection. The loop notices that only while it reads."""
+        try:
+            return bool(self._transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+        except (OSError, ValueError, AttributeError):  # it is closed; with TLS, the transport has no socket then
+            return True
+
+    def _resume(self) -> None:
+        self._pause = None
+        self._proceed()
+
+    # ---- ends
+
+    def refuse(self, problem: str) -> None:
+        """End the connection because of what the client sent."""
+        self._shared.complain(f"closed the connection of a Kafka client at {self.info.host}: {problem}")
+        self.abort()
+
+    def _pass_on(self) -> None:
+        if self.info.on_close or self._running or self._waiting:
+            self.refuse("it continued with gRPC")
+            return
+        self._is_open = False
+        self._forget()
+        self._count(-self._bytes)
+        self._shared.pass_on(self._transport, self._frames.rest())
+
+    def _forget(self) -> None:
+        self._shared.connections.pop(self.info.id, None)
+        self._shared.memory.leave(self)
+        self._shared.services.quotas.connected.discard(self)
+
+    @property
+    def caller(self) -> MeteredCaller:
+        """Whose connection it is."""
+        return throttling.caller_at(self.info, self.info.client_id)
+
+    @property
+    def is_stranger(self) -> bool:
+        """Whether the client must log in before it may do anything else."""
+        return self._frames.limit == frames.MAX_LOGIN_BYTES
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is unanswered."""
+        return not self._running and not self._waiting and not self._unsent
+
+    def idle_s(self) -> float:
+        """Return for how long the client has asked for nothing, or has not taken what it asked for."""
+        if not self._may_write:
+            return self._loop.time() - self._blocked_s
+        if not self.is_idle or self._throttle.is_paying:
+            return 0.0
+        return self._silent_s(self._loop.time())
+
+    def close(self) -> None:
+        """Close the connection after what was answered is sent. A client that does not take it has CLOSE_S."""
+        if self._transport.is_closing():
+            return
+        self._send()
+        self._transport.close()
+        self._loop.call_later(CLOSE_S, self._transport.abort)
+
+    def abort(self) -> None:
+        """End the connection at once."""
+        if self._is_lost:
+            self._end()
+        else:
+            self._is_aborted = True
+            self._transport.abort()
+
+
+def _is_unacknowledged(request: QueuedRequest) -> bool:
+    return request.api.key == throttling.PRODUCE and not request.message.acks
+
+
+def _pieces(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
+    """Yield the buffers in pieces of about PIECE_BYTES."""
+    piece: list[Buffer] = []
+    size = 0
+    for buffer in buffers:
+        for at in range(0, len(buffer), PIECE_BYTES):
+            part = memoryview(buffer)[at : at + PIECE_BYTES]
+            piece.append(part)
+            size += len(part)
+            if size >= PIECE_BYTES:
+                yield piece
+                piece, size = [], 0
+    yield piece
+
+
+def _encoded(request: QueuedRequest, message: Any) -> Sequence[Buffer]:
+    if message is None:
+        return ()
+    if request.correlation is None:
+        return authentication.as_token(message)
+    api, version = request.api, request.version
+    # The response of ApiVersions has the old header always: the client does not know yet what the node speaks.
+    flexible = version >= api.response.flexible and api.key != API_VERSIONS
+    out = frames.begin(request.correlation, flexible=flexible)
+    if isinstance(message, EncodedResponse):
+        out += message
+    else:
+        api.response.writers[version](out, message)
+    return frames.end(out)
+
+
+# ---- metrics
+
+_NAMES = {code.value: code.name for code in ErrorCode}
+
+
+class KafkaRequestCounter:
+    """A counter of requests and of their errors, by API. Loop thread only."""
+
+    def __init__(self, counters: NodeCounters) -> None:
+        self._counters = counters
+
+    def begin(self, api: str) -> None:
+        """A request begins."""
+        self._counters.requests[KAFKA, api] += 1
+
+    def look(self, api: str, response: Any) -> None:
+        """Count the errors of a response."""
+        for code in errors_of(response):
+            self._counters.errors[KAFKA, api, _NAMES.get(code, str(code))] += 1
+
+
+def errors_of(response: Any) -> Iterable[int]:
+    """Return the error codes of a response: of each topic, partition and so on that has one."""
+    if isinstance(response, ProduceResponse):  # these two are many, so this must be quick
+        return [one.error_code for topic in response.responses for one in topic.partition_responses if one.error_code]
+    if isinstance(response, FetchResponse) and not response.error_code:
+        return [one.error_code for topic in response.responses for one in topic.partitions if one.error_code]
+    return _errors_in(response) if isinstance(response, tuple) else ()
+
+
+def _errors_in(message: tuple[Any, ...]) -> Iterator[int]:
+    code = getattr(message, "error_code", ErrorCode.NONE)
+    if code:
+        yield code
+    for value in message:
+        if isinstance(value, list | tuple) and value and isinstance(value[0], tuple):
+            for item in value:
+                yield from _errors_in(item)

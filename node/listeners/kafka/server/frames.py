@@ -1,0 +1,198 @@
+"""Requests and responses as frames: a size of four bytes, a header, a message. Pure.
+
+A request's header says which API and version its message has, and a number that the response repeats. From a version
+of each API's own on, headers have tagged fields; the client id in them stays an old string.
+"""
+
+from struct import Struct, error
+from typing import NamedTuple
+
+from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, WriteBuffer, get_nstring, get_tags
+
+MAX_FRAME_BYTES = 64 << 20
+"""The largest request. It is refused before anything is allocated."""
+MAX_OTHER_BYTES = 4 << 20
+"""The largest request but for Produce: small fields become larger objects."""
+MAX_LOGIN_BYTES = 512 << 10
+"""The largest request of a client that must log in first, as in Kafka."""
+ROOM_BYTES = 256 << 10
+"""What is received at once, from any connection."""
+FIRST_PIECE_BYTES = 16 << 10
+"""Memory for a request that is arriving. It doubles with what has arrived, so that a stated size alone takes none."""
+GRPC_PREFACE = b"PRI "
+"""How a gRPC connection begins."""
+
+_SIZE = Struct(">i")
+_HEADER = Struct(">hhi")
+_PRODUCE = b"\0\0"
+
+
+class GrpcPrefaceError(Exception):
+    """The finding that a connection speaks gRPC, and not Kafka's protocol."""
+
+
+class RequestHeader(NamedTuple):
+    """The fixed part of a request's header."""
+
+    key: int
+    version: int
+    correlation: int
+
+
+class FrameReader:
+    """A receive buffer that cuts a connection's bytes into requests.
+
+    Receive into `room()`, call `received`, and take requests with `following` until it returns None. A request is a
+    view into memory that is used again for the next one.
+    """
+
+    def __init__(self, shared: memoryview) -> None:
+        """`shared`: memory for what arrives, which all connections of a loop may use."""
+        self._shared = shared
+        self._data = shared[:0]  # received, not yet taken
+        self._part: bytearray | None = None  # of a request that is longer than what has arrived
+        self._filled = 0
+        self._size = 0
+        self.limit = MAX_FRAME_BYTES
+        """The largest request."""
+        self.has_headers = True
+        """False: a frame may be shorter than a request's header."""
+
+    @property
+    def held_bytes(self) -> int:
+        """Memory that this connection takes for itself."""
+        return (0 if self._part is None else len(self._part)) + (
+            0 if self._data.obj is self._shared.obj else len(self._data)
+        )
+
+    @property
+    def missing_bytes(self) -> int:
+        """What has yet to arrive of a request whose size is known."""
+        return 0 if self._part is None or self._size == 4 else self._size - self._filled
+
+    @property
+    def needed_bytes(self) -> int:
+        """Memory that the request which is arriving has yet to take, as far as its size is known."""
+        return 0 if self._part is None else self._size - len(self._part)
+
+    @property
+    def arrived_share(self) -> float:
+        """How much has arrived of a request whose size is known, from 0 to 1. Else 1."""
+        return self._filled / self._size if self.missing_bytes else 1.0
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether requests may have arrived that were not taken."""
+        return self._part is None and len(self._data) > 0
+
+    def room(self) -> memoryview:
+        """Return where the next bytes belong."""
+        if self._part is None:
+            return self._shared
+        return memoryview(self._part)[self._filled : self._size]
+
+    def received(self, count: int) -> None:
+        """So many bytes were written into `room()`."""
+        if self._part is None:
+            self._data = self._shared[:count]
+        else:
+            self._filled += count
+
+    def following(self) -> memoryview | None:
+        """Return the next request without its size; None: the rest has yet to arrive.
+
+        Raises KafkaDecodeError if no request can have its size, and GrpcPrefaceError.
+        """
+        if self._part is not None:
+            return self._whole_part()
+        data = self._data
+        if len(data) >= 4:
+            end = 4 + self._size_of(data)
+            if end <= len(data):
+                self._data = data[end:]
+                return data[4:end]
+        if data:
+            self._begin_part(data)
+        return None
+
+    def lasting(self, frame: memoryview) -> memoryview:
+        """Return a request in memory that is its own. One that has arrived in pieces has that already."""
+        is_own = isinstance(frame.obj, bytearray) and frame.obj is not self._shared.obj
+        return frame if is_own else memoryview(bytes(frame))
+
+    def keep(self) -> None:
+        """Copy what is not taken yet: the shared memory will be used again."""
+        if self._data.obj is self._shared.obj:
+            self._data = memoryview(bytes(self._data))
+
+    def rest(self) -> bytes:
+        """Return everything that was received and not taken."""
+        return bytes(self._data) if self._part is None else bytes(self._part[: self._filled])
+
+    def _begin_part(self, data: memoryview) -> None:
+        self._size = 4 + self._size_of(data) if len(data) >= 4 else 4
+        self._part = bytearray(min(self._size, max(FIRST_PIECE_BYTES, 2 * len(data))))
+        self._part[: len(data)] = data
+        self._filled, self._data = len(data), self._shared[:0]
+
+    def _whole_part(self) -> memoryview | None:
+        part = self._part
+        if part is None or self._filled < min(self._size, len(part)):
+            return None
+        if self._filled == self._size > 4:
+            self._part = None
+            return memoryview(part)[4:]
+        if self._size == 4:  # it was not known yet
+            self._size += self._size_of(part)
+        if self._size > MAX_OTHER_BYTES and len(part) > 4 and part[4:6] != _PRODUCE:
+            raise KafkaDecodeError(f"a request of API {int.from_bytes(part[4:6], 'big')} with {self._size} bytes")
+        self._part = bytearray(min(self._size, max(FIRST_PIECE_BYTES, 2 * len(part))))
+        self._part[: self._filled] = part
+        return None
+
+    def _size_of(self, data: Buffer | bytearray) -> int:
+        size: int = _SIZE.unpack_from(data)[0]
+        if (_HEADER.size if self.has_headers else 1) <= size <= self.limit:
+            return size
+        if data[:4] == GRPC_PREFACE:
+            raise GrpcPrefaceError
+        raise KafkaDecodeError(f"a request cannot have {size} bytes")
+
+
+def header_of(frame: memoryview) -> RequestHeader:
+    """Read the fixed part of a request's header."""
+    return RequestHeader._make(_HEADER.unpack_from(frame))
+
+
+def client_id_of(frame: memoryview, *, flexible: bool) -> tuple[str, int]:
+    """Read the rest of a request's header: the client's id, and where the message begins.
+
+    Raises KafkaDecodeError.
+    """
+    try:
+        client_id, at = get_nstring(frame, _HEADER.size)
+        return client_id or "", get_tags(frame, at)[1] if flexible else at
+    except (error, IndexError, UnicodeDecodeError) as problem:
+        raise KafkaDecodeError(f"no request header: {problem}") from problem
+
+
+def bare(token: bytes) -> list[Buffer]:
+    """Return the buffers of a frame without a header."""
+    return [_SIZE.pack(len(token)) + token]
+
+
+def begin(correlation: int, *, flexible: bool) -> WriteBuffer:
+    """Begin a response. `end` states its size."""
+    out = WriteBuffer()
+    out += _SIZE.pack(0)
+    out += _SIZE.pack(correlation)
+    if flexible:
+        out.append(0)
+    return out
+
+
+def end(out: WriteBuffer) -> list[Buffer]:
+    """Return the buffers of a whole response."""
+    inserted = sum(len(buffer) for _, buffers in out.cuts for buffer in buffers)
+    _SIZE.pack_into(out, 0, len(out) + inserted - 4)
+    return out.buffers()

@@ -1,0 +1,104 @@
+"""The port for Kafka's clients: opens it, and ends its connections when the node stops."""
+
+import asyncio
+import contextlib
+import logging
+
+from penstock.node.listeners.kafka.api import HandlerDependencies
+from penstock.node.listeners.kafka.server.backpressure import STALLED_S
+from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.transactions import is_stuck
+from penstock.node.network.proxy import GrpcProxy
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.network.tls.port import ListeningPort, open_port
+from penstock.node.process.clock import loop_s
+from penstock.node.settings.config import Endpoint
+from penstock.protocol.count_limits import Count, CountLimit
+
+_log = logging.getLogger("penstock.node.listeners.kafka.listener")
+
+IDLE_S = 600.0
+"""A connection is closed after this time, as by Kafka, if nothing arrives and nothing is unanswered, or if the client
+does not take its responses."""
+LOGIN_S = 10.0
+"""The same before a login."""
+CHECK_S = 1.0
+STOP_POLL_S = 0.01
+
+
+class KafkaListener:
+    """The listener for Kafka's clients, which also closes idle and stalled connections. Loop thread only."""
+
+    def __init__(self, services: HandlerDependencies, address: Endpoint, tls: ClientListenerTls | None = None) -> None:
+        self._address = address
+        self._tls = tls
+        self._grpc = services.config.client_listen
+        self._proxy = GrpcProxy()
+        self._shared = KafkaListenerState(services, lambda client, begun: self._proxy.take(client, begun, self._grpc))
+        self._port: ListeningPort | None = None
+        self._idle: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Open the port. Raises OSError."""
+        self._port = await open_port(
+            self._address,
+            lambda: KafkaConnection(self._shared),
+            self._tls,
+            lambda client: self._proxy.begin(client, self._grpc),
+        )
+        self._idle = asyncio.get_running_loop().create_task(self._close_idle())
+        _log.info("Kafka's clients are served at %s", self._address)
+
+    async def stop(self, grace_s: float) -> None:
+        """Close the port, and each connection when its requests are answered, at the latest after `grace_s`."""
+        self._shared.stopping = True
+        if self._port is not None:
+            self._port.close()
+        if self._idle is not None:
+            self._idle.cancel()
+        connections = self._shared.connections
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                while connections:
+                    for connection in [connection for connection in connections.values() if connection.is_idle]:
+                        connection.close()
+                    await asyncio.sleep(STOP_POLL_S)
+        for connection in list(connections.values()):
+            connection.abort()
+        self._proxy.close()
+
+    def counts(self) -> list[Count]:
+        """Return how many connections there are."""
+        config, used = self._shared.services.config, len(self._shared.connections)
+        return [Count(CountLimit.KAFKA_CONNECTIONS, used, config.limits.kafka_connections, f"broker {config.node_id}")]
+
+    async def _close_idle(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            close_idle(self._shared)
+            close_stuck(self._shared)
+            close_stalled(self._shared, loop_s())
+
+
+def close_idle(shared: KafkaListenerState) -> None:
+    """Close the connections that nobody uses."""
+    for connection in list(shared.connections.values()):
+        if connection.idle_s() > (LOGIN_S if connection.is_stranger else IDLE_S):
+            connection.close()
+
+
+def close_stuck(shared: KafkaListenerState) -> None:
+    """Make producers that wait for a former coordinator of their group look for the present one."""
+    image = shared.services.image
+    for connection in list(shared.connections.values()):
+        if is_stuck(connection.info, connection.idle_s(), image):
+            connection.close()
+
+
+def close_stalled(shared: KafkaListenerState, now_s: float) -> None:
+    """End the connections that keep the memory of a full node from others (ADR 45)."""
+    if not shared.memory.is_full:
+        return
+    stalled = [one for one in shared.connections.values() if one.stalled_s(now_s) > STALLED_S]
+    for connection in stalled or shared.memory.overdue(now_s):  # the end of the first may be enough
+        connection.refuse(f"the memory for requests is full, and this client has held up others for {STALLED_S:g} s")

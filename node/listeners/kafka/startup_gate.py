@@ -1,0 +1,76 @@
+"""Lets Kafka's clients wait while a node or a cluster starts.
+
+Until a node has served, its metadata are those of the past: they may name nodes that are not back yet, or none.
+Kafka's brokers take no requests then. When a whole cluster starts, its nodes register one after the other, and a
+program that came between would see a smaller cluster, in which it cannot create its topics.
+"""
+
+import asyncio
+
+from penstock.node.listeners.kafka.api import (
+    DisconnectError,
+    HandlerDependencies,
+    StateKey,
+)
+from penstock.node.process.clock import loop_s, wait_with_timeout
+from penstock.raft.metadata.image import MetadataImage
+
+SERVE_S = 10.0
+"""How long a client waits until the node serves. Then it looks for another one."""
+OTHERS_S = 5.0
+"""How long after that the other nodes may take to come back."""
+POLL_S = 0.1
+
+
+class StartupGate:
+    """A gate that opens for good once the node serves and the cluster is whole. A node that goes later stops nobody."""
+
+    def __init__(self, services: HandlerDependencies) -> None:
+        self._services = services
+        self._is_over = False
+        services.view.subscribe(self._on_image)
+
+    def _on_image(self, _old: MetadataImage, _new: MetadataImage) -> None:
+        self.is_over()
+
+    def is_over(self) -> bool:
+        """Look again, and return whether clients need not wait."""
+        self._is_over = self._is_over or _is_whole(self._services)
+        return self._is_over
+
+
+_STARTUP_GATE = StateKey[StartupGate]()
+
+
+def startup_gate(services: HandlerDependencies) -> StartupGate:
+    """Return the node's gate. Call it before the first client comes."""
+    return services.state.get_or_create(_STARTUP_GATE, lambda: StartupGate(services))
+
+
+async def wait_for_startup(services: HandlerDependencies) -> None:
+    """Wait until the node has served, and a moment for the other nodes. Raises DisconnectError."""
+    gate = startup_gate(services)
+    if gate.is_over():
+        return
+    deadline, changed = loop_s() + SERVE_S, asyncio.Event()
+    end = services.view.subscribe(lambda _old, _new: changed.set())
+    try:
+        while not gate.is_over():
+            if services.first_served_s() is None and loop_s() >= deadline:
+                raise DisconnectError("the node does not serve yet")
+            await wait_with_timeout(changed, POLL_S)
+            changed.clear()
+    finally:
+        end()
+
+
+def _is_whole(services: HandlerDependencies) -> bool:
+    served_s = services.first_served_s()
+    return served_s is not None and (loop_s() >= served_s + OTHERS_S or not _are_missing(services))
+
+
+def _are_missing(services: HandlerDependencies) -> bool:
+    """Return whether nodes that Kafka's clients can use are not back, or a new cluster has not seen all of its own."""
+    nodes = services.image.nodes
+    is_new = any(node_id not in nodes for node_id in services.config.voters)
+    return is_new or any(node.fenced and node.kafka_address is not None for node in nodes.values())

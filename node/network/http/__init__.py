@@ -1,1 +1,0 @@
-"""HTTP for the node's own pages: what a listener and its connections need, whatever they serve."""

@@ -1,0 +1,163 @@
+"""Passes connections on, unchanged, to a port of the node's own gRPC server.
+
+So gRPC clients may come to the port for Kafka's clients. They learn the address for gRPC with the metadata, so only
+their first contact comes this way.
+"""
+
+import asyncio
+import logging
+import socket
+from typing import cast
+
+from penstock.node.network.addresses import begin_passing, end_passing
+from penstock.node.settings.config import Endpoint
+from penstock.protocol.address import unmapped
+
+_log = logging.getLogger("penstock.node.network.detour")
+
+MAX_UNSENT_BYTES = 256 << 10
+"""In each direction."""
+STALLED_S = 30.0
+"""A connection ends when one side has not taken what waits for it for so long. The server's pings cannot end it: the
+end of the server's connection is not read before the client has made room."""
+
+
+class _ProxyPipe(asyncio.Protocol):
+    """One end of a connection. Writes what it receives to the other end."""
+
+    def __init__(self, other: asyncio.Transport | None = None) -> None:
+        self._other = other
+        self._early: list[bytes] = []  # before there is another end
+        self._is_lost = False
+        self._own: asyncio.Transport
+        self._stalled: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep this end."""
+        self._own = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
+
+    def join(self, other: asyncio.Transport) -> None:
+        """Go on with this other end."""
+        self._other = other
+        other.writelines(self._early)
+        self._early.clear()
+        if self._is_lost:
+            _close(other)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass it on."""
+        if self._other is None:
+            self._early.append(data)
+        else:
+            self._other.write(data)
+
+    def pause_writing(self) -> None:
+        """This end takes no more at present."""
+        self._stalled = asyncio.get_running_loop().call_later(STALLED_S, self._own.abort)
+        if self._other is not None and not self._other.is_closing():
+            self._other.pause_reading()
+
+    def resume_writing(self) -> None:
+        """It does again."""
+        if self._stalled is not None:
+            self._stalled.cancel()
+        if self._other is not None and not self._other.is_closing():
+            self._other.resume_reading()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Close the other end too, after what was written to it."""
+        del exc
+        self._is_lost = True
+        if self._stalled is not None:
+            self._stalled.cancel()
+        if self._other is not None:
+            _close(self._other)
+
+
+def _close(end: asyncio.Transport) -> None:
+    """Close after what was written, or without it if the other side does not take it."""
+    if end.is_closing():
+        return
+    if end.get_write_buffer_size():
+        asyncio.get_running_loop().call_later(STALLED_S, end.abort)
+    end.close()
+
+
+class _UpstreamProxyPipe(_ProxyPipe):
+    """The end at the gRPC server."""
+
+    port = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the port, which is free again after `connection_lost`."""
+        super().connection_made(transport)
+        self.port = transport.get_extra_info("sockname")[1]
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """See _ProxyPipe."""
+        end_passing(self.port)
+        super().connection_lost(exc)
+
+
+class GrpcProxy:
+    """A proxy that passes connections on to the node's own gRPC server. Loop thread only."""
+
+    def __init__(self) -> None:
+        self._ends: set[asyncio.Transport] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def take(self, client: asyncio.Transport, begun: bytes, target: Endpoint) -> None:
+        """Take over a connection, of which these bytes were read."""
+        client.pause_reading()
+        task = asyncio.get_running_loop().create_task(self._continue(client, begun, target))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _continue(self, client: asyncio.Transport, begun: bytes, target: Endpoint) -> None:
+        try:
+            server, pipe = await _connect(target, client.get_extra_info("peername") or ("", 0))
+        except OSError as error:
+            _log.warning("cannot pass a gRPC client on to %s: %s", target, error)
+            client.abort()
+            return
+        self._keep(client, server)
+        protocol = _ProxyPipe(server)
+        protocol.connection_made(client)
+        client.set_protocol(protocol)
+        server.write(begun)
+        pipe.join(client)
+        if client.is_closing():
+            server.close()
+        else:
+            client.resume_reading()
+
+    async def begin(self, client: socket.socket, target: Endpoint) -> None:
+        """Take over a connection of which nothing was read. Raises OSError."""
+        server, pipe = await _connect(target, client.getpeername())
+        try:
+            transport, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: _ProxyPipe(server), client)
+        except BaseException:
+            server.abort()
+            raise
+        self._keep(transport, server)
+        pipe.join(transport)
+
+    def _keep(self, client: asyncio.Transport, server: asyncio.Transport) -> None:
+        self._ends = {end for end in self._ends if not end.is_closing()} | {client, server}
+        for end in (client, server):
+            end.set_write_buffer_limits(MAX_UNSENT_BYTES)
+
+    def close(self) -> None:
+        """End all connections."""
+        for task in self._tasks:
+            task.cancel()
+        for end in self._ends:
+            end.abort()
+
+
+async def _connect(target: Endpoint, client: tuple[str, int]) -> tuple[asyncio.Transport, _ProxyPipe]:
+    """Connect for a client, whose address the server will ask for. Raises OSError."""
+    host = "127.0.0.1" if target.is_wildcard else target.host
+    server, pipe = await asyncio.get_running_loop().create_connection(_UpstreamProxyPipe, host, target.port)
+    begin_passing(pipe.port, unmapped(client[0]))
+    return server, pipe

@@ -1,0 +1,43 @@
+"""How a connection begins: with TLS or without, and with TLS for which protocol."""
+
+from enum import Enum, auto
+
+HANDSHAKE = 0x16
+"""First byte of a TLS connection."""
+RECORD_HEADER = 5
+CLIENT_HELLO_HEADER = 38
+"""Kind, length, version and random bytes, before the first part whose length varies."""
+ALPN = 16
+HTTP2 = b"\x02h2"
+
+
+class DetectedProtocol(Enum):
+    """The protocol that a client's first bytes show."""
+
+    PLAIN = auto()
+    TLS = auto()
+    TLS_HTTP2 = auto()
+    """As all gRPC clients with TLS."""
+
+
+def opening_of(data: bytes) -> DetectedProtocol | None:
+    """Return how a connection begins whose first bytes are these, one at least. None: more are needed."""
+    if data[0] != HANDSHAKE:
+        return DetectedProtocol.PLAIN
+    if len(data) < RECORD_HEADER or len(data) < RECORD_HEADER + int.from_bytes(data[3:RECORD_HEADER]):
+        return None
+    return DetectedProtocol.TLS_HTTP2 if _offers_http2(data[RECORD_HEADER:]) else DetectedProtocol.TLS
+
+
+def _offers_http2(hello: bytes) -> bool:
+    """Whether a ClientHello (RFC 8446, 4.1.2) names HTTP/2. What is malformed does not; its handshake will fail."""
+    at = CLIENT_HELLO_HEADER
+    for size in (1, 2, 1):  # the session's id, ciphers, compressions; each begins with its length
+        at += size + int.from_bytes(hello[at : at + size])
+    at += 2
+    while at + 4 <= len(hello):
+        kind, size = int.from_bytes(hello[at : at + 2]), int.from_bytes(hello[at + 2 : at + 4])
+        if kind == ALPN:
+            return HTTP2 in hello[at + 4 : at + 4 + size]
+        at += 4 + size
+    return False

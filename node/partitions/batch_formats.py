@@ -1,0 +1,184 @@
+"""Two batch formats in one log: when Kafka's may be appended, and the conversion for readers that know only one."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.kafka_batch import HIDDEN, is_kafka, kafka_prefix
+from penstock.protocol.payload import Conversion, kafka_records, to_kafka, to_record_batch
+from penstock.protocol.transcoding import PIECE_RECORDS
+from penstock.raft.metadata.command import KAFKA_LEVEL, check_level
+from penstock.raft.metadata.image import MetadataImage
+from penstock.storage import LogBatch, PartitionKey
+from penstock.storage.types import APPEND_TIME
+
+# ---- Whether a leader may append Kafka's batches: only when every node of the cluster knows them.
+
+
+class FeatureLevelClient(Protocol):
+    """The part of ControllerClient that raises the feature level."""
+
+    async def require_level(self, feature_level: int, timeout_s: float) -> int:
+        """Raise the cluster's feature level if it is lower."""
+        ...
+
+
+def takes_kafka_batches(image: MetadataImage) -> bool:
+    """Whether the cluster takes Kafka's batches already."""
+    return image.feature_level >= KAFKA_LEVEL
+
+
+async def allow_kafka_batches(image: MetadataImage, controller: FeatureLevelClient, timeout_s: float) -> None:
+    """Let the cluster take Kafka's batches, once in its life. Call this before the first one is appended.
+
+    Raises UNSUPPORTED while a node is too old, and the errors of a ControllerClient.
+    """
+    if not takes_kafka_batches(image):
+        check_level(image, KAFKA_LEVEL)
+        await controller.require_level(KAFKA_LEVEL, timeout_s)
+
+
+# ---- Batches in the other form, for readers that know only one: Kafka's clients, and released gRPC clients.
+#
+# Loop thread only. Each batch is converted once and kept, as long as there is room, because many may read the same.
+# Large ones are converted in pieces, one batch at a time, so that the loop serves others meanwhile.
+
+KEPT_BYTES = 32 * 1024 * 1024
+"""Of all converted batches that are kept."""
+ENTRY_BYTES = 400
+"""Memory that a converted batch takes in addition to its payload."""
+AT_ONCE_BYTES = 256 * 1024
+"""Batches that have no more before compression, and no more than PIECE_RECORDS records, are converted at once."""
+_SEEN_BYTES = 64
+"""Of a payload: its CRC, and some more. At the same place in a log, compaction may put another batch."""
+
+_Key = tuple[PartitionKey, int, int, int, bytes]
+
+
+class BatchConversionCache:
+    """A cache of batches that were converted between Kafka's format and Penstock's."""
+
+    def __init__(self, kept_bytes: int = KEPT_BYTES) -> None:
+        self._limit = kept_bytes
+        self._kept: OrderedDict[_Key, bytes] = OrderedDict()
+        """Payloads in the other form. Least recently used first."""
+        self._used = 0
+        self._in_a_row = 0
+        """Number of records that were converted at once since the loop could serve others."""
+        self._large = asyncio.Lock()
+        """Held while a large batch is converted."""
+
+    async def kafka_bytes(self, partition: PartitionKey, batches: Sequence[LogBatch], end: int) -> list[bytes]:
+        """Return what a Fetch response has of these batches, in order: 16 bytes and a payload for each.
+
+        Leaves out empty batches. If no record follows the last one, or the last batch lost its last record and nothing
+        follows before `end`, a control batch stands at the last offset: some clients pass no offset without a record.
+        Markers must have been replaced by empty batches, as `Partition.read` does it.
+        """
+        buffers: list[bytes] = []
+        payload = b""
+        for batch in batches:
+            payload = batch.payload if batch.header.record_count else b""
+            if not payload:
+                continue
+            if not is_kafka(payload):
+                payload = await self._converted(partition, batch, _into_kafka)
+            buffers += (kafka_prefix(batch.base_offset, batch.leader_epoch, len(payload)), payload)
+        if batches and await _ends_without_record(batches[-1], payload, end):
+            buffers += (kafka_prefix(batches[-1].last_offset, batches[-1].leader_epoch, len(HIDDEN)), HIDDEN)
+        return buffers
+
+    async def record_batches(self, partition: PartitionKey, batches: list[LogBatch]) -> list[LogBatch]:
+        """Return the batches with a RecordBatch as the payload of each."""
+        if not any(is_kafka(batch.payload) for batch in batches):
+            return batches
+        return [
+            batch._replace(payload=await self._converted(partition, batch, _into_record_batch))
+            if is_kafka(batch.payload)
+            else batch
+            for batch in batches
+        ]
+
+    async def _converted(
+        self, partition: PartitionKey, batch: LogBatch, steps: Callable[[LogBatch], Conversion]
+    ) -> bytes:
+        seen = batch.payload[:_SEEN_BYTES]
+        key = (partition, batch.base_offset, batch.last_offset, len(batch.payload), seen)
+        found = self._kept.get(key)
+        if found is None:
+            await self._pause(batch.header.record_count)
+            conversion = steps(batch)
+            found = _at_once(conversion) if batch.header.record_count <= PIECE_RECORDS else None
+            if found is None:
+                async with self._large:
+                    found = self._kept.get(key) or await _in_pieces(conversion)
+            self._keep(key, found)
+        self._kept.move_to_end(key)
+        return found
+
+    async def _pause(self, more: int) -> None:
+        """Let the loop serve others before too many small batches are converted one after the other."""
+        self._in_a_row += more
+        if self._in_a_row > PIECE_RECORDS:
+            self._in_a_row = more
+            await asyncio.sleep(0)
+
+    def _keep(self, key: _Key, payload: bytes) -> None:
+        if key in self._kept:
+            return
+        self._kept[key] = payload
+        self._used += len(payload) + ENTRY_BYTES
+        while self._used > self._limit and len(self._kept) > 1:
+            self._used -= len(self._kept.popitem(last=False)[1]) + ENTRY_BYTES
+
+
+async def _ends_without_record(batch: LogBatch, payload: bytes, end: int) -> bool:
+    """Whether no record is at the batch's last offset. Looks into batches with records only before `end`.
+
+    `payload`: the batch in Kafka's form, or nothing if it is empty.
+    """
+    if not payload:
+        return True
+    last = batch.last_offset - batch.base_offset
+    if batch.last_offset + 1 < end or batch.header.record_count > last:
+        return False
+    try:
+        records = await asyncio.to_thread(kafka_records, payload)
+    except InvalidBatchError:  # its readers will notice
+        return False
+    return records.offset_deltas[-1] < last
+
+
+def _into_kafka(batch: LogBatch) -> Conversion:
+    appended_ms = batch.append_time_ms if batch.timestamp_type == APPEND_TIME else None
+    return to_kafka(batch.payload, batch.last_offset - batch.base_offset, appended_ms)
+
+
+def _into_record_batch(batch: LogBatch) -> Conversion:
+    return to_record_batch(batch.payload)
+
+
+def _at_once(conversion: Conversion) -> bytes | None:
+    """Convert a small batch. None: it is large."""
+    try:
+        data = conversion.decompress(AT_ONCE_BYTES)
+    except InvalidBatchError:  # or unreadable
+        return None
+    try:
+        return conversion.seal(b"".join(conversion.pieces(data)))
+    except InvalidBatchError:
+        return conversion.unreadable()
+
+
+async def _in_pieces(conversion: Conversion) -> bytes:
+    """Convert a batch. Compression is done in a thread, as it leaves the interpreter to others."""
+    pieces = []
+    try:
+        for piece in conversion.pieces(await asyncio.to_thread(conversion.decompress)):
+            pieces.append(piece)
+            await asyncio.sleep(0)
+    except InvalidBatchError:
+        return conversion.unreadable()
+    return await asyncio.to_thread(conversion.seal, b"".join(pieces))

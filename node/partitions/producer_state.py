@@ -1,0 +1,144 @@
+"""The idempotent producers of one partition, as its leader knows them (rules 13, 14).
+
+Combines the durable state in the log with the batches that were appended but are not durable yet.
+Invariant: a state that includes a batch above the durable end is removed only by `clear`.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from penstock.protocol.batch import NO_PRODUCER, BatchHeader
+from penstock.storage import LogBatch, TransactionEnd
+from penstock.storage.producers import ACCEPT, ProducerState, SequenceRefusal, Verdict, advance, check, next_sequence
+from penstock.storage.transactions import ended_by
+
+PRODUCERS_IN_MEMORY = 4_096
+"""Per partition. The state of other producers is read from the log when they return."""
+
+
+def _is_first(state: ProducerState | None, header: BatchHeader) -> bool:
+    """Whether nothing of the batch's epoch is known."""
+    return state is None or state.producer_epoch != header.producer_epoch or not state.batches
+
+
+def _unknown(producer_id: int) -> None:
+    del producer_id
+
+
+class ProducerStateManager:
+    """The epochs and sequences of a partition's producers. Checks and records batches in log order."""
+
+    def __init__(
+        self,
+        load: Callable[[int], ProducerState | None],
+        load_end: Callable[[int], TransactionEnd | None] = _unknown,
+    ) -> None:
+        self._load = load
+        self._load_end = load_end
+        self._states: dict[int, tuple[ProducerState | None, int]] = {}
+        """By producer id: the state, and the end offset of the last batch in it. Least recently used first."""
+        self._ends: dict[int, TransactionEnd | None] = {}
+        """How the last transactions of some of them have ended."""
+        self.durable_end = 0
+        """Of the log, as last heard."""
+        self._recalls: dict[int, object] = {}
+        """By producer id: stands for the reads in threads that have begun since memory last dropped the producer."""
+
+    async def recall(self, producer_id: int, *, with_end: bool = False) -> None:
+        """Read a producer from the log in a thread, so that `check`, and `with_end` also `last_end`, need not read.
+
+        Changes no answer. Raises StorageError.
+        """
+        while producer_id not in self._states or (with_end and producer_id not in self._ends):
+            recall = self._recalls.setdefault(producer_id, object())
+            try:
+                state, end = await asyncio.to_thread(self._read, producer_id, with_end=with_end)
+            finally:
+                is_current = self._recalls.get(producer_id) is recall
+                if is_current:
+                    del self._recalls[producer_id]
+            if is_current:  # whatever was appended meanwhile is in memory, and stays
+                self._keep(producer_id, self._states.pop(producer_id, (state, 0)))
+                if with_end:
+                    self._ends.setdefault(producer_id, end)
+
+    def _read(self, producer_id: int, *, with_end: bool) -> tuple[ProducerState | None, TransactionEnd | None]:
+        return self._load(producer_id), self._load_end(producer_id) if with_end else None
+
+    def check(self, header: BatchHeader, *, continues: bool = False) -> Verdict:
+        """Decide whether to append a batch. `continues`: see AppendRequest.continues_sequence."""
+        if header.producer_id == NO_PRODUCER:
+            return ACCEPT
+        state = self._state(header.producer_id)
+        verdict = check(state, header)
+        if (
+            continues
+            and verdict in {SequenceRefusal.OUT_OF_ORDER, SequenceRefusal.UNKNOWN_PRODUCER}
+            and _is_first(state, header)
+        ):
+            return ACCEPT
+        return verdict
+
+    def epoch_of(self, producer_id: int) -> int | None:
+        """Return the epoch below which nothing of the producer is appended. None: it is not known."""
+        state = self._state(producer_id)
+        return None if state is None else state.producer_epoch
+
+    def next_sequence(self, header: BatchHeader) -> int:
+        """Return the sequence number that is accepted next from the producer of this batch, in its epoch."""
+        return next_sequence(self._state(header.producer_id), header.producer_epoch)
+
+    def last_end(self, producer_id: int) -> TransactionEnd | None:
+        """Return how the producer's last transaction has ended here. None: that is not known."""
+        self._state(producer_id)
+        if producer_id not in self._ends:
+            self._ends[producer_id] = self._load_end(producer_id)
+        return self._ends[producer_id]
+
+    def note(self, batch: LogBatch, durable_end: int) -> None:
+        """Record a batch that was appended."""
+        producer_id = batch.header.producer_id
+        if producer_id == NO_PRODUCER:
+            return
+        known = self._states.get(producer_id)
+        before = self._state(producer_id) if known is None else known[0]
+        if batch.header.control:
+            self._ends[producer_id] = ended_by(batch.header, before)
+        state = advance(before, batch.header, batch.base_offset, batch.append_time_ms, batch.last_offset)
+        self._states[producer_id] = (state, batch.last_offset + 1)
+        self.durable_end = durable_end
+        if len(self._states) > PRODUCERS_IN_MEMORY:
+            self._shorten()
+
+    def clear(self) -> None:
+        """Forget everything after a change of role or a cut of the log.
+
+        Only the state in the log counts then (rule 13).
+        """
+        self._states.clear()
+        self._ends.clear()
+        self._recalls.clear()
+        self.durable_end = 0
+
+    def _state(self, producer_id: int) -> ProducerState | None:
+        known = self._states.pop(producer_id, None)
+        if known is None:
+            known = (self._load(producer_id), 0)
+            self._keep(producer_id, known)
+        else:
+            self._states[producer_id] = known
+        return known[0]
+
+    def _keep(self, producer_id: int, known: tuple[ProducerState | None, int]) -> None:
+        """Remember what was read. Duplicates and refused batches must not fill the memory either."""
+        self._shorten()
+        self._states[producer_id] = known
+
+    def _shorten(self) -> None:
+        while len(self._states) > PRODUCERS_IN_MEMORY:
+            oldest = next(iter(self._states))
+            if self._states[oldest][1] > self.durable_end:
+                return
+            del self._states[oldest]
+            self._ends.pop(oldest, None)
+            self._recalls.pop(oldest, None)

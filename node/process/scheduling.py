@@ -1,0 +1,60 @@
+"""When a node's own work runs on the event loop: at regular times, or spread over its turns."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+# ---- periodic steps
+#
+# Calls a node's regular steps. A step that fails stops neither the other steps nor its own next turn.
+
+
+class PeriodicTaskRunner:
+    """The regular steps of a node, by what they do: "cannot " and that is the message when one fails."""
+
+    def __init__(self, steps: Mapping[str, Callable[[int], object]]) -> None:
+        self._steps = steps
+        self._told: set[tuple[str, type[Exception]]] = set()
+
+    async def run(self, every_ms: int, now_ms: Callable[[], int]) -> None:
+        """Tick until cancelled."""
+        while True:
+            await asyncio.sleep(every_ms / 1000)
+            self.tick(now_ms())
+
+    def tick(self, now_ms: int) -> None:
+        """Call each step with the time. Each kind of error is told once, because it may come at every tick."""
+        for what, step in self._steps.items():
+            try:
+                step(now_ms)
+            except Exception as error:  # noqa: BLE001  the node's other work goes on
+                if (what, type(error)) not in self._told:
+                    self._told.add((what, type(error)))
+                    context = {"message": f"cannot {what}, trying again", "exception": error}
+                    asyncio.get_running_loop().call_exception_handler(context)
+
+
+# ---- long work
+#
+# Spreads long work over turns of the event loop, also if many tasks have such work at the same moment.
+#
+# Work is counted, not timed, so the same events give the same order. Loop thread only.
+
+TURN_ITEMS = 4_000
+"""Work between two turns. An item is what takes a few microseconds, such as a look at one partition."""
+
+
+class LoopWorkBudget:
+    """The work that one turn of the event loop may do, shared by the tasks whose work adds up."""
+
+    def __init__(self) -> None:
+        self._items = 0
+        self._turns = asyncio.Lock()
+
+    async def admit(self, items: int) -> None:
+        """Return when so much work may be done: at once if little was done lately, else in a later turn, in order."""
+        if self._items >= TURN_ITEMS:
+            async with self._turns:
+                if self._items >= TURN_ITEMS:
+                    await asyncio.sleep(0)
+                    self._items = 0
+        self._items += items

@@ -1,0 +1,193 @@
+"""Finds the partition that a request names, or returns the reason why this node cannot serve it."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol
+
+from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
+from penstock.node.coordinators.transaction.owners import NO_OWNERS
+from penstock.node.partitions import Partition
+from penstock.node.process.counters import NodeCounters
+from penstock.node.requests.schema_barrier import (
+    UnknownSchemaBarrier,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
+from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
+from penstock.raft.metadata.schemas import SchemaRegistryImage
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage import PartitionKey
+
+TOPIC_ID_BYTES = 16
+LEADS_POLL_S = 0.005, 0.1
+"""The first and the longest pause: a new log takes a sync or two, thousands of them seconds."""
+USABLE_S = 5.0
+"""What takes longer is not waited for: clients try again by themselves."""
+
+
+async def _no_barrier(timeout_s: float) -> int:
+    """Without a controller there is nothing to wait for."""
+    del timeout_s
+    return 0
+
+
+class LocalPartitionLookup(Protocol):
+    """The lookup of this node's replicas."""
+
+    def find(self, key: PartitionKey) -> Partition | None:
+        """Return this node's replica, or None."""
+        ...
+
+
+class PartitionLocator:
+    """The lookup of partitions by topic id, in the applied metadata and among this node's replicas."""
+
+    def __init__(
+        self,
+        node_id: int,
+        view: MetadataCache,
+        replicas: LocalPartitionLookup,
+        serving: Callable[[], bool],
+        barrier: Callable[[float], Awaitable[int]] = _no_barrier,
+    ) -> None:
+        self._node_id = node_id
+        self._view = view
+        self._replicas = replicas
+        self._serving = serving
+        self.late_schemas = UnknownSchemaBarrier(barrier)
+        self.counters = NodeCounters()
+        """Where those who use it count errors. The broker sets the node's."""
+        self.owners = NO_OWNERS
+        """Of producer ids. The broker sets the node's."""
+
+    @property
+    def image(self) -> MetadataImage:
+        """The applied metadata."""
+        return self._view.image
+
+    def schemas(self) -> SchemaRegistryImage:
+        """Return the registry of schemas in the applied metadata. Any thread may call this."""
+        return self._view.image.schemas
+
+    def leader_of(self, topic_id: bytes, index: int) -> Partition:
+        """Return this node's replica if it leads. Raises UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER and others."""
+        self.check_serving()
+        return self.leading(topic_id, index)
+
+    def leading(self, topic_id: bytes, index: int) -> Partition:
+        """Do the same as `leader_of`, after a call of `check_serving`."""
+        partition = self._replicas.find(new(PartitionKey, (topic_id, index)))
+        if partition is not None and partition.is_leader:
+            return partition
+        topic, info = self.known(topic_id, index)
+        raise self._not_leader(topic, info)
+
+    async def leads(self, topic_id: bytes) -> None:
+        """Return when this node leads all partitions of a topic that the metadata makes it lead."""
+        pause_s, longest_s = LEADS_POLL_S  # the replicas have no event for this, and it is rare
+        while any(self._is_becoming_leader(topic_id, info) for info in self._partitions_of(topic_id)):
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, longest_s)
+
+    def _partitions_of(self, topic_id: bytes) -> Sequence[PartitionInfo]:
+        topic = self.image.topics.get(topic_id)
+        return () if topic is None else topic.partitions
+
+    def _is_becoming_leader(self, topic_id: bytes, info: PartitionInfo) -> bool:
+        partition = self._replicas.find(PartitionKey(topic_id, info.partition))
+        return info.leader == self._node_id and (partition is None or not partition.is_leader)
+
+    def _not_leader(self, topic: TopicInfo, info: PartitionInfo) -> PenstockError:
+        """Return NOT_LEADER with the leader's address, or LEADER_NOT_AVAILABLE if there is none yet."""
+        where = {"topic": topic.name, "partition": str(info.partition), "leader_epoch": str(info.leader_epoch)}
+        name = f"partition {info.partition} of {topic.name!r}"
+        if info.leader == NO_LEADER:
+            text = f"{name} has no leader now; ISR {list(info.isr)}, ELR {list(info.elr)}"
+            return PenstockError(Reason.LEADER_NOT_AVAILABLE, text, where)
+        if info.leader == self._node_id:
+            return PenstockError(Reason.LEADER_NOT_AVAILABLE, f"this node will soon lead {name}; try again", where)
+        node = self.image.nodes.get(info.leader)
+        where["leader"] = str(info.leader)
+        if node is not None:
+            where |= {"host": node.client_address.host, "port": str(node.client_address.port)}
+        text = f"this node does not lead {name}; node {info.leader} does"
+        return PenstockError(Reason.NOT_LEADER, text, where)
+
+    def is_serving(self) -> bool:
+        """Return whether this node may serve requests now."""
+        return self._serving()
+
+    def check_serving(self) -> None:
+        """Raise NOT_SERVING if this node may not serve requests now."""
+        if not self.is_serving():
+            raise PenstockError(
+                Reason.NOT_SERVING, "this node is starting, stopping, or cut off from the controller; try another node"
+            )
+
+    def known(self, topic_id: bytes, index: int) -> tuple[TopicInfo, PartitionInfo]:
+        """Return a partition's metadata. Raises UNKNOWN_TOPIC, UNKNOWN_PARTITION."""
+        topic = self.topic_of(topic_id)
+        return topic, partition_of_topic(topic, index)
+
+    def topic_of(self, topic_id: bytes) -> TopicInfo:
+        """Return the topic with this id. Raises UNKNOWN_TOPIC."""
+        if len(topic_id) != TOPIC_ID_BYTES:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"topic_id has {len(topic_id)} bytes, not {TOPIC_ID_BYTES}")
+        topic = self.image.topics.get(topic_id)
+        if topic is None:
+            self.check_serving()  # outdated metadata must not report a topic as unknown
+            text = f"no topic has the id {topic_id.hex()}; it may have been deleted and created again"
+            raise PenstockError(Reason.UNKNOWN_TOPIC, text, {"topic_id": topic_id.hex()})
+        return topic
+
+    def topic_named(self, name: str) -> TopicInfo:
+        """Return the topic with this name. Raises UNKNOWN_TOPIC."""
+        topic_id = self.image.topic_ids.get(name)
+        if topic_id is None:
+            self.check_serving()
+            raise PenstockError(Reason.UNKNOWN_TOPIC, f"no topic is named {name!r}", {"topic": name})
+        return self.image.topics[topic_id]
+
+    def explain(self, error: PenstockError, topic_id: bytes, index: int) -> PenstockError:
+        """Add the leader's address to a NOT_LEADER error, if this node knows it. See also UnknownSchemaBarrier."""
+        if error.reason is not Reason.NOT_LEADER:
+            return self.late_schemas.answer(error)
+        try:
+            return self._not_leader(*self.known(topic_id, index))
+        except PenstockError as gone:
+            return gone
+
+
+def partition_of_topic(topic: TopicInfo, index: int) -> PartitionInfo:
+    """Return the topic's partition with this index. Raises UNKNOWN_PARTITION."""
+    if not 0 <= index < len(topic.partitions):
+        text = f"topic {topic.name!r} has partitions 0 to {len(topic.partitions) - 1}, not {index}"
+        raise PenstockError(Reason.UNKNOWN_PARTITION, text, {"topic": topic.name, "partition": str(index)})
+    return topic.partitions[index]
+
+
+class NewPartitionWaiter:
+    """The wait until new partitions can be used: the first program after `create_topic` must not have to try again.
+
+    Loop thread only.
+    """
+
+    def __init__(self, view: MetadataCache, locator: PartitionLocator, others: MetadataPropagationWaiter) -> None:
+        self._view = view
+        self._locator = locator
+        self._others = others
+
+    async def until_usable(self, topic_id: bytes, version: int, timeout_s: float) -> None:
+        """Return when every node that may serve knows the topic and leads what it is to lead.
+
+        Returns early enough for an answer within the caller's timeout, because the partitions exist.
+        """
+        most_s = min(USABLE_S, timeout_s / 2)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(most_s):
+                await self._view.wait_for(version, most_s)
+                await asyncio.gather(
+                    self._locator.leads(topic_id), self._others.apply(version, most_s, topic_id=topic_id)
+                )

@@ -1,0 +1,420 @@
+"""Checks of records before a leader appends them: size, format, CRC, timestamps, keys and schemas. Pure.
+
+The checks use the topic's current settings and keep no state. They raise PenstockError, always with a definite outcome:
+nothing was appended.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+
+from google.protobuf.message import DecodeError
+
+from penstock.internal.v1 import columns_pb2
+from penstock.internal.v1 import data_pb2 as twin
+from penstock.protocol.batch import (
+    MAX_EPOCH,
+    NO_PRODUCER,
+    NO_TIMESTAMP,
+    BatchHeader,
+    CorruptBatchError,
+    InvalidBatchError,
+    check_record_batch,
+    read,
+)
+from penstock.protocol.compression import decompress
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.kafka_batch import header_of_kafka, parse_kafka, with_append_time
+from penstock.protocol.kafka_records import decode_records, first_keyless
+from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS, MAX_COMPACTED_RECORDS_SIZE, MAX_RECORDS_SIZE
+from penstock.protocol.payload import check_payload, kafka_data
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage, TopicInfo
+from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
+from penstock.storage.types import LogBatch
+from penstock.v1 import common_pb2, producer_service_pb2, record_pb2
+from penstock.v1 import common_pb2 as common
+
+# ---- Checks that the records of a topic are written with schemas of its subjects, if the topic asks for it.
+#
+# Such a key or value begins with a zero byte and the id of its schema: 32 bits, big-endian. The subjects of a topic
+# are `<topic>-key` and `<topic>-value`. Absent keys and values pass.
+
+FRAME_BYTES = 5
+
+Column = Sequence[bytes | None]
+
+
+def check_batch_schemas(
+    topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch, schemas: SchemaRegistryImage
+) -> None:
+    """Refuse a batch with a record that is not written with a schema of the topic. Raises PenstockError.
+
+    Reads the records as columns, which takes a tenth of the time, and each for itself only to name the wrong one.
+    """
+    if header.records_size > MAX_COMPACTED_RECORDS_SIZE:
+        text = (
+            f"the records have {header.records_size} bytes before compression; the limit of topics that check schemas, "
+            f"such as {topic.name!r}, is {MAX_COMPACTED_RECORDS_SIZE}"
+        )
+        raise PenstockError(Reason.RECORD_TOO_LARGE, text)
+    try:
+        data = decompress(batch.records, header.compression, header.records_size)
+        columns = columns_pb2.RecordSetColumns.FromString(data).records
+    except (ValueError, KeyError, DecodeError) as error:
+        raise InvalidBatchError(f"the records cannot be read: {error}") from error
+    if _has_wrong(topic, columns.key, columns.value, schemas):
+        records = list(read(batch))
+        keys = [record.key if record.HasField("key") else None for record in records]
+        values = [record.value if record.HasField("value") else None for record in records]
+        _refuse_wrong(topic, keys, values, schemas)
+
+
+def check_kafka_batch_schemas(
+    topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: SchemaRegistryImage
+) -> None:
+    """Refuse a Kafka batch as `check_batch_schemas` does."""
+    records = decode_records(kafka_data(payload, MAX_COMPACTED_RECORDS_SIZE), header.record_count)
+    if _has_wrong(topic, records.keys, records.values, schemas):
+        _refuse_wrong(topic, records.keys, records.values, schemas)
+
+
+def check_published_schemas(
+    topic: TopicInfo, records: Sequence[producer_service_pb2.PublishRecord], schemas: SchemaRegistryImage
+) -> None:
+    """Refuse the records of a Publish as `check_batch_schemas` does."""
+    keys = [record.key if record.HasField("key") else None for record in records]
+    values = [record.value if record.HasField("value") else None for record in records]
+    _refuse_wrong(topic, keys, values, schemas)
+
+
+def _has_wrong(
+    topic: TopicInfo, keys: Iterable[bytes | None], values: Iterable[bytes | None], schemas: SchemaRegistryImage
+) -> bool:
+    """Looks at each schema once, not at each record."""
+    for part, column in _checked(topic, keys, values):
+        frames = {content[:FRAME_BYTES] for content in column if content is not None}
+        if any(_schema_problem(frame, f"{topic.name}-{part}", schemas) for frame in frames):
+            return True
+    return False
+
+
+def _checked(
+    topic: TopicInfo, keys: Iterable[bytes | None], values: Iterable[bytes | None]
+) -> list[tuple[str, Iterable[bytes | None]]]:
+    checked = []
+    if topic.config.key_schema_validation:
+        checked.append(("key", keys))
+    if topic.config.value_schema_validation:
+        checked.append(("value", values))
+    return checked
+
+
+def _schema_problem(frame: bytes, subject: str, schemas: SchemaRegistryImage) -> str | None:
+    if len(frame) < FRAME_BYTES or frame[0]:
+        return "does not begin with the id of a schema"
+    schema_id = int.from_bytes(frame[1:FRAME_BYTES], "big")
+    schema = schemas.schemas.get(schema_id)
+    if schema is None:
+        return f"has the schema id {schema_id}, which is unknown"
+    if not any(place.subject == subject for place in schema.places):
+        return f"has the schema id {schema_id}, which is not of the subject {subject!r}"
+    return None
+
+
+def _refuse_wrong(topic: TopicInfo, keys: Column, values: Column, schemas: SchemaRegistryImage) -> None:
+    for part, column in _checked(topic, keys, values):
+        subject = f"{topic.name}-{part}"
+        for index, content in enumerate(column):
+            problem = None if content is None else _schema_problem(content[:FRAME_BYTES], subject, schemas)
+            if content is None or problem is None:
+                continue
+            details = {"topic": topic.name, "record": str(index), "subject": subject}
+            if len(content) >= FRAME_BYTES and not content[0]:
+                details["schema_id"] = str(int.from_bytes(content[1:FRAME_BYTES], "big"))
+            text = f"the {part} of record {index} {problem}; topic {topic.name!r} takes only schemas of {subject!r}"
+            raise PenstockError(Reason.SCHEMA_MISMATCH, text, details)
+
+
+# ---- Checks of what producers send
+
+RECORDS_IN_LOOP_BYTES = 256 * 1024
+"""Size of a Kafka batch up to which `admit_kafka` does not take long, though it reads the records."""
+
+Schemas = Callable[[], SchemaRegistryImage]
+
+
+def no_schemas() -> SchemaRegistryImage:
+    """Without schemas, a topic that checks them takes no record."""
+    return EMPTY_REGISTRY
+
+
+def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_schemas) -> BatchHeader:
+    """Check a client's batch and return its header. Covers format, CRC, limits, and what clients must not send.
+
+    `schemas` is called if the topic checks with which ones the records are written.
+    """
+    refuse_producers(topic)
+    check_size(topic, len(payload))
+    try:  # this is the hot path, and `_named` is slow
+        header = check_record_batch(payload)
+    except InvalidBatchError as error:
+        raise _refused(error) from error
+    _check_header(topic, header, now_ms)
+    if topic.config.reads_records:
+        _check_content(topic, header, record_pb2.RecordBatch.FromString(payload), schemas)
+    return header
+
+
+def admit_kafka(
+    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int, schemas: Schemas = no_schemas
+) -> tuple[BatchHeader, bytes]:
+    """Check a whole Kafka batch of a client as `admit` does, and return its header and the payload to be stored.
+
+    The batch must be appended with this `now_ms`, because the payload states it if the topic has append times. If the
+    topic `reads_records`, this takes long for large batches: above RECORDS_IN_LOOP_BYTES call it in a thread.
+    """
+    refuse_producers(topic)
+    check_size(topic, len(batch))
+    try:
+        header, payload = parse_kafka(batch)
+    except InvalidBatchError as error:
+        raise _refused(error) from error
+    _check_header(topic, header, now_ms)
+    if topic.config.reads_records:
+        _check_kafka_content(topic, header, payload, schemas)
+    if topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
+        payload = with_append_time(payload, now_ms)
+        header = header_of_kafka(payload)
+    return header, payload
+
+
+@contextmanager
+def _named() -> Iterator[None]:
+    """Name the reason why a batch is refused."""
+    try:
+        yield
+    except InvalidBatchError as error:
+        raise _refused(error) from error
+
+
+def _refused(error: InvalidBatchError) -> PenstockError:
+    is_corrupt = isinstance(error, CorruptBatchError)
+    return PenstockError(Reason.CORRUPT_BATCH if is_corrupt else Reason.INVALID_BATCH, str(error))
+
+
+def _check_header(topic: TopicInfo, header: BatchHeader, now_ms: int) -> None:
+    """Check limits, times, and what clients must not send."""
+    if header.producer_id < NO_PRODUCER:
+        raise PenstockError(Reason.INVALID_BATCH, f"producer_id {header.producer_id} is negative")
+    if header.control:
+        raise PenstockError(Reason.INVALID_BATCH, "control batches can only be written by servers")
+    if header.transactional and not (header.producer_id >= 0 and header.producer_epoch < MAX_EPOCH):
+        text = f"a transactional batch needs a producer_id, and a producer_epoch below {MAX_EPOCH}"
+        raise PenstockError(Reason.INVALID_BATCH, text)
+    if header.record_count > MAX_BATCH_RECORDS or header.records_size > MAX_RECORDS_SIZE:
+        text = (
+            f"the batch has {header.record_count} records in {header.records_size} bytes before compression; "
+            f"the limits are {MAX_BATCH_RECORDS} and {MAX_RECORDS_SIZE}"
+        )
+        raise PenstockError(Reason.RECORD_TOO_LARGE, text)
+    check_times(topic, header.base_timestamp_ms, header.max_timestamp_ms, now_ms)
+
+
+def check_transactions(image: MetadataImage) -> None:
+    """Refuse parts of transactions while there are no coordinators, which could end them.
+
+    The first InitTransactions creates their topic, when all nodes know transactions. This node may hear of it later
+    than the client.
+    """
+    if TRANSACTIONS_TOPIC not in image.topic_ids:
+        text = "this node knows of no transactions in the cluster yet: InitTransactions must come first"
+        raise PenstockError(Reason.METADATA_BEHIND, text)
+
+
+def refuse_producers(topic: TopicInfo) -> None:
+    """Refuse records for internal topics, and for topics that are being restored: those soon take records."""
+    refuse_internal(topic)
+    if topic.config.restoring:
+        text = (
+            f"topic {topic.name!r} is being restored from backup {topic.config.restoring!r}: wait until it is complete"
+        )
+        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text, {"topic": topic.name})
+
+
+def refuse_internal(topic: TopicInfo) -> None:
+    """Refuse writes of clients to internal topics."""
+    if topic.internal:
+        text = f"topic {topic.name!r} is internal: clients can read it, but not change it"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text, {"topic": topic.name})
+
+
+def check_size(topic: TopicInfo, batch_bytes: int) -> None:
+    """Refuse a batch that is larger than the topic allows."""
+    limit = topic.config.max_batch_bytes
+    if batch_bytes > limit:
+        text = f"the batch has {batch_bytes} bytes, but the limit of topic {topic.name!r} is {limit}"
+        raise PenstockError(Reason.RECORD_TOO_LARGE, text, {"max_batch_bytes": str(limit)})
+
+
+def check_times(topic: TopicInfo, first_ms: int, largest_ms: int, now_ms: int) -> None:
+    """Refuse timestamps that are too far from the clock, if producers set them. -1 means none, and is accepted."""
+    config = topic.config
+    if largest_ms > now_ms + config.timestamp_after_max_ms and config.timestamp_type == common.TIMESTAMP_TYPE_CREATE:
+        limit = config.timestamp_after_max_ms
+        text = f"the largest timestamp, {largest_ms}, is more than {limit} ms ahead, the limit of topic {topic.name!r}"
+        raise PenstockError(Reason.INVALID_TIMESTAMP, text, {"timestamp_after_max_ms": str(limit)})
+    if config.timestamp_before_max_ms is not None:
+        _check_past(topic, config.timestamp_before_max_ms, first_ms, now_ms)
+
+
+def _check_past(topic: TopicInfo, limit: int, first_ms: int, now_ms: int) -> None:
+    is_late = first_ms != NO_TIMESTAMP and first_ms < now_ms - limit
+    if is_late and topic.config.timestamp_type == common.TIMESTAMP_TYPE_CREATE:
+        text = f"the first timestamp, {first_ms}, is more than {limit} ms ago, the limit of topic {topic.name!r}"
+        raise PenstockError(Reason.INVALID_TIMESTAMP, text, {"timestamp_before_max_ms": str(limit)})
+
+
+def check_records(
+    topic: TopicInfo,
+    records: Sequence[producer_service_pb2.PublishRecord],
+    now_ms: int,
+    schemas: Schemas = no_schemas,
+) -> None:
+    """Check the records of a Publish as `admit` checks a batch: each timestamp, the keys, and the schemas."""
+    refuse_producers(topic)
+    if topic.config.compacts:
+        for index, record in enumerate(records):
+            if not record.HasField("key"):
+                raise _keyless(topic, index)
+    if topic.config.reads_records:
+        check_published_schemas(topic, records, schemas())
+    stamps = [record.timestamp_ms for record in records if record.HasField("timestamp_ms")]
+    if not stamps:
+        return
+    given = [stamp for stamp in stamps if stamp != NO_TIMESTAMP]
+    if given:
+        check_times(topic, min(given), max(given), now_ms)
+    if len(stamps) < len(records):
+        stamps.append(now_ms)
+    if max(stamps) - min(stamps) >= 2**63:  # a batch stores their distances, in 64 bits with a sign
+        text = f"the timestamps {min(stamps)} and {max(stamps)} are too far apart for one call: send several"
+        raise PenstockError(Reason.INVALID_TIMESTAMP, text)
+
+
+def _check_content(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch, schemas: Schemas) -> None:
+    if topic.config.compacts:
+        _check_keys(topic, header, batch)
+    if topic.config.key_schema_validation or topic.config.value_schema_validation:
+        with _named():
+            check_batch_schemas(topic, header, batch, schemas())
+
+
+def _check_kafka_content(topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: Schemas) -> None:
+    if topic.config.compacts:
+        _check_kafka_keys(topic, header, payload)
+    if topic.config.key_schema_validation or topic.config.value_schema_validation:
+        with _named():
+            check_kafka_batch_schemas(topic, header, payload, schemas())
+
+
+def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
+    """Refuse a batch for a compacted topic if a record has no key, or if the records do not match the header.
+
+    Runs on the event loop, because the batches of a stream are processed in order. Measured cost on one core: 0.04 ms
+    for 100 KiB, 4 to 12 ms for 8 MiB of records of 1 KiB to 100 bytes, 100 ms for 500,000 records of one byte, and up
+    to 60 ms for the largest batch that may be decompressed.
+    """
+    if header.records_size > MAX_COMPACTED_RECORDS_SIZE:
+        text = (
+            f"the records have {header.records_size} bytes before compression; the limit of compacted topics "
+            f"such as {topic.name!r} is {MAX_COMPACTED_RECORDS_SIZE}"
+        )
+        raise PenstockError(Reason.RECORD_TOO_LARGE, text)
+    if not _are_all_keyed(header, batch):
+        _look_at_each(topic, header, batch)
+
+
+def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes) -> None:
+    """Refuse a Kafka batch for a compacted topic if a record has no key, or if the records do not match the header."""
+    with _named():
+        keyless = first_keyless(kafka_data(payload, MAX_COMPACTED_RECORDS_SIZE), header.record_count)
+    if keyless is not None:
+        raise _keyless(topic, keyless)
+
+
+def _are_all_keyed(header: BatchHeader, batch: record_pb2.RecordBatch) -> bool:
+    """Check quickly that there are as many keys and ascending offsets as records. False: look at each record.
+
+    Reads the records as columns, which takes a tenth of the time. Relies on a rule of docs/protocol.md: no field of a
+    record appears twice.
+    """
+    count = header.record_count
+    try:
+        data = decompress(batch.records, header.compression, header.records_size)
+        columns = columns_pb2.RecordSetColumns.FromString(data).records
+    except (ValueError, KeyError, DecodeError):
+        return False
+    deltas = list(range(1, count))  # protobuf does not write a 0
+    return len(columns.key) == count and list(columns.offset_delta) == deltas
+
+
+def _look_at_each(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
+    """Check each record, and raise an error for the first invalid one."""
+    try:
+        records = read(batch)
+    except InvalidBatchError as error:
+        raise PenstockError(Reason.INVALID_BATCH, str(error)) from error
+    count = 0
+    for record in records:
+        if record.offset_delta != count:
+            text = f"record {count} of the batch has offset_delta {record.offset_delta}, not {count}"
+            raise PenstockError(Reason.INVALID_BATCH, text)
+        if not record.HasField("key"):
+            raise _keyless(topic, count)
+        count += 1
+    if count != header.record_count:
+        text = f"the batch has {count} records, but its record_count is {header.record_count}"
+        raise PenstockError(Reason.INVALID_BATCH, text)
+
+
+def _keyless(topic: TopicInfo, index: int) -> PenstockError:
+    text = f"record {index} has no key; topic {topic.name!r} is compacted: every record must have one"
+    return PenstockError(Reason.KEY_REQUIRED, text, {"topic": topic.name, "record": str(index)})
+
+
+# ---- Checks the batches of a backup before a leader appends them.
+#
+# They are as logs have them: compaction may have removed records. But they belong to no producer and no transaction,
+# because the coordinators of this cluster know nothing of those of another one.
+
+MAX_SPAN = 2**31
+"""Offsets of a batch. Kafka's clients could not read one with more."""
+_TIMES = frozenset({common_pb2.TIMESTAMP_TYPE_CREATE, common_pb2.TIMESTAMP_TYPE_APPEND})
+
+
+def admit_restored(stored: twin.StoredBatch) -> LogBatch:
+    """Return a batch as it will be in the log, except for its leader epoch. Raises INVALID_BATCH."""
+    payload, place = stored.kafka_batch or stored.batch, f"the batch at offset {stored.base_offset}"
+    try:
+        header = check_payload(payload)
+    except (InvalidBatchError, DecodeError) as error:
+        raise PenstockError(Reason.INVALID_BATCH, f"{place}: {error}") from error
+    kind = stored.timestamp_type or common_pb2.TIMESTAMP_TYPE_CREATE
+    problem = _restore_problem(stored, header, len(payload), kind)
+    if problem:
+        raise PenstockError(Reason.INVALID_BATCH, f"{place}: {problem}")
+    return LogBatch(stored.base_offset, stored.last_offset, 0, stored.append_time_ms, header, payload, kind)
+
+
+def _restore_problem(stored: twin.StoredBatch, header: BatchHeader, size: int, kind: int) -> str:
+    """Return what is wrong, or an empty text."""
+    span = stored.last_offset + 1 - stored.base_offset
+    if stored.base_offset < 0 or not 0 < span <= MAX_SPAN:
+        return f"it ends at {stored.last_offset}"
+    if header.record_count > min(span, MAX_BATCH_RECORDS) or size > MAX_BATCH_BYTES:
+        return f"it has {header.record_count} records for {span} offsets, in {size} bytes"
+    if header.producer_id != NO_PRODUCER or header.transactional or header.control:
+        return "it belongs to a producer, or to a transaction"
+    if header.compression not in record_pb2.Compression.values()[1:] or kind not in _TIMES:
+        return "its compression or its timestamp type is unknown"
+    return ""

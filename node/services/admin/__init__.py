@@ -1,0 +1,1 @@
+"""The gRPC services for administration: cluster, topics, schemas, users, quotas and backups."""

@@ -1,0 +1,277 @@
+"""AccessService: users, their tokens, and ACLs. Who may call what is decided before, by `node.guard.access`."""
+
+import secrets
+from functools import partial
+
+from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.cluster.access_changes import AccessChangeSubmitter
+from penstock.node.guard.access.acl_filters import acl_of_message, matching, message_of_acl
+from penstock.node.guard.access.authorizer import PERMISSIONS, Authorizer, CallerPermissions
+from penstock.node.guard.access.call_rules import CLUSTER_NAME
+from penstock.node.guard.access.decisions import RequiredPermission, acls_for, deciding, principals_of
+from penstock.node.guard.access.identity import ID_BYTES, SECRET_BYTES, hash_of, token_text
+from penstock.node.network.addresses import host_of
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.node.services.rpc.paging import MAX_PAGE, page
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.count_limits import excess
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_ACL_CHANGES, MAX_USER_NAME, MAX_USER_TOKENS
+from penstock.protocol.reasons import Reason
+from penstock.protocol.scram import HASHES, MAX_ITERATIONS, MIN_ITERATIONS
+from penstock.raft.metadata.access import TokenInfo, UserInfo
+from penstock.v1 import access_service_pb2 as pb
+from penstock.v1 import access_service_pb2_grpc as services
+
+DEFAULT_TIMEOUT_S = 30.0
+MAX_DESCRIPTION = 1_000
+MAX_SALT = 256
+
+
+class AccessService(services.AccessServiceServicer):
+    """The gRPC handlers for users, tokens and ACLs."""
+
+    def __init__(
+        self,
+        reader: MetadataReader,
+        changes: AccessChangeSubmitter,
+        authorizer: Authorizer,
+        wall: RetentionClock,
+    ) -> None:
+        self._reader = reader
+        self._changes = changes
+        self._authorizer = authorizer
+        self._wall = wall
+
+    @property
+    def _version(self) -> int:
+        """Of the metadata that this node has. It shows the changes that were made here."""
+        return self._reader.view.image.version
+
+    async def GetIdentity(self, request: pb.GetIdentityRequest, context: Context) -> pb.GetIdentityResponse:  # noqa: N802
+        """Say who the caller is."""
+        del request
+        permissions = PERMISSIONS.get()
+        identity = permissions.identity
+        known = self._changes.table.users.get(identity.user)
+        return pb.GetIdentityResponse(
+            user=identity.user,
+            roles=known.roles if known is not None else (),
+            administrator=identity.is_known and self._authorizer.is_administrator(identity.user),
+            method=identity.method,
+            host=identity.host or host_of(context.peer()),
+            access_control=permissions.is_enforced,
+        )
+
+    # ---- users
+
+    async def ListUsers(self, request: pb.ListUsersRequest, context: Context) -> pb.ListUsersResponse:  # noqa: N802
+        """List users by name, without anything secret."""
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        users = image.access.users
+        shown, token = page(sorted(users), request.page_size, request.page_token)
+        return pb.ListUsersResponse(
+            users=[_user_message(users[name]) for name in shown],
+            next_page_token=token,
+            metadata_version=image.version,
+        )
+
+    async def AlterUser(self, request: pb.AlterUserRequest, context: Context) -> pb.AlterUserResponse:  # noqa: N802
+        """Change or create a user."""
+        _check_name(request.name)
+        for password in request.passwords:
+            _check_password(password)
+        named = [password.mechanism for password in request.passwords]
+        change = metadata.UserChange(
+            name=request.name,
+            put_scram=[
+                metadata.ScramRecord(
+                    mechanism=one.mechanism,
+                    salt=one.salt,
+                    iterations=one.iterations,
+                    stored_key=one.stored_key,
+                    server_key=one.server_key,
+                )
+                for one in request.passwords
+            ],
+            removed_scram=[mechanism for mechanism in HASHES if request.remove_passwords and mechanism not in named],
+            administrator=request.administrator if request.HasField("administrator") else None,
+            roles=metadata.RoleNames(names=request.roles.names) if request.HasField("roles") else None,
+        )
+        await self._changes.alter_user(change, _timeout(context))
+        return pb.AlterUserResponse(user=_user_message(self._user(request.name)), metadata_version=self._version)
+
+    async def DeleteUser(self, request: pb.DeleteUserRequest, context: Context) -> pb.DeleteUserResponse:  # noqa: N802
+        """Delete a user with its credentials."""
+        self._user(request.name)
+        await self._changes.alter_user(metadata.UserChange(name=request.name, delete=True), _timeout(context))
+        return pb.DeleteUserResponse(metadata_version=self._version)
+
+    def _user(self, name: str) -> UserInfo:
+        user = self._changes.table.users.get(name)
+        if user is None:
+            raise PenstockError(Reason.UNKNOWN_USER, f"no user is named {name!r}", {"user": name})
+        return user
+
+    # ---- tokens
+
+    async def CreateToken(self, request: pb.CreateTokenRequest, context: Context) -> pb.CreateTokenResponse:  # noqa: N802
+        """Make a token. The answer alone contains it."""
+        user = request.user or _caller()
+        _check_name(user)
+        if len(request.description) > MAX_DESCRIPTION:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the description has more than {MAX_DESCRIPTION} characters")
+        now_ms, lifetime_ms = self._wall.now_ms(), request.lifetime.ToMilliseconds()
+        if request.HasField("lifetime") and lifetime_ms <= 0:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "the lifetime must be above 0")
+        token_id = secrets.token_hex(ID_BYTES)
+        text = token_text(token_id, secrets.token_bytes(SECRET_BYTES))
+        record = metadata.TokenRecord(
+            token_id=token_id,
+            hash=hash_of(text),
+            created_ms=now_ms,
+            expires_ms=now_ms + lifetime_ms if lifetime_ms else 0,
+            description=request.description,
+        )
+        change = metadata.UserChange(name=user, put_tokens=[record], removed_tokens=self._tokens_to_remove(user))
+        await self._changes.alter_user(change, _timeout(context))
+        created = pb.Token(
+            token_id=token_id,
+            description=record.description,
+            created_ms=record.created_ms,
+            expires_ms=record.expires_ms,
+        )
+        return pb.CreateTokenResponse(token=text, created=created, user=user, metadata_version=self._version)
+
+    def _tokens_to_remove(self, name: str) -> list[str]:
+        """Return the tokens that make room for a new one: those that expired first, by a trusted clock (rule 30)."""
+        user, now_ms = self._changes.table.users.get(name), self._wall.trusted_ms()
+        if user is None or now_ms is None:
+            return []
+        expired = sorted((one.expires_ms, one.token_id) for one in user.tokens.values() if 0 < one.expires_ms <= now_ms)
+        return [token_id for _, token_id in expired[: excess(len(user.tokens) + 1, MAX_USER_TOKENS)]]
+
+    async def RevokeToken(self, request: pb.RevokeTokenRequest, context: Context) -> pb.RevokeTokenResponse:  # noqa: N802
+        """Revoke a token. Whoever uses it may do nothing from then on."""
+        user = self._user(request.user or _caller(own_token=request.token_id))
+        if request.token_id not in user.tokens:
+            text = f"user {user.name!r} has no token {request.token_id!r}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        change = metadata.UserChange(name=user.name, removed_tokens=[request.token_id])
+        await self._changes.alter_user(change, _timeout(context))
+        return pb.RevokeTokenResponse(metadata_version=self._version)
+
+    # ---- ACLs
+
+    async def ListAcls(self, request: pb.ListAclsRequest, context: Context) -> pb.ListAclsResponse:  # noqa: N802
+        """List ACLs by resource."""
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        acls = matching(image.access.acls, request.filter)
+        numbers = {f"{number:010}": acl for number, acl in enumerate(acls)}
+        shown, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)
+        return pb.ListAclsResponse(
+            acls=[message_of_acl(numbers[number]) for number in shown],
+            next_page_token=token,
+            metadata_version=image.version,
+        )
+
+    async def AddAcls(self, request: pb.AddAclsRequest, context: Context) -> pb.AddAclsResponse:  # noqa: N802
+        """Add ACLs: all of them, or none."""
+        if len(request.acls) > MAX_ACL_CHANGES:
+            text = f"the request has {len(request.acls)} ACLs, the limit is {MAX_ACL_CHANGES}: send several requests"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        await self._changes.alter_acls([acl_of_message(acl) for acl in request.acls], (), _timeout(context))
+        return pb.AddAclsResponse(metadata_version=self._version)
+
+    async def RemoveAcls(self, request: pb.RemoveAclsRequest, context: Context) -> pb.RemoveAclsResponse:  # noqa: N802
+        """Remove the ACLs that fit a filter."""
+        if not request.filters:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "say which ACLs: the request has no filter")
+        found = partial(matching, self._changes.table.acls)
+        removed = sorted({acl for asked in request.filters for acl in found(asked)})
+        if not request.validate_only:
+            for start in range(0, len(removed), MAX_ACL_CHANGES):
+                await self._changes.alter_acls((), removed[start : start + MAX_ACL_CHANGES], _timeout(context))
+        return pb.RemoveAclsResponse(removed=map(message_of_acl, removed), metadata_version=self._version)
+
+    async def CheckAccess(self, request: pb.CheckAccessRequest, context: Context) -> pb.CheckAccessResponse:  # noqa: N802
+        """Say whether a user may do something, and why."""
+        user = request.user or PERMISSIONS.get().identity.user
+        asked = pb.Acl(
+            principal=f"User:{user}",
+            operation=request.operation,
+            resource_type=request.resource_type,
+            resource_name=request.resource_name,
+            host=request.host,
+        )
+        acl_of_message(asked)
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        if self._authorizer.is_administrator(user):
+            return pb.CheckAccessResponse(allowed=True, administrator=True, metadata_version=image.version)
+        concerning = acls_for(sorted(image.access.acls), principals_of(image.access, user), request.host)
+        found = deciding(
+            concerning, RequiredPermission(request.operation, request.resource_type, request.resource_name)
+        )
+        return pb.CheckAccessResponse(
+            allowed=found is not None and not found.denies,
+            decided_by=None if found is None else message_of_acl(found),
+            metadata_version=image.version,
+        )
+
+
+def _caller(own_token: str = "") -> str:
+    """Return the caller's name, for what it changes of itself.
+
+    Who shows a token may revoke that one, but not make others: they could outlive it.
+    """
+    permissions = PERMISSIONS.get()
+    identity = permissions.identity
+    if not identity.is_known:
+        raise PenstockError(Reason.INVALID_ARGUMENT, "say which user: the caller has not said who it is")
+    if identity.method in {"token", "jwt"} and identity.token_id != own_token:
+        _check_alter(permissions)
+    return identity.user
+
+
+def _check_alter(permissions: CallerPermissions) -> None:
+    permissions.check(pb.OPERATION_ALTER, pb.RESOURCE_TYPE_CLUSTER, CLUSTER_NAME)
+
+
+def _check_name(name: str) -> None:
+    if not 0 < len(name) <= MAX_USER_NAME or not name.isprintable() or name != name.strip():
+        text = f"a user's name has 1 to {MAX_USER_NAME} printable characters and no space at its ends, not {name!r}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def _check_password(password: pb.ScramCredential) -> None:
+    if password.mechanism not in HASHES:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"SCRAM mechanism {password.mechanism} is unknown")
+    if not MIN_ITERATIONS <= password.iterations <= MAX_ITERATIONS:
+        text = f"iterations is {password.iterations}; it must be from {MIN_ITERATIONS} to {MAX_ITERATIONS}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    if not 0 < len(password.salt) <= MAX_SALT or not password.stored_key or not password.server_key:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"a password needs a salt of 1 to {MAX_SALT} bytes, and both keys")
+
+
+def _user_message(user: UserInfo) -> pb.User:
+    return pb.User(
+        name=user.name,
+        administrator=user.administrator,
+        roles=user.roles,
+        passwords=sorted(user.scram),  # type: ignore[arg-type]  # numbers of the enum
+        tokens=[_token_message(user.tokens[token_id]) for token_id in sorted(user.tokens)],
+    )
+
+
+def _token_message(token: TokenInfo) -> pb.Token:
+    return pb.Token(
+        token_id=token.token_id,
+        description=token.description,
+        created_ms=token.created_ms,
+        expires_ms=token.expires_ms,
+    )
+
+
+def _timeout(context: Context) -> float:
+    return min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)

@@ -1,0 +1,112 @@
+"""BackupService: metadata that other services do not show, and records at the offsets that they had.
+
+Restored batches are appended, replicated and synced as those of producers are.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from itertools import pairwise
+
+import grpc
+from google.protobuf.message import Message
+
+from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.cluster.metadata_restore import MetadataRestorer
+from penstock.node.partitions import AppendResult, Partition
+from penstock.node.process.clock import monotonic_ms
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.validation import admit_restored
+from penstock.node.services.health.restore_activity import RestoreActivityTracker
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_MESSAGE_BYTES
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.recreation import commands_of
+from penstock.storage import LogBatch
+from penstock.v1 import backup_service_pb2 as pb
+
+SERVICE = "penstock.v1.BackupService"
+DEFAULT_TIMEOUT_S = 30.0
+
+
+class BackupService:
+    """The gRPC handlers for backups and restores."""
+
+    def __init__(
+        self,
+        locator: PartitionLocator,
+        reader: MetadataReader,
+        restorer: MetadataRestorer,
+        activity: RestoreActivityTracker,
+    ) -> None:
+        self._locator = locator
+        self._reader = reader
+        self._restorer = restorer
+        self._activity = activity
+
+    async def read_metadata(self, request: pb.ReadMetadataRequest, context: Context) -> pb.ReadMetadataResponse:
+        """Return the commands that make it again."""
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        answer = pb.ReadMetadataResponse(entries=map(encode, commands_of(image)))
+        if answer.ByteSize() >= MAX_MESSAGE_BYTES:
+            text = f"users, ACLs, limits and schemas have {answer.ByteSize()} bytes, the limit is {MAX_MESSAGE_BYTES}"
+            raise PenstockError(Reason.UNSUPPORTED, text)
+        return answer
+
+    async def restore_metadata(
+        self, request: pb.RestoreMetadataRequest, context: Context
+    ) -> pb.RestoreMetadataResponse:
+        """Add what is not there yet."""
+        await self._reader.at_least(0, context)
+        timeout_s = _timeout(context)
+        kept = await self._restorer.restore(request.entries, timeout_s, validate_only=request.validate_only)
+        return pb.RestoreMetadataResponse(kept=kept)
+
+    async def restore_batches(self, request: twin.RestoreBatchesRequest, context: Context) -> pb.RestoreBatchesResponse:
+        """Append batches, and answer when all in-sync replicas have them."""
+        topic = self._locator.topic_of(request.topic_id)
+        if not request.backup or topic.config.restoring != request.backup:
+            text = f"topic {topic.name!r} is not being restored from backup {request.backup!r}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        self._activity.note(self._reader.view.image, topic.topic_id, request.backup, monotonic_ms())
+        batches = [admit_restored(stored) for stored in request.batches]
+        if any(former.last_offset + 1 != batch.base_offset for former, batch in pairwise(batches)):
+            raise PenstockError(Reason.INVALID_ARGUMENT, "a batch does not begin where the one before it ends")
+        try:
+            partition = self._locator.leader_of(request.topic_id, request.partition)
+            await _append(partition, batches, _timeout(context))
+        except PenstockError as error:
+            raise self._locator.explain(error, request.topic_id, request.partition) from error
+        return pb.RestoreBatchesResponse(log_end_offset=partition.log_end_offset)
+
+    def handler(self) -> grpc.GenericRpcHandler:
+        """Return the service for a server. RestoreBatches uses twin messages, which keep batches as bytes."""
+        respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
+        unary = grpc.unary_unary_rpc_method_handler
+        return grpc.method_handlers_generic_handler(
+            SERVICE,
+            {
+                "ReadMetadata": unary(self.read_metadata, pb.ReadMetadataRequest.FromString, respond),
+                "RestoreMetadata": unary(self.restore_metadata, pb.RestoreMetadataRequest.FromString, respond),
+                "RestoreBatches": unary(self.restore_batches, twin.RestoreBatchesRequest.FromString, respond),
+            },
+        )
+
+
+async def _append(partition: Partition, batches: Sequence[LogBatch], timeout_s: float) -> None:
+    """Append the batches. They are answered in order, so the last one says how it went."""
+    answers: list[asyncio.Future[AppendResult | PenstockError]] = []
+    deadline_ms = monotonic_ms() + int(timeout_s * 1000)
+    for batch in batches:
+        answers.append(asyncio.get_running_loop().create_future())
+        partition.restore_batch(batch, deadline_ms, answers[-1].set_result)
+    outcome = await answers[-1] if answers else None
+    if isinstance(outcome, PenstockError):
+        raise outcome
+
+
+def _timeout(context: Context) -> float:
+    """Leave time for the answer."""
+    return min(DEFAULT_TIMEOUT_S, 0.8 * (context.time_remaining() or DEFAULT_TIMEOUT_S))

@@ -1,0 +1,366 @@
+"""ClusterService: the metadata that this node has applied, as a read or a watch; brokers, health, and this node."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.node_admin import change_voters, check_downtime, check_machine_downtime, retire
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager
+from penstock.node.guard.quotas.rules import KEYS_OF_CLIENTS
+from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientUsageTotal, UsageCounters
+from penstock.node.network.api_messages import broker_message, metadata_message
+from penstock.node.partitions import Partition
+from penstock.node.process.usage import ProcessUsage, StoreUsage
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.node.services.rpc.paging import page
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.storage import Figures, Log, LogDroppedError, PartitionKey
+from penstock.v1 import cluster_service_pb2 as pb
+from penstock.v1 import cluster_service_pb2_grpc as services
+from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC
+
+UNDRAIN_WAIT_S = 20.0
+"""For the new registration."""
+
+
+@dataclass(frozen=True, slots=True)
+class UndrainBrokerHandler:
+    """The handler of UndrainBroker: ends the drain of this node while it keeps running.
+
+    A drain belongs to one registration. So the node registers again, as the same process: it keeps its places (rule
+    27).
+    """
+
+    node_id: int
+    reader: MetadataReader
+    check_not_stopping: Callable[[], None]
+    """Raises NOT_SERVING if the node does not serve, or is about to stop."""
+    register_again: Callable[[], None]
+
+    async def undrain(self, request: pb.UndrainBrokerRequest, context: Context) -> pb.UndrainBrokerResponse:
+        """May be repeated. Raises INVALID_ARGUMENT, NOT_SERVING, METADATA_BEHIND and OUTCOME_UNKNOWN."""
+        if request.node_id != self.node_id:
+            text = f"this is node {self.node_id}: ask node {request.node_id} itself"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        image = await self.reader.at_least(request.min_metadata_version, context)
+        self.check_not_stopping()
+        node = image.nodes[self.node_id]
+        if node.draining and not request.validate_only:
+            self.register_again()
+            await self._until_registered(
+                node.node_epoch, min(UNDRAIN_WAIT_S, 0.8 * (context.time_remaining() or UNDRAIN_WAIT_S))
+            )
+        return pb.UndrainBrokerResponse(was_draining=node.draining, metadata_version=self.reader.view.image.version)
+
+    async def _until_registered(self, former_epoch: int, timeout_s: float) -> None:
+        view = self.reader.view
+        try:
+            async with asyncio.timeout(timeout_s):
+                while (node := view.image.nodes.get(self.node_id)) is None or node.node_epoch == former_epoch:
+                    await view.wait_for(view.image.version + 1, timeout_s)
+        except TimeoutError:
+            text = f"no controller has registered node {self.node_id} again so far; it keeps trying"
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from None
+
+
+# ---- The clients of this node, as ListClients shows them: who they are, and what they use while it is measured.
+
+DEFAULT_MS, MAX_MS = 1_000, 60_000
+DEFAULT_CLIENTS, MAX_CLIENTS = 100, 1_000
+_PROTOCOLS = {GRPC: pb.CLIENT_PROTOCOL_GRPC, KAFKA: pb.CLIENT_PROTOCOL_KAFKA}
+
+
+async def list_clients(node_id: int, quotas: QuotaManager, request: pb.ListClientsRequest) -> pb.ListClientsResponse:
+    """Answer a ListClients call. Raises OVERLOADED."""
+    with quotas.measuring() as measure:
+        began_s = quotas.now_s()
+        await asyncio.sleep(min(request.measure_ms or DEFAULT_MS, MAX_MS) / 1000)
+        took_s = quotas.now_s() - began_s
+    connected = [one.caller for one in quotas.connected if one.caller is not None]
+    found, others = measure.clients(connected, min(request.page_size or DEFAULT_CLIENTS, MAX_CLIENTS))
+    return pb.ListClientsResponse(
+        node_id=node_id,
+        measured_ms=max(1, round(1000 * took_s)),
+        clients=[_client(quotas, total) for total in found],
+        others=None if others is None else _usage(others),
+    )
+
+
+def _client(quotas: QuotaManager, total: ClientUsageTotal) -> pb.ClientUsage:
+    user, client_id, protocol = total.client
+    meter = quotas.meter(user, client_id)
+    total.use.slowed_by.update(key for key in KEYS_OF_CLIENTS if meter.pause_s(key))
+    message = _usage(total.use)
+    message.user, message.client_id, message.protocol = user, client_id, _PROTOCOLS[protocol]
+    message.addresses.extend(sorted(total.hosts)[:MAX_ADDRESSES])
+    message.connections = len(total.connections)
+    return message
+
+
+def _usage(use: UsageCounters) -> pb.ClientUsage:
+    return pb.ClientUsage(
+        produced_bytes=round(use.produced),
+        consumed_bytes=round(use.consumed),
+        requests=use.requests,
+        busy_us=round(1_000_000 * use.busy_s),
+        slowed_by=sorted(use.slowed_by),
+    )
+
+
+# ---- The logs of this node, as ListLogs shows them: sizes, offsets, progress of compaction, and strays (rule 28).
+
+
+class LocalLogLookup(Protocol):
+    """The lookup of this node's logs and replicas."""
+
+    def logs(self) -> Sequence[Log]:
+        """Return all logs of the store."""
+        ...
+
+    def find(self, key: PartitionKey) -> Partition | None:
+        """Return this node's replica, or None."""
+        ...
+
+
+async def list_logs(node_id: int, source: LocalLogLookup, request: pb.ListLogsRequest) -> pb.ListLogsResponse:
+    """Answer a ListLogs call."""
+    check_topic_ids(request.topic_ids)
+    wanted = frozenset(request.topic_ids)
+    logs = {
+        _name(log.key): log
+        for log in source.logs()
+        if (not wanted or log.key.topic_id in wanted) and not (request.strays_only and source.find(log.key))
+    }
+    shown, token = page(sorted(logs), request.page_size, request.page_token)
+    chosen = [logs[name] for name in shown]
+    dirty = await asyncio.to_thread(lambda: [_dirty_bytes(log) for log in chosen])
+    infos = [
+        _info(log, source.find(log.key), dirty_bytes)
+        for log, dirty_bytes in zip(chosen, dirty, strict=True)
+        if dirty_bytes is not None
+    ]
+    return pb.ListLogsResponse(node_id=node_id, logs=infos, next_page_token=token)
+
+
+def check_topic_ids(topic_ids: Iterable[bytes]) -> None:
+    """Raise INVALID_ARGUMENT for an invalid topic id."""
+    for topic_id in topic_ids:
+        if len(topic_id) != TOPIC_ID_BYTES:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"topic_id has {len(topic_id)} bytes, not {TOPIC_ID_BYTES}")
+
+
+TOPIC_ID_BYTES = 16
+
+
+def _name(key: PartitionKey) -> str:
+    return f"{key.topic_id.hex()}-{key.partition:010}"
+
+
+def _dirty_bytes(log: Log) -> int | None:
+    """Return the log's dirty bytes, or None if the log was dropped meanwhile."""
+    try:
+        return log.dirty_bytes()
+    except LogDroppedError:
+        return None
+
+
+def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo:
+    state = log.state
+    return pb.LogInfo(
+        topic_id=log.key.topic_id,
+        partition=log.key.partition,
+        log_start_offset=state.log_start_offset,
+        log_end_offset=state.log_end_offset,
+        high_watermark=state.high_watermark if partition is None else partition.high_watermark,
+        size_bytes=state.size_bytes,
+        record_count=state.record_count,
+        leader=partition is not None and partition.is_leader,
+        stray=partition is None,
+        cleaned_offset=state.cleaned_offset,
+        dirty_bytes=dirty_bytes,
+    )
+
+
+# ---- The service
+
+DEFAULT_TIMEOUT_S = 30.0
+
+
+class CompactStoreCallback(Protocol):
+    """The call that asks this node to compact its store (StoreCompactionHandler.request)."""
+
+    def __call__(self, *, validate_only: bool) -> Figures:
+        """Start to compact this node's store, or only check whether that is possible."""
+        ...
+
+
+class ClusterService(services.ClusterServiceServicer):
+    """The gRPC handlers for metadata, brokers and health. `controller` returns the controller's id, if one is known."""
+
+    def __init__(  # noqa: PLR0913  the parts of the node that it shows
+        self,
+        node_id: int,
+        reader: MetadataReader,
+        controller: Callable[[], int | None],
+        store_usage: Callable[[], StoreUsage],
+        compact_store: CompactStoreCallback,
+        logs: LocalLogLookup,
+        *,
+        client: ControllerClient,
+        quotas: QuotaManager = UNLIMITED,
+    ) -> None:
+        self._node_id = node_id
+        self._reader = reader
+        self._controller = controller
+        self._compact_store = compact_store
+        self._logs = logs
+        self._client = client
+        self._quotas = quotas
+        self._store_usage = store_usage
+        self.health: Callable[[], Awaitable[pb.GetHealthResponse]]
+        """Set by whoever creates the service."""
+        self.undraining: UndrainBrokerHandler
+        """The same."""
+        self._closing = asyncio.Event()
+
+    def close(self) -> None:
+        """End all watches."""
+        self._closing.set()
+
+    async def GetMetadata(self, request: pb.GetMetadataRequest, context: Context) -> pb.GetMetadataResponse:  # noqa: N802
+        """Return the cluster and the requested topics, without those that do not exist."""
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        selection = request.topics if request.HasField("topics") else None
+        return pb.GetMetadataResponse(metadata=self._metadata(image, selection))
+
+    async def WatchMetadata(  # noqa: N802
+        self, request: pb.WatchMetadataRequest, context: Context
+    ) -> AsyncIterator[pb.WatchMetadataResponse]:
+        """Send the metadata now and after each change. Changes in quick succession are sent together."""
+        await self._reader.at_least(request.min_metadata_version, context)
+        selection = request.topics if request.HasField("topics") else None
+        view = self._reader.view
+        changed = asyncio.Event()
+        unsubscribe = view.subscribe(lambda _old, _new: changed.set())
+        try:
+            while not self._closing.is_set():
+                changed.clear()
+                yield pb.WatchMetadataResponse(metadata=self._metadata(view.image, selection))
+                await _first(changed, self._closing)
+        finally:
+            unsubscribe()
+
+    async def ListBrokers(self, request: pb.ListBrokersRequest, context: Context) -> pb.ListBrokersResponse:  # noqa: N802
+        """List brokers by id."""
+        image = await self._reader.at_least(0, context)
+        shown, token = page(
+            [f"{node_id:010}" for node_id in sorted(image.nodes)], request.page_size, request.page_token
+        )
+        return pb.ListBrokersResponse(
+            brokers=[broker_message(image.nodes[int(node_id)]) for node_id in shown],
+            next_page_token=token,
+            controller=self._controller(),
+            metadata_version=image.version,
+        )
+
+    async def GetHealth(self, request: pb.GetHealthRequest, context: Context) -> pb.GetHealthResponse:  # noqa: N802
+        """Return all problems of the cluster and its partitions; healthy if there are none."""
+        await self._reader.at_least(request.min_metadata_version, context)
+        return await self.health()
+
+    async def GetBrokerUsage(self, _: pb.GetBrokerUsageRequest, context: Context) -> pb.GetBrokerUsageResponse:  # noqa: N802, ARG002
+        """Return what this process has used since its start."""
+        now, store = ProcessUsage.now(), self._store_usage()
+        return pb.GetBrokerUsageResponse(
+            node_id=self._node_id,
+            cpu_time_ms=now.cpu_time_ms,
+            resident_bytes=now.resident_bytes,
+            uptime_ms=now.uptime_ms,
+            store_used_bytes=store.used_bytes,
+            store_capacity_bytes=store.capacity_bytes,
+            store_disk_bytes=store.disk_bytes,
+            disk_free_bytes=store.free_bytes,
+            store_state=store.state,
+            retention_paused=store.retention_paused,
+        )
+
+    async def ListClients(self, request: pb.ListClientsRequest, context: Context) -> pb.ListClientsResponse:  # noqa: N802, ARG002
+        """Measure who uses this node."""
+        return await list_clients(self._node_id, self._quotas, request)
+
+    async def CompactStore(self, request: pb.CompactStoreRequest, _: Context) -> pb.CompactStoreResponse:  # noqa: N802
+        """Start to return the store's free space to the disk. Return the current sizes."""
+        found = self._compact_store(validate_only=request.validate_only)
+        return pb.CompactStoreResponse(node_id=self._node_id, used_bytes=found.used_bytes, disk_bytes=found.disk_bytes)
+
+    async def CheckDowntime(self, request: pb.CheckDowntimeRequest, context: Context) -> pb.CheckDowntimeResponse:  # noqa: N802
+        """Say whether a node, or a machine, may go offline for a while."""
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        if request.machine and request.node_id:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "set either node_id or machine, not both")
+        if request.machine:
+            return check_machine_downtime(image, request.machine, self._controller())
+        return check_downtime(image, request.node_id, self._controller())
+
+    async def RetireBroker(self, request: pb.RetireBrokerRequest, context: Context) -> pb.RetireBrokerResponse:  # noqa: N802
+        """Take the leaderships of a node that is to leave, or forget one that has left."""
+        image = await self._reader.at_least(0, context)
+        timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
+        version = await retire(self._client, image, request, timeout_s)
+        await self._reader.shows(version, context)
+        return pb.RetireBrokerResponse(metadata_version=version)
+
+    async def UndrainBroker(self, request: pb.UndrainBrokerRequest, context: Context) -> pb.UndrainBrokerResponse:  # noqa: N802
+        """Let this node get leaderships and new partitions again."""
+        return await self.undraining.undrain(request, context)
+
+    async def ChangeVoters(self, request: pb.ChangeVotersRequest, context: Context) -> pb.ChangeVotersResponse:  # noqa: N802
+        """Begin to make a node a voter, or an observer."""
+        image = await self._reader.at_least(0, context)
+        timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
+        version = await change_voters(self._client, image, request, timeout_s)
+        await self._reader.shows(version, context)
+        return pb.ChangeVotersResponse(metadata_version=version)
+
+    async def ListLogs(self, request: pb.ListLogsRequest, context: Context) -> pb.ListLogsResponse:  # noqa: N802, ARG002
+        """List the logs of this node's store."""
+        return await list_logs(self._node_id, self._logs, request)
+
+    def _metadata(self, image: MetadataImage, selection: pb.TopicSelection | None) -> pb.ClusterMetadata:
+        permissions, selected = PERMISSIONS.get(), _select(image, selection)
+        if not permissions.is_enforced:
+            return metadata_message(image, self._controller(), selected)
+        may_see = partial(permissions.may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC)
+        found = metadata_message(image, self._controller(), [topic for topic in selected if may_see(topic.name)])
+        for name in dict.fromkeys(selection.names) if selection else ():
+            if name and not permissions.permits(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, name):
+                found.denied_topics.append(name)
+        return found
+
+
+def _select(image: MetadataImage, selection: pb.TopicSelection | None) -> list[TopicInfo]:
+    if selection is None:
+        return list(image.topics.values())
+    ids = {image.topic_ids[name] for name in selection.names if name in image.topic_ids}
+    ids.update(topic_id for topic_id in selection.topic_ids if topic_id in image.topics)
+    return [image.topics[topic_id] for topic_id in ids]
+
+
+async def _first(*events: asyncio.Event) -> None:
+    """Wait until any of the events is set."""
+    waits = [asyncio.ensure_future(event.wait()) for event in events]
+    try:
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for wait in waits:
+            wait.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await wait

@@ -1,0 +1,1 @@
+"""The gRPC services that coordinators answer: consumer groups and transactions."""

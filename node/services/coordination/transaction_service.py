@@ -1,0 +1,268 @@
+"""TransactionService on any node. The coordinator of the transactional id answers; calls for other nodes are forwarded.
+
+On the peer listener, it answers the calls that other nodes forward.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import grpc
+
+from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
+from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
+from penstock.node.coordinators.transaction.messages import TransactionListFilter
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.services.coordination.acl_filter import show_participants
+from penstock.node.services.coordination.router import CoordinatorRequestRouter, CoordinatorRpcSpec
+from penstock.node.services.rpc.paging import DEFAULT_PAGE, MAX_PAGE, decode_token, encode_token, page
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.calls import answer_of
+from penstock.protocol.errors import PenstockError, from_status, to_status
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import NO_LEADER, TRANSACTIONS_TOPIC
+from penstock.v1 import cluster_service_pb2
+from penstock.v1 import transaction_service_pb2 as pb
+from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_TRANSACTIONAL_ID
+from penstock.v1.transaction_service_pb2 import DESCRIPTOR
+from penstock.v1.transaction_service_pb2_grpc import TransactionServiceStub
+
+LIST_TIMEOUT_S = 5.0
+LIST_SHARE = 0.8
+"""Share of a call's time for the other nodes, so that the answers of the rest are not lost with one that is silent."""
+SERVICE = "penstock.v1.TransactionService"
+STUCK_MS = 10_000
+"""A transaction is stuck if some partition or group does not show its end after this time."""
+STUCK_TIMEOUT_S = 2.0
+MAX_STUCK_SHOWN = 100
+"""Transactions that are looked at."""
+
+_STATES = {
+    pb.TRANSACTION_STATE_EMPTY,
+    pb.TRANSACTION_STATE_OPEN,
+    pb.TRANSACTION_STATE_COMMITTING,
+    pb.TRANSACTION_STATE_ABORTING,
+}
+
+
+class TransactionLister:
+    """The lister of transactional ids: each coordinator returns its own, and they are merged by id.
+
+    `channel_to` opens a node's peer listener. None: for the peer listener itself, which lists this node's ids.
+    """
+
+    def __init__(
+        self,
+        node_id: int,
+        coordinators: LocalTransactionCoordinators,
+        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]] | None,
+    ) -> None:
+        self._node_id = node_id
+        self._coordinators = coordinators
+        self._channel_to = channel_to
+
+    async def answer(
+        self, request: pb.ListTransactionsRequest, time_remaining_s: float | None
+    ) -> pb.ListTransactionsResponse:
+        """Answer ListTransactions."""
+        own = self._own(request)
+        topic = self._coordinators.topic
+        if self._channel_to is None or topic is None:
+            return own
+        others = sorted({info.leader for info in topic.partitions} - {self._node_id, NO_LEADER})
+        timeout_s = min(LIST_TIMEOUT_S, LIST_SHARE * (time_remaining_s or LIST_TIMEOUT_S))
+        answers = await asyncio.gather(*(self._ask(node_id, request, timeout_s) for node_id in others))
+        merged = _merged([own, *answers], request.page_size or DEFAULT_PAGE)
+        for info in topic.partitions:
+            if info.leader == NO_LEADER:
+                text = f"partition {info.partition} of {TRANSACTIONS_TOPIC} has no leader now"
+                merged.errors.append(to_status(PenstockError(Reason.LEADER_NOT_AVAILABLE, text)))
+        return merged
+
+    async def visible(
+        self,
+        request: pb.ListTransactionsRequest,
+        is_visible: Callable[[str], bool],
+        time_remaining_s: Callable[[], float | None],
+    ) -> pb.ListTransactionsResponse:
+        """Do the same with the ids that the caller may see. Its page token names none of the others."""
+        _selection(request)  # checks it
+        asked, found = pb.ListTransactionsRequest(), pb.ListTransactionsResponse()
+        asked.CopyFrom(request)
+        asked.page_size, size = MAX_PAGE, request.page_size or DEFAULT_PAGE
+        while True:
+            answer = await self.answer(asked, time_remaining_s())
+            found.transactions.extend(one for one in answer.transactions if is_visible(one.transactional_id))
+            found.errors.extend(answer.errors)
+            asked.page_token = answer.next_page_token
+            if len(found.transactions) > size:
+                del found.transactions[size:]
+                found.next_page_token = encode_token(found.transactions[-1].transactional_id)
+                return found
+            if not asked.page_token:
+                return found
+
+    def _own(self, request: pb.ListTransactionsRequest) -> pb.ListTransactionsResponse:
+        """Return a page of the ids that this node coordinates."""
+        selection = _selection(request)
+        response, found = pb.ListTransactionsResponse(), dict[str, pb.TransactionSummary]()
+        for coordinator in self._coordinators.all():
+            try:
+                found |= {one.transactional_id: one for one in coordinator.summaries(selection)}
+            except PenstockError as error:
+                response.errors.append(to_status(error))
+        shown, response.next_page_token = page(sorted(found), request.page_size, request.page_token)
+        response.transactions.extend(found[transactional_id] for transactional_id in shown)
+        return response
+
+    async def _ask(
+        self, node_id: int, request: pb.ListTransactionsRequest, timeout_s: float
+    ) -> pb.ListTransactionsResponse:
+        channel = None if self._channel_to is None else await self._channel_to(node_id)
+        if channel is None:
+            return _unanswered(node_id, "its address is unknown")
+        try:
+            return await answer_of(TransactionServiceStub(channel).ListTransactions(request, timeout=timeout_s))
+        except PenstockError as error:
+            if error.reason is Reason.INVALID_ARGUMENT:
+                raise
+            return _unanswered(node_id, error.message)
+
+
+def _unanswered(node_id: int, why: str) -> pb.ListTransactionsResponse:
+    text = f"node {node_id}, which coordinates transactions, did not answer: {why}"
+    return pb.ListTransactionsResponse(errors=[to_status(PenstockError(Reason.LEADER_NOT_AVAILABLE, text))])
+
+
+def _selection(request: pb.ListTransactionsRequest) -> TransactionListFilter:
+    """Return what is asked for: one id more than a page, which shows that there are more. Raises INVALID_ARGUMENT."""
+    if set(request.states) - _STATES:
+        raise PenstockError(Reason.INVALID_ARGUMENT, "a state is not one of EMPTY, OPEN, COMMITTING, ABORTING")
+    page((), request.page_size, request.page_token)  # checks both
+    after, duration_ms = decode_token(request.page_token), request.min_duration.ToMilliseconds()
+    return TransactionListFilter(frozenset(request.states), duration_ms, after, (request.page_size or DEFAULT_PAGE) + 1)
+
+
+def _merged(answers: Sequence[pb.ListTransactionsResponse], size: int) -> pb.ListTransactionsResponse:
+    """Return the first `size` ids. Each answer has the first ones of its node, and a token if there are more."""
+    found = {one.transactional_id: one for answer in answers for one in answer.transactions}
+    shown = sorted(found)[:size]
+    is_more = len(found) > size or any(answer.next_page_token for answer in answers)
+    return pb.ListTransactionsResponse(
+        transactions=[found[transactional_id] for transactional_id in shown],
+        next_page_token=encode_token(shown[-1]) if is_more and shown else "",
+        errors=[error for answer in answers for error in answer.errors],
+    )
+
+
+_INIT = CoordinatorRpcSpec("InitTransactions", repeatable=True, creates=True)  # the instance_id makes it the same call
+_END = CoordinatorRpcSpec("EndTransaction", repeatable=True, creates=True)
+"""The first decision stands. `creates`: a node that has not heard of the internal topic yet must not say that the id is
+unknown, because the program would take its transaction for aborted."""
+_DESCRIBE = CoordinatorRpcSpec("DescribeTransaction", repeatable=True)
+_ABORT = CoordinatorRpcSpec("AbortTransaction", repeatable=False)  # a repetition could abort the next transaction
+
+
+class TransactionService:
+    """The gRPC handlers for transactions."""
+
+    def __init__(
+        self, calls: CoordinatorRequestRouter[TransactionCoordinator], transactions: TransactionLister
+    ) -> None:
+        self._calls = calls
+        self._transactions = transactions
+
+    def handler(self) -> grpc.GenericRpcHandler:
+        """Return the service for a listener."""
+        methods = DESCRIPTOR.services_by_name["TransactionService"].methods_by_name
+        handlers: dict[str, Any] = {
+            name: grpc.unary_unary_rpc_method_handler(
+                getattr(self, name),
+                getattr(pb, method.input_type.name).FromString,
+                getattr(pb, method.output_type.name).SerializeToString,
+            )
+            for name, method in methods.items()
+        }
+        return grpc.method_handlers_generic_handler(SERVICE, handlers)
+
+    async def InitTransactions(  # noqa: N802
+        self, request: pb.InitTransactionsRequest, context: Context
+    ) -> pb.InitTransactionsResponse:
+        """Return the identity for the program's next transaction."""
+        return await self._calls.answer(_INIT, request, context, lambda at, _: at.init(request))
+
+    async def EndTransaction(  # noqa: N802
+        self, request: pb.EndTransactionRequest, context: Context
+    ) -> pb.EndTransactionResponse:
+        """Commit or abort a transaction."""
+        return await self._calls.answer(_END, request, context, lambda at, _: at.end(request))
+
+    async def ListTransactions(  # noqa: N802
+        self, request: pb.ListTransactionsRequest, context: Context
+    ) -> pb.ListTransactionsResponse:
+        """List transactional ids, from all coordinators."""
+        permissions = PERMISSIONS.get()
+        if not permissions.is_enforced:
+            return await self._transactions.answer(request, context.time_remaining())
+        may = partial(permissions.may, OPERATION_DESCRIBE, RESOURCE_TYPE_TRANSACTIONAL_ID)
+        answer = await self._transactions.visible(request, may, context.time_remaining)
+        for one in answer.transactions:
+            show_participants(one.unfinished, permissions)
+        return answer
+
+    async def DescribeTransaction(  # noqa: N802
+        self, request: pb.DescribeTransactionRequest, context: Context
+    ) -> pb.DescribeTransactionResponse:
+        """Describe a transactional id with its partitions and groups."""
+        answer = await self._calls.answer(_DESCRIBE, request, context, lambda at, _: _described(at, request))
+        for participants in (answer.participants, answer.transaction.unfinished):
+            show_participants(participants, PERMISSIONS.get())
+        return answer
+
+    async def AbortTransaction(  # noqa: N802
+        self, request: pb.AbortTransactionRequest, context: Context
+    ) -> pb.AbortTransactionResponse:
+        """Abort an open transaction for an operator."""
+        return await self._calls.answer(_ABORT, request, context, lambda at, _: at.abort(request.transactional_id))
+
+
+async def _described(
+    coordinator: TransactionCoordinator, request: pb.DescribeTransactionRequest
+) -> pb.DescribeTransactionResponse:
+    return coordinator.describe(request.transactional_id)
+
+
+async def stuck_transactions(transactions: TransactionLister) -> list[cluster_service_pb2.HealthProblem]:
+    """Return a problem for each partition or group that holds up a transaction.
+
+    Coordinators that do not answer are left out: their nodes and partitions are problems of their own.
+    """
+    request = pb.ListTransactionsRequest(
+        page_size=MAX_STUCK_SHOWN, states=[pb.TRANSACTION_STATE_COMMITTING, pb.TRANSACTION_STATE_ABORTING]
+    )
+    request.min_duration.FromMilliseconds(STUCK_MS)
+    listed = await transactions.answer(request, STUCK_TIMEOUT_S)
+    return [problem for one in listed.transactions for problem in _stuck_problems(one)]
+
+
+def _stuck_problems(one: pb.TransactionSummary) -> Iterator[cluster_service_pb2.HealthProblem]:
+    ending_ms = one.ending.ToMilliseconds()
+    if ending_ms < STUCK_MS:
+        return
+    for participant in one.unfinished:
+        where = {"transactional_id": one.transactional_id}
+        if participant.group_id:
+            name = f"group {participant.group_id!r}"
+            where["group"] = participant.group_id
+        else:
+            name = f"partition {participant.partition} of {participant.topic!r}"
+            where |= {"topic": participant.topic, "partition": str(participant.partition)}
+        why = f": {from_status(participant.error).message}" if participant.HasField("error") else ""
+        text = (
+            f"the last transaction of {one.transactional_id!r} ended {ending_ms // 1000} s ago, but {name} cannot show "
+            f"that{why}"
+        )
+        yield cluster_service_pb2.HealthProblem(
+            reason="TRANSACTION_STUCK", message=text, metadata=where, age_ms=ending_ms
+        )

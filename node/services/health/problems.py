@@ -1,0 +1,284 @@
+"""Finds the problems and warnings that GetHealth reports in the metadata image, and dates them. Pure."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from penstock.node.services.health import spread
+from penstock.protocol.versions import NodeVersion
+from penstock.raft.metadata.image import EMPTY_IMAGE, NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
+from penstock.raft.metadata.isr import is_full, is_live
+from penstock.v1 import cluster_service_pb2 as pb
+from penstock.v1 import common_pb2 as common
+
+
+def problems(image: MetadataImage, controller: int | None) -> list[pb.HealthProblem]:
+    """Return all problems. Of those with a partition's leader and ISR, only the most severe one is returned."""
+    found = of_cluster(image, controller)
+    for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
+        for info in topic.partitions:
+            found += _partition_problems(image.nodes, topic, info)
+    return found + [one.problem() for one in spread.on_shared_machines(image)]
+
+
+def of_cluster(image: MetadataImage, controller: int | None) -> list[pb.HealthProblem]:
+    """Return the problems that are not those of partitions."""
+    return [
+        *_node_problems(image, controller),
+        *_two_voters(image),
+        *_kafka_problem(image),
+        *spread.voters_on_shared_machines(image),
+    ]
+
+
+def warnings(image: MetadataImage) -> list[pb.HealthProblem]:
+    """Return what should be changed, though the cluster is healthy with it."""
+    return _cluster_warnings(image) + [one.problem() for one in spread.in_too_few_racks(image)]
+
+
+def _cluster_warnings(image: MetadataImage) -> list[pb.HealthProblem]:
+    return [*_even_voters(image), *_open_listeners(image), *_versions(image), *spread.unnamed_machines(image)]
+
+
+def _voters(image: MetadataImage) -> list[int]:
+    return [node.node_id for _, node in sorted(image.nodes.items()) if node.voter]
+
+
+def _two_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    """One voter would be better: then only the failure of that one stops the cluster."""
+    voters = _voters(image)
+    if image.voter_change is None and len(voters) == 2:
+        message = f"there are two voters, {voters}: the whole cluster stops if one of them does"
+        yield pb.HealthProblem(reason="TWO_VOTERS", message=message)
+
+
+def _even_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    """Four voters survive one failure, as three do."""
+    voters = _voters(image)
+    if image.voter_change is None and len(voters) % 2 == 0 and len(voters) > 2:
+        message = f"there are {len(voters)} voters, {voters}, which survive no more failures than {len(voters) - 1}"
+        yield pb.HealthProblem(reason="EVEN_VOTERS", message=message)
+
+
+def _open_listeners(image: MetadataImage) -> list[pb.HealthProblem]:
+    return [
+        pb.HealthProblem(
+            reason="OPEN_LISTENER",
+            message=f"other machines can reach broker {node.node_id}, and {', '.join(node.open_listeners)}",
+            metadata={"node_id": str(node.node_id)},
+        )
+        for _, node in sorted(image.nodes.items())
+        if node.open_listeners and not node.fenced
+    ]
+
+
+def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    """Nodes that are down count too: new features wait for them."""
+    versions: dict[str, list[int]] = {}
+    for node_id, node in sorted(image.nodes.items()):
+        versions.setdefault(NodeVersion.of(node.version).version or "an unknown one", []).append(node_id)
+    if len(versions) > 1:
+        message = ", ".join(f"{version} on {nodes}" for version, nodes in versions.items())
+        yield pb.HealthProblem(reason="MIXED_VERSIONS", message=f"the brokers run different versions: {message}")
+
+
+def _node_problems(image: MetadataImage, controller: int | None) -> Iterator[pb.HealthProblem]:
+    if controller is None:
+        yield pb.HealthProblem(
+            reason="NO_CONTROLLER",
+            message="this node knows no controller: none is elected, or this node is cut off",
+        )
+    for node in sorted(image.nodes.values(), key=lambda node: node.node_id):
+        if node.fenced:
+            message = f"broker {node.node_id} at {node.client_address} is fenced: it has stopped or does not respond"
+            yield pb.HealthProblem(reason="BROKER_FENCED", message=message, metadata={"node_id": str(node.node_id)})
+        elif (problem := _store_problem(node)) is not None:
+            yield problem
+        if node.voter and not node.may_vote:
+            message = (
+                f"broker {node.node_id} came back with a new disk and does not vote yet; "
+                "until it does, no other broker's disk may be lost"
+            )
+            yield pb.HealthProblem(
+                reason="VOTER_NOT_ADMITTED", message=message, metadata={"node_id": str(node.node_id)}
+            )
+
+
+def _kafka_problem(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    """Kafka's clients cannot use the partitions that a node without an address for them leads."""
+    live = [node for _, node in sorted(image.nodes.items()) if not node.fenced]
+    without = [node.node_id for node in live if node.kafka_address is None]
+    if without and len(without) < len(live):
+        message = f"brokers {without} have no listener for Kafka's clients, others have one: set listen.kafka on all"
+        yield pb.HealthProblem(reason="NO_KAFKA_LISTENER", message=message)
+
+
+def _store_problem(node: NodeInfo) -> pb.HealthProblem | None:
+    if node.store_state == common.STORE_STATE_FULL:
+        reason = "STORE_FULL"
+        text = "is full, refuses writes and leads only if no other broker can: delete or trim topics, or add space"
+    elif node.store_state == common.STORE_STATE_NEARLY_FULL:
+        reason, text = "STORE_NEARLY_FULL", "is nearly full: delete or trim topics, or add space"
+    else:
+        return None
+    message = f"the store of broker {node.node_id} {text}"
+    return pb.HealthProblem(reason=reason, message=message, metadata={"node_id": str(node.node_id)})
+
+
+def partition_problem(topic: TopicInfo, info: PartitionInfo) -> str | None:
+    """Return the reason of the partition's most severe problem, or None."""
+    if info.leader == NO_LEADER:
+        return "OFFLINE_PARTITION"
+    if info.copies(info.isr) < topic.config.min_insync_replicas:
+        return "UNDER_MIN_ISR"
+    return "UNDER_REPLICATED" if _missing(info) else None
+
+
+def _missing(info: PartitionInfo) -> list[int]:
+    """Return the replicas that should be in sync. Those that are being added do not count yet."""
+    return sorted(set(info.original) - set(info.isr))
+
+
+def _partition_problems(
+    nodes: Mapping[int, NodeInfo], topic: TopicInfo, info: PartitionInfo
+) -> Iterator[pb.HealthProblem]:
+    reason = partition_problem(topic, info)
+    if reason is None:
+        return
+    if reason == "OFFLINE_PARTITION":
+        text = f"has no leader; ISR {list(info.isr)}, ELR {list(info.elr)}"
+    elif reason == "UNDER_MIN_ISR":
+        minimum = topic.config.min_insync_replicas
+        text = f"refuses writes: only brokers {list(info.isr)} are in sync, the minimum is {minimum}"
+        text += "; those of one machine count once" * (len(info.isr) >= minimum)
+        text += _why(nodes, _missing(info))
+    else:
+        text = f"is not in sync on brokers {_missing(info)}{_why(nodes, _missing(info))}"
+    yield pb.HealthProblem(
+        reason=reason,
+        message=f"partition {info.partition} of {topic.name!r} {text}",
+        metadata={"topic": topic.name, "partition": str(info.partition)},
+    )
+
+
+def _why(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
+    down = [node_id for node_id in missing if not is_live(nodes, node_id)]
+    full = [node_id for node_id in missing if node_id not in down and is_full(nodes, node_id)]
+    causes = {"are down and get what they lack when they are back": down, "are full": full}
+    return "".join(f"; {node_ids} {cause}" for cause, node_ids in causes.items() if node_ids)
+
+
+# ---- Work that was begun and may wait for somebody: restores, drains, moves and votes for nodes that are down.
+
+NAMED = 3
+"""So many topics are named."""
+
+
+def unfinished(image: MetadataImage) -> list[pb.HealthProblem]:
+    """Return a warning for each backup that is being restored, and for each node that drains or is waited for."""
+    return [*_restores(image), *_drains(image), *_moves(image), *_voter_change(image)]
+
+
+def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    backups: dict[str, list[str]] = {}
+    for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
+        if topic.config.restoring:
+            backups.setdefault(topic.config.restoring, []).append(topic.name)
+    for backup, names in sorted(backups.items()):
+        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
+        name, skips, _ = backup.partition(" --skip-damaged")
+        source = f"{name!r}{skips and f' with{skips}'}"
+        message = f"being restored from the backup {source}, and not complete: {', '.join(names[:NAMED])}{more}"
+        yield pb.HealthProblem(reason="RESTORE_UNFINISHED", message=message, metadata={"backup": backup})
+
+
+def _drains(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    for node_id, node in sorted(image.nodes.items()):
+        if node.draining and not node.fenced:
+            message = f"broker {node_id} is draining, until it is undrained or started again"
+            yield pb.HealthProblem(reason="BROKER_DRAINING", message=message, metadata={"node_id": str(node_id)})
+
+
+def _moves(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    waiting = Counter(
+        node_id
+        for topic in image.topics.values()
+        for info in topic.partitions
+        for node_id in info.target
+        if not is_live(image.nodes, node_id) and node_id not in info.isr
+    )
+    for node_id, count in sorted(waiting.items()):
+        message = f"{count} partition{'s' * (count != 1)} cannot move to broker {node_id}: it is down"
+        yield pb.HealthProblem(reason="MOVES_WAIT", message=message, metadata={"node_id": str(node_id)})
+
+
+def _voter_change(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    change = image.voter_change
+    if change is not None and change.voter and not is_live(image.nodes, change.node_id):
+        message = f"broker {change.node_id} cannot become a voter: it is down"
+        yield pb.HealthProblem(reason="VOTER_CHANGE_WAITS", message=message, metadata={"node_id": str(change.node_id)})
+
+
+# ---- The age of problems
+
+Key = tuple[str, str]
+"""A problem's reason, and the node, backup or partition that it is about."""
+
+
+class HealthProblemAgeTracker:
+    """The times since which this node has seen each problem that the metadata shows, in monotonic ms.
+
+    The metadata has no times. So a problem that was there when the node began to look may be older than it knows. The
+    tracker is shown the metadata about once a second, and before each question.
+    """
+
+    def __init__(self) -> None:
+        self._began_ms: int | None = None
+        self._image = EMPTY_IMAGE
+        self._controller: int | None = None
+        self._of_cluster: dict[Key, int] = {}
+        self._of_topics: dict[str, dict[Key, int]] = {}
+        self._of_spread: dict[Key, int] = {}
+
+    def observe(self, image: MetadataImage, controller: int | None, now_ms: int) -> None:
+        """Note what has begun, and forget what is over."""
+        former, is_first = self._image, self._began_ms is None
+        is_alike = image.nodes is former.nodes and image.topics is former.topics and controller == self._controller
+        if is_alike and image.voter_change == former.voter_change and not is_first:
+            return
+        self._began_ms = now_ms if is_first else self._began_ms
+        self._image, self._controller = image, controller
+        found = [*of_cluster(image, controller), *_cluster_warnings(image), *unfinished(image)]
+        self._of_cluster = _go_on(self._of_cluster, map(_key, found), now_ms)
+        badly_spread = [*spread.on_shared_machines(image), *spread.in_too_few_racks(image)]
+        keys = ((one.reason, f"{one.topic}/{one.partition}") for one in badly_spread)
+        self._of_spread = _go_on(self._of_spread, keys, now_ms)
+        self._of_topics = {
+            topic.name: self._of_topic(topic, former.topics.get(topic_id), now_ms)
+            for topic_id, topic in image.topics.items()
+        }
+
+    def _of_topic(self, topic: TopicInfo, former: TopicInfo | None, now_ms: int) -> dict[Key, int]:
+        known = {} if former is None else self._of_topics[former.name]
+        if topic is former:
+            return known
+        reasons = ((partition_problem(topic, info), info.partition) for info in topic.partitions)
+        return _go_on(known, ((reason, str(partition)) for reason, partition in reasons if reason), now_ms)
+
+    def date(self, problems: Iterable[pb.HealthProblem], now_ms: int) -> None:
+        """Give an age to the problems of the metadata that was observed last."""
+        for problem in problems:
+            topic = problem.metadata.get("topic")
+            since_ms = (self._of_cluster if topic is None else self._of_topics.get(topic, {})).get(_key(problem))
+            if since_ms is None:
+                since_ms = self._of_spread.get((problem.reason, f"{topic}/{problem.metadata.get('partition')}"))
+            if since_ms is not None:
+                problem.age_ms, problem.is_older = now_ms - since_ms, since_ms == self._began_ms
+
+
+def _key(problem: pb.HealthProblem) -> Key:
+    names = problem.metadata
+    return problem.reason, names.get("partition") or names.get("node_id") or names.get("backup") or ""
+
+
+def _go_on(known: Mapping[Key, int], present: Iterable[Key], now_ms: int) -> dict[Key, int]:
+    return {key: known.get(key, now_ms) for key in present}

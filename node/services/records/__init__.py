@@ -1,0 +1,1 @@
+"""The gRPC services that write and read records: Produce, Publish and Consume."""

@@ -1,0 +1,361 @@
+"""ProducerService: the Produce stream, producer ids, and Publish.
+
+A Produce stream has a reader, which passes each batch to its partition, and a writer. Results that arrive while the
+writer is sending go into its next response together. Only the header of a batch is read, except for compacted topics
+(`validation`).
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from math import ceil
+from time import perf_counter
+from typing import Any, NamedTuple
+
+import grpc
+from google.protobuf.message import Message
+
+from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.cluster.producer_ids import ProducerIdManager
+from penstock.node.coordinators.transaction.owners import UnknownProducerIdOwnerError
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.access.interceptor import LEASE
+from penstock.node.guard.quotas.accounts import LONGEST_PAUSE_S
+from penstock.node.guard.quotas.interceptor import connected
+from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
+from penstock.node.guard.quotas.rules import PRODUCED
+from penstock.node.guard.quotas.throttling import paid, turn_to_write
+from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
+from penstock.node.partitions import AppendRequest, AppendResult, Done
+from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.counters import GRPC
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.validation import admit, check_transactions
+from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.rpc.status import Context
+from penstock.node.settings.config import NodeLimits
+from penstock.protocol.batch import BatchHeader
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.limits import MAX_REQUEST_BATCHES
+from penstock.protocol.messages import Codec, Form
+from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
+from penstock.v1 import common_pb2
+from penstock.v1 import producer_service_pb2 as pb
+from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
+
+# ---- The messages of a Produce stream as tuples (see protocol.messages).
+
+Result = tuple[int, AppendResult | PenstockError]
+"""By batch number."""
+
+
+class ProduceRequestBatch(NamedTuple):
+    """A batch of a request."""
+
+    batch_number: int
+    topic_id: bytes
+    partition: int
+    expected_offset: int | None
+    leader_epoch: int | None
+    batch: bytes
+
+
+class ProduceStreamRequest(NamedTuple):
+    """A decoded request of a Produce stream."""
+
+    acks: int
+    timeout: tuple[int, int] | None
+    """Seconds and nanoseconds."""
+    batches: list[ProduceRequestBatch]
+    names_partitions: bool
+
+
+class _ProduceStreamResponse(NamedTuple):
+    """A response of a Produce stream, before it is encoded."""
+
+    results: list[tuple[int, AppendResult]]
+
+
+_BATCH = Form(" ".join(ProduceRequestBatch._fields), ProduceRequestBatch)
+_REQUESTS = Codec(
+    twin.ProduceRequest, ProduceStreamRequest, MAX_REQUEST_BATCHES, timeout=Form("seconds nanos"), batches=_BATCH
+)
+_RESULT = Form("batch_number appended", appended=Form(" ".join(AppendResult._fields)))
+_RESPONSES = Codec(pb.ProduceResponse, _ProduceStreamResponse, results=_RESULT)
+
+
+def read_request(data: bytes) -> ProduceStreamRequest:
+    """Return a request. Raises DecodeError, and INVALID_ARGUMENT for too many batches."""
+    return _REQUESTS.read(data)[0]
+
+
+def write_response(results: Iterable[Result], pause_ms: int, quota: str) -> bytes:
+    """Return a serialized ProduceResponse, with the results in their order.
+
+    Serialized messages that are joined are one message with the fields of all.
+    """
+    parts = [pb.ProduceResponse(throttle_time_ms=pause_ms, quota=quota).SerializeToString()] if pause_ms else []
+    appended: list[tuple[int, AppendResult]] = []
+    for batch_number, outcome in results:
+        if isinstance(outcome, PenstockError):
+            refused = pb.ProduceResponse(results=[pb.BatchResult(batch_number=batch_number, error=to_status(outcome))])
+            parts += (_RESPONSES.write(_ProduceStreamResponse(appended)), refused.SerializeToString())
+            appended = []
+        else:
+            appended.append((batch_number, outcome))
+    return b"".join((*parts, _RESPONSES.write(_ProduceStreamResponse(appended))))
+
+
+# ---- The service
+
+SERVICE = "penstock.v1.ProducerService"
+RESULTS_PER_RESPONSE = 10_000
+ALIVE_S = 1.0
+"""While a request waits for room, an empty response this often tells the client that the node is not dead."""
+
+
+_ACKS = frozenset({common_pb2.ACKS_NONE, common_pb2.ACKS_LEADER, common_pb2.ACKS_ALL})
+
+
+class _ProduceRequestOptions(NamedTuple):
+    """Values that all batches of a request share, in the order of AppendRequest."""
+
+    acks: int
+    now_ms: int
+    deadline_ms: int
+
+
+class ProducerService:
+    """The gRPC handlers for Produce, Publish and producer ids."""
+
+    def __init__(
+        self,
+        locator: PartitionLocator,
+        publisher: PublishHandler,
+        producer_ids: ProducerIdManager,
+        limits: NodeLimits,
+        quotas: QuotaManager = UNLIMITED,
+    ) -> None:
+        self._locator = locator
+        self._publisher = publisher
+        self._producer_ids = producer_ids
+        self._limits = limits
+        self._quotas = quotas
+
+    async def init_producer(self, request: pb.InitProducerRequest, context: Context) -> pb.InitProducerResponse:
+        """Allocate an unused producer id, for who may write to some topic (KIP-679)."""
+        del request
+        PERMISSIONS.get().check_some(OPERATION_WRITE, RESOURCE_TYPE_TOPIC)
+        return pb.InitProducerResponse(producer_id=await self._producer_ids.next(context.time_remaining()))
+
+    async def produce(self, request_iterator: Any, context: Context) -> None:
+        """Serve one stream until the client ends it."""
+        del request_iterator
+        with connected(self._quotas, context) as meter:
+            await ProduceStreamHandler(context, self._locator, self._publisher.unanswered, self._limits, meter).run()
+
+    async def publish(self, request: pb.PublishRequest, context: Context) -> pb.PublishResponse:
+        """Append plain records, on this node or on the leaders of their partitions."""
+        return await self._publisher.publish(request, context.time_remaining())
+
+    def handler(self) -> grpc.GenericRpcHandler:
+        """Return the service for a server. The messages of Produce are tuples, which keep batches as bytes."""
+        respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
+        return grpc.method_handlers_generic_handler(
+            SERVICE,
+            {
+                "InitProducer": grpc.unary_unary_rpc_method_handler(
+                    self.init_producer, pb.InitProducerRequest.FromString, respond
+                ),
+                "Produce": grpc.stream_stream_rpc_method_handler(self.produce, read_request, None),
+                "Publish": grpc.unary_unary_rpc_method_handler(self.publish, pb.PublishRequest.FromString, respond),
+            },
+        )
+
+
+class ProduceStreamHandler:
+    """One Produce stream: its unanswered bytes, and the results to send."""
+
+    def __init__(
+        self,
+        context: Context,
+        locator: PartitionLocator,
+        unanswered: InFlightLimit,
+        limits: NodeLimits,
+        meter: QuotaMeter,
+    ) -> None:
+        self._context = context
+        self._locator = locator
+        self._schemas = locator.schemas
+        self._permissions = PERMISSIONS.get()
+        self._lease = LEASE.get()
+        if self._lease is not None:
+            self._lease.told["last_batch"] = "none"
+        self._of_stream, self._of_node = InFlightLimit(limits.produce_stream_bytes), unanswered
+        self._reserved = 0
+        """Counted for the node: of the present request's batches, those that are not begun."""
+        self._is_little = False
+        """How the present request is counted for the node."""
+        self._shows_life = False
+        self._limits = limits
+        self._meter = meter
+        self._pause_ms = 0  # which the client has yet to be told
+        self._quota = ""  # the limit that has caused it
+        self._results: list[Result] = []
+        self._changed = asyncio.Event()
+        self._in_flight = 0  # batches
+        self._ended = False
+
+    async def run(self) -> None:
+        """Read and append until the client half-closes the stream, then answer the remaining batches."""
+        writer = asyncio.create_task(self._write())
+        try:
+            await self._read()
+            self._ended = True
+            self._changed.set()
+            await writer
+        finally:
+            self._ended = True
+            self._of_node.release(self._reserved, is_little=self._is_little)
+            writer.cancel()
+
+    async def _read(self) -> None:
+        while True:
+            request = await self._context.read()
+            if request is grpc.aio.EOF:
+                return
+            await self._reserve(request)
+            began_s = perf_counter()
+            if self._lease is not None and request.batches:
+                self._lease.check()
+                self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
+            await self._take(request)
+            if self._meter.is_noted:
+                await self._note(perf_counter() - began_s)
+            await self._of_stream.room()
+
+    async def _reserve(self, request: ProduceStreamRequest) -> None:
+        """Wait until the client's limits allow the request, and the node has room for it."""
+        size = sum([len(item.batch) for item in request.batches])
+        if self._meter.is_noted:
+            await turn_to_write(self._meter, size, self._tell)
+        is_little = size + self._of_stream.used <= LITTLE_BYTES
+        if not self._of_node.enter(size, is_little=is_little):
+            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._show_life)
+        self._reserved, self._is_little = size, is_little
+
+    def _show_life(self) -> None:
+        self._shows_life = True
+        self._changed.set()
+
+    async def _note(self, busy_s: float) -> None:
+        """Read nothing more as long as the client is above a limit, so that its flow control slows it down."""
+        self._meter.count_request()
+        self._meter.charge_time(busy_s)
+        await paid(self._meter, PRODUCED, self._tell)
+
+    def _tell(self, pause_s: float, quota: str) -> None:
+        self._pause_ms, self._quota = ceil(1000 * min(pause_s, LONGEST_PAUSE_S)), quota
+        self._changed.set()
+
+    async def _take(self, request: ProduceStreamRequest) -> None:
+        """Append the batches of a request. What they share is checked once."""
+        acks, is_named = request.acks, request.names_partitions
+        is_answered = acks != common_pb2.ACKS_NONE
+        try:
+            timeout_ms = self._check(request)
+        except PenstockError as error:
+            for item in request.batches:
+                done = partial(self._done, item.batch_number, self._count(item.batch), self._is_little, is_answered)
+                done(self._locator.explain(error, item.topic_id, item.partition))
+            return
+        shared = _ProduceRequestOptions(acks, wall_ms(), monotonic_ms() + timeout_ms)
+        for item in request.batches:
+            done = partial(self._done, item.batch_number, self._count(item.batch), self._is_little, is_answered)
+            try:
+                self._append(shared, item, done, is_named=is_named)
+            except UnknownProducerIdOwnerError as error:
+                append = partial(self._append, shared, item, done, is_named=is_named)
+                await self._append_later(append, error.header, item, done)
+            except PenstockError as error:
+                done(self._locator.explain(error, item.topic_id, item.partition))
+
+    def _count(self, payload: bytes) -> int:
+        """Count a batch as unanswered. Return its size."""
+        self._in_flight += 1
+        size = len(payload)
+        self._reserved -= size
+        self._of_stream.add(size)
+        return size
+
+    async def _append_later(
+        self, append: Callable[[], None], header: BatchHeader, item: ProduceRequestBatch, done: Done
+    ) -> None:
+        """Find out first whose the batch's producer id is: once for each producer. Later batches must wait for it."""
+        try:
+            await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
+            append()
+        except UnknownProducerIdOwnerError:
+            done(PenstockError(Reason.OVERLOADED, "the owner of the producer id was forgotten meanwhile; try again"))
+        except PenstockError as error:
+            done(self._locator.explain(error, item.topic_id, item.partition))
+        except asyncio.CancelledError:
+            done(PenstockError(Reason.NOT_SERVING, "the stream has ended"))
+            raise
+
+    def _check(self, request: ProduceStreamRequest) -> int:
+        """Return the timeout of the request's batches in ms. Raises an error that refuses all of them."""
+        if request.acks not in _ACKS:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"acks is {request.acks}, not one of NONE, LEADER, ALL")
+        self._locator.check_serving()
+        limit = self._limits.produce_timeout_max_ms
+        if request.timeout is None:
+            return limit
+        seconds, nanos = request.timeout
+        asked = 1000 * seconds + int(nanos / 1_000_000)
+        if asked <= 0:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {asked} ms; it must be above 0")
+        return min(limit, asked)
+
+    def _append(
+        self, shared: "_ProduceRequestOptions", item: ProduceRequestBatch, done: Done, *, is_named: bool
+    ) -> None:
+        _, topic_id, index, expected_offset, leader_epoch, payload = item
+        permissions = self._permissions
+        topic = self._locator.topic_of(topic_id)
+        if not permissions.is_open:
+            permissions.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, topic.name, topic_id.hex())
+        partition = self._locator.leading(topic_id, index)
+        header = admit(payload, topic, shared.now_ms, self._schemas)
+        if header.transactional:
+            check_transactions(self._locator.image)
+        if not permissions.is_open:
+            self._locator.owners.check(permissions, header)
+        acks, now_ms, deadline_ms = shared
+        kind = topic.config.timestamp_type
+        fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
+        partition.append_batch(new(AppendRequest, fields), done)
+
+    def _done(
+        self, batch_number: int, size: int, is_little: bool, answered: bool, outcome: "AppendResult | PenstockError"
+    ) -> None:
+        self._in_flight -= 1
+        self._of_stream.release(size)
+        self._of_node.remove(size, is_little=is_little)
+        if isinstance(outcome, PenstockError):
+            self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
+        if answered:
+            self._results.append((batch_number, outcome))
+        self._changed.set()
+
+    async def _write(self) -> None:
+        """Send results as they arrive. Ends when the client has ended and everything is answered."""
+        while not (self._ended and self._in_flight == 0 and not self._results):
+            await self._changed.wait()
+            self._changed.clear()
+            while self._results or self._pause_ms or self._shows_life:
+                sending, pause_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms
+                del self._results[:RESULTS_PER_RESPONSE]
+                self._pause_ms, self._shows_life = 0, False
+                await self._context.write(write_response(sending, pause_ms, self._quota))

@@ -1,0 +1,394 @@
+"""Publish: builds batches from plain records and appends them on the leaders of their partitions.
+
+A call with a request_id can be repeated safely: partition and producer fields depend on the request alone.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any
+
+import grpc
+
+from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
+from penstock.node.cluster.peers import is_connected
+from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
+from penstock.node.partitions import AppendRequest, AppendResult
+from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
+from penstock.node.requests.locator import PartitionLocator, partition_of_topic
+from penstock.node.requests.validation import check_records, check_size
+from penstock.node.services.records.partition_reads import ForwardingPartitionReader
+from penstock.node.services.records.shared_batches import PublishBatch, PublishBatchAccumulator, Published
+from penstock.node.services.rpc.status import Context
+from penstock.node.settings.config import NodeLimits
+from penstock.protocol.batch import NOT_STAMPED, NewRecord, build, header_of, request_stamp
+from penstock.protocol.calls import answer_of
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.keys import partition_of
+from penstock.protocol.limits import MAX_BATCH_RECORDS
+from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.metadata.image import TopicInfo
+from penstock.v1 import common_pb2
+from penstock.v1 import producer_service_pb2 as pb
+
+# ---- The messages of Publish: checks of a request, its parts for single partitions, and the response to all. Pure.
+
+MAX_REQUEST_ID = 256
+_WORST_FIRST = (Outcome.UNKNOWN, Outcome.DEFINITE, Outcome.RETRIABLE)
+
+
+def validate(request: pb.PublishRequest) -> None:
+    """Raise an error if the request is wrong, whatever its topic is like."""
+    if not request.records:
+        raise PenstockError(Reason.INVALID_ARGUMENT, "records is empty: send at least one record")
+    if len(request.records) > MAX_BATCH_RECORDS:
+        text = (
+            f"the request has {len(request.records)} records, the limit is {MAX_BATCH_RECORDS}: send several requests"
+        )
+        raise PenstockError(Reason.RECORD_TOO_LARGE, text)
+    if request.HasField("expected_offset") and not request.HasField("partition"):
+        raise PenstockError(Reason.INVALID_ARGUMENT, "expected_offset requires partition: set partition too")
+    if len(request.request_id) > MAX_REQUEST_ID:
+        text = f"request_id has {len(request.request_id)} characters, the limit is {MAX_REQUEST_ID}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def take_texts(record: Any, index: int) -> None:
+    """Put what is given as text where everything else reads it."""
+    for text, name in (("key_text", "key"), ("value_text", "value"), ("time", "timestamp_ms")):
+        if not record.HasField(text):
+            continue
+        if record.HasField(name):
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"record {index} has {name} and {text}: set one of them")
+        given = getattr(record, text)
+        if text == "time":
+            record.timestamp_ms = _ms_of(given, index)
+        else:
+            setattr(record, name, given.encode())
+        record.ClearField(text)
+
+
+def _ms_of(time: Any, index: int) -> int:
+    time_ms: int = time.seconds * 1000 + time.nanos // 1_000_000
+    if not -(2**63) <= time_ms < 2**63:
+        raise PenstockError(Reason.INVALID_TIMESTAMP, f"the time of record {index}, in ms, does not fit into 64 bits")
+    return time_ms
+
+
+def part_of(request: pb.PublishRequest, partition: int, indexes: list[int]) -> pb.PublishRequest:
+    """Return the request for one partition's records."""
+    part = pb.PublishRequest(topic=request.topic, partition=partition, request_id=request.request_id)
+    part.records.extend(request.records[index] for index in indexes)
+    if request.HasField("expected_offset"):
+        part.expected_offset = request.expected_offset
+    return part
+
+
+def new_record(record: pb.PublishRecord, now_ms: int) -> NewRecord:
+    """Return the record as it is stored. `now_ms`: its time if it has none."""
+    return NewRecord(
+        record.key if record.HasField("key") else None,
+        record.value if record.HasField("value") else None,
+        record.timestamp_ms if record.HasField("timestamp_ms") else now_ms,
+        [(header.key, header.value if header.HasField("value") else None) for header in record.headers],
+    )
+
+
+def merged(
+    request: pb.PublishRequest,
+    groups: list[list[int]],
+    outcomes: "Sequence[Sequence[pb.PublishedRecord] | BaseException]",
+) -> pb.PublishResponse:
+    """Return the results in the order of the records. Raises an error if any partition failed."""
+    failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
+    if failures:
+        raise _error_of_call(failures, len(outcomes))
+    placed: list[pb.PublishedRecord] = [pb.PublishedRecord()] * len(request.records)
+    for indexes, records in zip(groups, outcomes, strict=True):
+        if not isinstance(records, BaseException):
+            for index, record in zip(indexes, records, strict=True):
+                placed[index] = record
+    return pb.PublishResponse(records=placed)
+
+
+def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
+    """Return the one error of a call with several parts. It says "no effect" only if that is true of each part."""
+    errors = []
+    for failure in failures:
+        if not isinstance(failure, PenstockError):  # a bug, or the node stops
+            return failure
+        errors.append(failure)
+    worst = min(errors, key=lambda error: _WORST_FIRST.index(error.outcome))
+    if len(errors) < parts:
+        text = f"{len(errors)} of {parts} partitions failed, the others were appended; one error: {worst}"
+        return PenstockError(Reason.OUTCOME_UNKNOWN, text)
+    return PenstockError(worst.reason, worst.message, worst.metadata)
+
+
+# ---- The handlers
+
+RETRY_INTERVAL_S = 0.05
+TURN_BYTES = 16 * 1024
+"""How much goes to a partition before records without keys go to the next one."""
+_GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
+_ELSEWHERE = {Reason.NOT_LEADER, Reason.LEADER_NOT_AVAILABLE, Reason.NOT_SERVING, Reason.STALE_LEADER_EPOCH}
+
+
+class PublishHandler:
+    """The handler of Publish on any node, and of its forwarded parts on the leader."""
+
+    def __init__(
+        self,
+        node_id: int,
+        locator: PartitionLocator,
+        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
+        limits: NodeLimits,
+    ) -> None:
+        self._node_id = node_id
+        self._locator = locator
+        self._channel_to = channel_to
+        self.limit_s = limits.produce_timeout_max_ms / 1000
+        self.unanswered = InFlightLimit(limits.produce_node_bytes)
+        """What all clients of this node wait for."""
+        self.passed_on = InFlightLimit(limits.produce_node_bytes)
+        """What other nodes have passed on. If it had to share the room, two full nodes would wait for each other."""
+        self._forwarded = PublishBatchAccumulator(self._to_leader)
+        """Calls on their way to other nodes."""
+        self._led = PublishBatchAccumulator(self._append)
+        """Calls for partitions that this node leads, also those that other nodes have passed on."""
+        self._turn = 0
+        """Chooses the partition of records without keys."""
+        self._turn_bytes = 0
+
+    async def close(self) -> None:
+        """End the calls that are left."""
+        await self._forwarded.close()
+        await self._led.close()
+
+    async def publish(self, request: pb.PublishRequest, time_remaining_s: float | None) -> pb.PublishResponse:
+        """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
+        size, deadline = request.ByteSize(), _deadline(time_remaining_s)
+        await self.unanswered.hold(size)
+        try:
+            return await self._publish(request, size, deadline)
+        finally:
+            self.unanswered.remove(size, is_little=size <= LITTLE_BYTES)
+
+    async def _publish(self, request: pb.PublishRequest, size: int, deadline: float) -> pb.PublishResponse:
+        topic = self._locator.topic_named(request.topic)
+        validate(request)
+        for index, record in enumerate(request.records):
+            take_texts(record, index)
+        await self._check(topic, request)  # before any partition appends its part
+        groups = self._group(request, size, topic)
+        deadline = min(deadline, loop_s() + self.limit_s)
+        if len(groups) == 1:
+            (request.partition,) = groups
+            return pb.PublishResponse(records=await self._share(PublishBatch(request, topic, deadline), size))
+        parts = [part_of(request, partition, indexes) for partition, indexes in groups.items()]
+        outcomes = await asyncio.gather(
+            *(self._share(PublishBatch(part, topic, deadline), part.ByteSize()) for part in parts),
+            return_exceptions=True,
+        )
+        return merged(request, list(groups.values()), outcomes)
+
+    async def _check(self, topic: TopicInfo, request: pb.PublishRequest) -> None:
+        """Check the records. An unknown schema may only be late, so this node first applies the latest metadata."""
+        try:
+            check_records(topic, request.records, wall_ms(), self._locator.schemas)
+        except PenstockError as error:
+            if error.reason is not Reason.SCHEMA_MISMATCH:
+                raise
+            await self._locator.late_schemas.catch_up()
+            check_records(topic, request.records, wall_ms(), self._locator.schemas)
+
+    def _group(self, request: pb.PublishRequest, size: int, topic: TopicInfo) -> dict[int, list[int]]:
+        """Return the records' indexes by partition."""
+        if request.HasField("partition"):
+            partition_of_topic(topic, request.partition)
+            return {request.partition: list(range(len(request.records)))}
+        count = len(topic.partitions)
+        keyless: int | None = None
+        groups: dict[int, list[int]] = {}
+        for index, record in enumerate(request.records):
+            if record.HasField("key"):
+                partition = partition_of(record.key, count)
+            else:
+                if keyless is None:
+                    keyless = self._keyless(request, size, topic)
+                partition = keyless
+            groups.setdefault(partition, []).append(index)
+        return groups
+
+    def _keyless(self, request: pb.PublishRequest, size: int, topic: TopicInfo) -> int:
+        """Return the partition of a request's records without keys.
+
+        They stay with a partition for some bytes as long as calls for it are under way, because they can share a batch.
+        """
+        count = len(topic.partitions)
+        if request.request_id:
+            return partition_of(request.request_id.encode(), count)
+        partition = self._turn % count
+        is_under_way = self._forwarded.is_under_way(topic, partition) or self._led.is_under_way(topic, partition)
+        if self._turn_bytes >= TURN_BYTES or not is_under_way:
+            self._turn += 1
+            self._turn_bytes = 0
+        self._turn_bytes += size
+        return self._turn % count
+
+    def _share(self, own: PublishBatch, size: int) -> Awaitable[Published]:
+        """Append the records, which are for one partition, in a batch with those of other calls where that may be."""
+        if own.topic.partitions[own.request.partition].leader == self._node_id:
+            return self._to_leader(own)
+        return self._forwarded.publish(own, size)
+
+    async def _to_leader(self, batch: PublishBatch) -> Published:
+        """Append on the leader.
+
+        Retried if nothing was appended, and after an unknown outcome if the call has a request_id. After an unknown
+        outcome, a later refusal says nothing about the first attempt.
+        """
+        repeatable, unknown = bool(batch.request.request_id), False
+        while True:
+            try:
+                return await self._once(batch)
+            except PenstockError as error:
+                unknown = unknown or error.outcome is Outcome.UNKNOWN
+                again = error.reason in _ELSEWHERE or (repeatable and error.outcome is Outcome.UNKNOWN)
+                if not again or loop_s() + RETRY_INTERVAL_S >= batch.deadline:
+                    if unknown and error.outcome is not Outcome.UNKNOWN:
+                        text = f"an earlier attempt was not answered; last error: {error.message}"
+                        raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
+                    raise
+                if not unknown:
+                    batch.refused(error)
+            await asyncio.sleep(RETRY_INTERVAL_S)
+
+    async def _once(self, batch: PublishBatch) -> Published:
+        index, name = batch.request.partition, batch.topic.name
+        topic, info = self._locator.known(batch.topic.topic_id, index)
+        if info.leader == self._node_id:
+            if batch.is_shared:  # it has waited for another leader; in a queue, its callers could not leave it
+                return await self._append(batch)
+            request = batch.take()
+            return await self._led.publish(PublishBatch(request, topic, batch.deadline), request.ByteSize())
+        channel = await self._channel_to(info.leader)
+        if channel is None:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"partition {index} of {name!r} has no leader now")
+        if not await is_connected(channel, batch.deadline - loop_s()):
+            text = f"node {info.leader}, which leads partition {index} of {name!r}, cannot be reached"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+        try:
+            return await _forward(channel, batch.take(), topic.topic_id, batch.deadline)
+        except PenstockError as error:
+            if error.reason not in _GONE:
+                raise
+            # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
+            text = f"node {info.leader} does not know partition {index} of {name!r} yet"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
+
+    async def append_here(
+        self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
+    ) -> Published:
+        """Append the records that another node has passed on, to a partition that this node must lead."""
+        size, deadline = request.ByteSize(), _deadline(time_remaining_s)
+        await self.passed_on.hold(size)
+        try:
+            topic, _ = self._locator.known(topic_id, request.partition)
+            return await self._led.publish(PublishBatch(request, topic, min(deadline, loop_s() + self.limit_s)), size)
+        finally:
+            self.passed_on.remove(size, is_little=size <= LITTLE_BYTES)
+
+    async def _append(self, batch: PublishBatch) -> Published:
+        """Check the records by the leader's settings and clock, and append them."""
+        topic_id, request = batch.topic.topic_id, batch.take()
+        stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
+        if request.request_id:
+            await self._locator.leader_of(topic_id, request.partition).recall_producer(stamp.producer_id)
+        if batch.is_shared:  # it waits for no late schema: after a refusal, each call does that by itself
+            check_records(self._locator.topic_of(topic_id), request.records, wall_ms(), self._locator.schemas)
+        else:
+            await self._check(self._locator.topic_of(topic_id), request)
+        partition = self._locator.leader_of(topic_id, request.partition)
+        topic, now_ms = self._locator.topic_of(topic_id), wall_ms()
+        records = [new_record(record, now_ms) for record in request.records]
+        built = build(records, stamp=stamp)
+        payload = built.SerializeToString()
+        check_size(topic, len(payload))
+        future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
+        partition.append_batch(
+            AppendRequest(
+                header=header_of(built),
+                payload=payload,
+                acks=common_pb2.ACKS_ALL,
+                now_ms=now_ms,
+                deadline_ms=monotonic_ms() + int(1000 * _time_left_s(batch.deadline)),
+                expected_offset=request.expected_offset if request.HasField("expected_offset") else None,
+                timestamp_type=topic.config.timestamp_type,
+            ),
+            partial(_settle, future),
+        )
+        try:
+            result = await future
+        finally:
+            del future  # its error refers to this frame, and the cycle would keep the records until a collection
+        return [
+            pb.PublishedRecord(
+                partition=request.partition, offset=result.base_offset + index, duplicate=result.duplicate
+            )
+            for index in range(len(records))
+        ]
+
+
+class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
+    """The gRPC handlers for writes and reads that other nodes pass on to the leader, on the peer listener."""
+
+    def __init__(self, publisher: PublishHandler, reads: ForwardingPartitionReader) -> None:
+        self._publisher = publisher
+        self._reads = reads
+
+    async def ForwardPublish(  # noqa: N802  the generated name
+        self, request: forward_pb2.ForwardPublishRequest, context: Context
+    ) -> forward_pb2.ForwardPublishResponse:
+        """Append on this node. Raises NOT_LEADER if it does not lead the partition."""
+        records = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
+        return forward_pb2.ForwardPublishResponse(publish=pb.PublishResponse(records=records))
+
+    async def ForwardRead(  # noqa: N802  the generated name
+        self, request: forward_pb2.ForwardReadRequest, context: Context
+    ) -> forward_pb2.ForwardReadResponse:
+        """Read on this node. Raises NOT_LEADER if it does not lead the partition."""
+        del context
+        return forward_pb2.ForwardReadResponse(batches=await self._reads.read_here(request))
+
+
+def _deadline(time_remaining_s: float | None) -> float:
+    """Return until when a caller waits, on the clock of the loop."""
+    return math.inf if time_remaining_s is None else loop_s() + time_remaining_s
+
+
+def _time_left_s(deadline: float) -> float:
+    """Return the time for an attempt. Refuses it if there is none: the caller has left, or is about to."""
+    left_s = deadline - loop_s()
+    if left_s <= 0:
+        raise PenstockError(Reason.OVERLOADED, "the deadline passed before the records could be sent; try again")
+    return left_s
+
+
+async def _forward(
+    channel: grpc.aio.Channel, request: pb.PublishRequest, topic_id: bytes, deadline: float
+) -> Published:
+    stub = forward_pb2_grpc.ForwardServiceStub(channel)
+    forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=topic_id)
+    response = await answer_of(stub.ForwardPublish(forward, timeout=_time_left_s(deadline)))
+    return response.publish.records
+
+
+def _settle(future: "asyncio.Future[AppendResult]", outcome: AppendResult | PenstockError) -> None:
+    if future.done():  # the caller has disconnected
+        return
+    if isinstance(outcome, PenstockError):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)

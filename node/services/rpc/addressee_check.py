@@ -1,0 +1,148 @@
+"""Refuses calls that are meant for another node or cluster, on either listener, before any handler sees them."""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+import grpc
+
+from penstock.node.guard.access.call_rules import RULES
+from penstock.node.network.addresses import host_of
+from penstock.node.process.log_output import RateLimitedLogger
+from penstock.node.services.rpc.interceptors import Continuation, RpcHandlerCallDetails, guarded
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.addressee import (
+    ASKING,
+    CLUSTER_ID_KEY,
+    CLUSTER_UUID_KEY,
+    NODE_ID_KEY,
+    OTHER_CLUSTER,
+    OTHER_NODE,
+    SHOWN_CHARACTERS,
+    UPGRADED,
+    WRONG_ADDRESSEE,
+    other_cluster,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.addressee import PATH_PREFIX, NodeAddressee, method_of, refusal, wrong_addressee
+from penstock.raft.cluster_uuid import UNKNOWN
+
+if TYPE_CHECKING:
+    Handler = grpc.RpcMethodHandler[Any, Any]
+
+_peer_log = logging.getLogger("penstock.node.services.addressee_check")
+_client_log = logging.getLogger("penstock.node.services.client_addressee_check")
+_SERVICES = "/penstock.v1."
+
+
+class PeerAddresseeInterceptor(grpc.aio.ServerInterceptor):
+    """The peer listener's interceptor: compares whom a call names with what `own` returns."""
+
+    def __init__(self, own: Callable[[], NodeAddressee]) -> None:
+        self._own = own
+        self._complaints = RateLimitedLogger(_peer_log)
+
+    async def intercept_service(
+        self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
+    ) -> "Handler | None":
+        """Return the guarded handler of the call, or None if the method does not exist."""
+        method, handler = method_of(handler_call_details.method), await continuation(handler_call_details)
+        return None if handler is None else guarded(handler, partial(self._check, method))
+
+    async def _check(self, method: str, context: Context) -> None:
+        refused = refusal(self._own(), method, context.invocation_metadata() or ())
+        if refused is None:
+            return
+        if refused.is_stranger:
+            self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.text}")
+        raise wrong_addressee(refused.text)
+
+
+class _PathPrefixRpcHandler(grpc.GenericRpcHandler):
+    """A handler that serves the methods of another one at their paths with PATH_PREFIX."""
+
+    def __init__(self, handler: grpc.GenericRpcHandler) -> None:
+        self._handler = handler
+
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> "Handler | None":
+        if not handler_call_details.method.startswith(PATH_PREFIX):
+            return None
+        details = RpcHandlerCallDetails(method_of(handler_call_details.method))
+        return self._handler.service(cast("grpc.HandlerCallDetails", details))
+
+
+class _DualPathServiceRegistrar:
+    """A stand-in for a server: services that are added to it are served with and without PATH_PREFIX."""
+
+    def __init__(self, server: grpc.aio.Server) -> None:
+        self._server = server
+
+    def add_generic_rpc_handlers(self, handlers: Sequence[grpc.GenericRpcHandler]) -> None:
+        self._server.add_generic_rpc_handlers((*handlers, *map(_PathPrefixRpcHandler, handlers)))
+
+    def add_registered_method_handlers(self, service: str, handlers: Mapping[str, "Handler"]) -> None:
+        """Do nothing. Generated code adds each of these as a generic handler too."""
+
+
+def at_both_paths(server: grpc.aio.Server) -> grpc.aio.Server:
+    """Return what adds services to a peer listener's server so that it serves them with and without PATH_PREFIX."""
+    return cast("grpc.aio.Server", _DualPathServiceRegistrar(server))
+
+
+def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockError | None:
+    """Return why the node `own` must refuse a call with this metadata. None: it is for this node, or for any."""
+    own_id = own.cluster_id.encode()
+    cluster_id, cluster_uuid = named.get(CLUSTER_ID_KEY, own_id), named.get(CLUSTER_UUID_KEY, ASKING)
+    cluster_uuid = UNKNOWN if cluster_uuid == ASKING else cluster_uuid
+    # A node that knows less than the caller may be behind, or of a namesake. It cannot tell, so it does not serve.
+    if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
+        text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
+        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER})
+    node_id = named.get(NODE_ID_KEY)
+    if node_id is not None and node_id != str(own.node_id):
+        text = f"this is node {own.node_id}, but the call is for node {node_id[:SHOWN_CHARACTERS]}"
+        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_NODE})
+    if cluster_uuid and own.cluster_uuid == UNKNOWN:  # a stream would stay open, whichever cluster this turns out to be
+        return PenstockError(Reason.NOT_SERVING, "this node is starting, and does not know its cluster's UUID yet")
+    return None
+
+
+def _is_named(own_uuid: str, named_uuid: str) -> bool:
+    return own_uuid.startswith(named_uuid) if named_uuid in {UNKNOWN, UPGRADED} else own_uuid == named_uuid
+
+
+class ClientAddresseeInterceptor(grpc.aio.ServerInterceptor):
+    """The client listener's interceptor: compares whom a call names with what `own` returns, once at its start.
+
+    Calls that name nobody are served. It stands before access control: another cluster does not know the caller, and
+    UNAUTHENTICATED would make that give up.
+    """
+
+    def __init__(self, own: Callable[[], NodeAddressee]) -> None:
+        self._own = own
+        self._complaints = RateLimitedLogger(_client_log)
+
+    async def intercept_service(
+        self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
+    ) -> "grpc.RpcMethodHandler[Any, Any] | None":
+        """Return the guarded handler of the call, or None if the method does not exist."""
+        method, handler = handler_call_details.method, await continuation(handler_call_details)
+        if handler is None or not method.startswith(_SERVICES):
+            return handler
+        rule = RULES.get(method)
+        tells = handler.unary_unary is not None and rule is not None and not rule.for_everybody
+        return guarded(handler, partial(self._check, tells=tells))
+
+    async def _check(self, context: Context, *, tells: bool) -> None:
+        """`tells`: the answer names the cluster if the caller asks. An error has other trailing metadata."""
+        own, named = self._own(), dict(iter(context.invocation_metadata() or ()))
+        refused = client_refusal(own, named)
+        if refused is not None:
+            if WRONG_ADDRESSEE in refused.metadata:
+                self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.message}")
+            raise refused
+        if tells and named.get(CLUSTER_UUID_KEY) in {ASKING, UPGRADED}:
+            uuid = ((CLUSTER_UUID_KEY, own.cluster_uuid),) if own.cluster_uuid != UNKNOWN else ()
+            context.set_trailing_metadata(((CLUSTER_ID_KEY, own.cluster_id.encode()), *uuid))

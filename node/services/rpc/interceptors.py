@@ -1,0 +1,67 @@
+"""Interceptors that are asked once for each method, not at each call.
+
+gRPC would build the handler of a method anew for every call, and with it whatever each interceptor puts around it. Here
+it is kept. So an interceptor must answer by the method alone, and look at a call in the handler that it returns.
+"""
+
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import grpc
+
+from penstock.node.services.rpc.status import Context, changed
+
+if TYPE_CHECKING:
+    Handler = grpc.RpcMethodHandler[Any, Any]
+Continuation = Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]]
+
+
+class RpcHandlerCallDetails(NamedTuple):
+    """grpc.HandlerCallDetails, to ask for the handler of a method."""
+
+    method: str
+    invocation_metadata: tuple[tuple[str, str], ...] = ()
+
+
+def guarded(handler: "Handler", check: Callable[[Context], Awaitable[None]]) -> "Handler":
+    """Return a handler that serves a call only if `check` does not raise."""
+
+    def guard(behavior: Any) -> Any:
+        async def call(request: Any, context: Context) -> Any:
+            await check(context)
+            return await behavior(request, context)
+
+        async def generate(request: Any, context: Context) -> AsyncIterator[Any]:
+            await check(context)
+            async for response in behavior(request, context):
+                yield response
+
+        return generate if inspect.isasyncgenfunction(behavior) else call
+
+    return changed(handler, guard)
+
+
+class CachingInterceptorChain(grpc.aio.ServerInterceptor):
+    """A chain of interceptors that keeps the handler of each method. The first is the outermost."""
+
+    def __init__(self, interceptors: Sequence[grpc.aio.ServerInterceptor]) -> None:
+        self._interceptors = interceptors
+        self._handlers: dict[str, Handler] = {}
+        """By method. Unknown methods are not kept, so clients cannot fill it."""
+
+    async def intercept_service(
+        self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
+    ) -> "Handler | None":
+        """Return the method's handler with all that the interceptors put around it, or None if it does not exist."""
+        method = handler_call_details.method
+        known = self._handlers.get(method)
+        if known is not None:
+            return known
+        for interceptor in reversed(self._interceptors):
+            continuation = partial(interceptor.intercept_service, continuation)
+        handler = await continuation(handler_call_details)
+        if handler is not None:
+            self._handlers[method] = handler
+        return handler

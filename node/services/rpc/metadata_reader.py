@@ -1,0 +1,55 @@
+"""Reads of the applied metadata, which must be new enough for the caller."""
+
+import contextlib
+from collections.abc import Callable
+
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.view import MetadataCache
+
+VIEW_WAIT_S = 5.0
+
+
+class MetadataReader:
+    """A reader of the applied metadata that waits for the version which a caller needs.
+
+    `is_current`: whether this node has been admitted since its start, so that its metadata is not outdated.
+    """
+
+    def __init__(self, view: MetadataCache, is_current: Callable[[], bool]) -> None:
+        self.view = view
+        self._is_current = is_current
+
+    async def shows(self, version: int, context: Context) -> None:
+        """Wait a moment until this node's metadata includes a change that was made.
+
+        Never raises an error, because the change is done. NOT_SERVING or METADATA_BEHIND would make the client repeat
+        it.
+        """
+        with contextlib.suppress(TimeoutError):
+            await self.view.wait_for(version, _wait_s(context))
+
+    async def at_least(self, version: int, context: Context) -> MetadataImage:
+        """Return the metadata once it has at least this version. Raises NOT_SERVING, METADATA_BEHIND."""
+        if not self._is_current():
+            raise PenstockError(
+                Reason.NOT_SERVING,
+                "this node is starting, and its metadata may be outdated until a controller admits it; "
+                "try another node",
+            )
+        if self.view.image.version < version:
+            try:
+                await self.view.wait_for(version, _wait_s(context))
+            except TimeoutError:
+                text = (
+                    f"this node does not have metadata version {version} yet, only {self.view.image.version}; try again"
+                )
+                raise PenstockError(Reason.METADATA_BEHIND, text) from None
+        return self.view.image
+
+
+def _wait_s(context: Context) -> float:
+    """Return how long to wait, with time left for the answer within the caller's deadline."""
+    return min(VIEW_WAIT_S, (context.time_remaining() or 2 * VIEW_WAIT_S) / 2)

@@ -1,0 +1,58 @@
+"""Refuses clients of the peer listener whose certificate is of the nodes' CA, but is not a node's."""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+from penstock.node.network.addresses import host_of
+from penstock.node.network.tls.names import is_named
+from penstock.node.process.log_output import RateLimitedLogger
+from penstock.node.services.rpc.interceptors import guarded
+from penstock.node.services.rpc.status import Context
+from penstock.node.settings.tls import PeerTlsSettings
+
+_log = logging.getLogger("penstock.node.services.peer_check")
+
+if TYPE_CHECKING:
+    Handler = grpc.RpcMethodHandler[Any, Any]
+
+
+def peer_checks(settings: PeerTlsSettings | None) -> Sequence[grpc.aio.ServerInterceptor]:
+    """Return what the server for other nodes needs to check who calls."""
+    return () if settings is None or not settings.names else (PeerCertificateInterceptor(settings.names),)
+
+
+class PeerCertificateInterceptor(grpc.aio.ServerInterceptor):
+    """An interceptor that lets a call reach its handler only if the certificate has one of these names.
+
+    Calls without TLS pass: whether there are any is a matter of the port.
+    """
+
+    def __init__(self, names: Sequence[str]) -> None:
+        self._names = names
+        self._complaints = RateLimitedLogger(_log)
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        """Return the guarded handler of the call, or None if the method does not exist."""
+        handler = await continuation(handler_call_details)
+        return None if handler is None else guarded(handler, self._check)
+
+    async def _check(self, context: Context) -> None:
+        shown = context.auth_context()
+        if "ssl" not in _texts(shown.get("transport_security_type", ())):
+            return
+        names = _texts(shown.get("x509_subject_alternative_name", ()))
+        if not is_named(names, self._names):
+            text = f"the certificate for {', '.join(names) or 'no name'} is not a node's: see security.peer_tls.names"
+            self._complaints.say(f"refused a call from {host_of(context.peer())}: {text}")
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, text)
+
+
+def _texts(values: Any) -> list[str]:
+    return [value.decode("utf-8", "replace") for value in values]

@@ -1,0 +1,127 @@
+"""Maps errors to gRPC statuses for every call, with an interceptor around all handlers of a server.
+
+Handlers raise PenstockError. Any other exception is a bug: it is logged with its traceback and answered with INTERNAL.
+An exception are methods that nobody has written: the base classes of services, which are generated, raise
+NotImplementedError. So a method that a newer library adds to its service is refused as unknown.
+"""
+
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import grpc
+
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.reasons import Reason
+
+_log = logging.getLogger("penstock.node.services.status")
+
+_STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
+
+DETAILS_KEY = "grpc-status-details-bin"
+"""Trailing metadata with google.rpc.Status, which all gRPC libraries can read."""
+
+if TYPE_CHECKING:
+    Handler = grpc.RpcMethodHandler[Any, Any]
+Context = grpc.aio.ServicerContext[Any, Any]
+
+
+class _GrpcAbortArguments(NamedTuple):
+    """How a call ends: the arguments of gRPC's `abort`."""
+
+    code: grpc.StatusCode
+    message: str
+    details: tuple[tuple[str, bytes], ...]
+
+
+def _end_of(error: PenstockError) -> _GrpcAbortArguments:
+    """Return the error's code, message and ErrorInfo."""
+    return _GrpcAbortArguments(
+        _STATUS_CODES[error.reason.code], error.message, ((DETAILS_KEY, to_status(error).SerializeToString()),)
+    )
+
+
+def fault(method: str) -> PenstockError:
+    """Log the current exception, and return the error for the caller."""
+    _log.exception("unexpected error in %s", method)
+    return PenstockError(Reason.INTERNAL, f"internal error in {method}; see the node's log for details")
+
+
+def _not_offered(method: str) -> _GrpcAbortArguments:
+    return _GrpcAbortArguments(grpc.StatusCode.UNIMPLEMENTED, f"this node does not offer {method}", ())
+
+
+class ErrorStatusInterceptor(grpc.aio.ServerInterceptor):
+    """An interceptor that turns the exceptions of each handler into statuses with details."""
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        """Return the wrapped handler of the call, or None if the method does not exist."""
+        handler = await continuation(handler_call_details)
+        method = handler_call_details.method
+        if handler is None:
+            return None
+        return changed(handler, lambda behavior: _wrap(behavior, method))
+
+
+def changed(handler: "Handler", change: Callable[[Any], Any]) -> "Handler":
+    """Return a handler of the same kind, whose function is what `change` makes of the former one."""
+    codec = (handler.request_deserializer, handler.response_serializer)
+    if handler.unary_unary:
+        return grpc.unary_unary_rpc_method_handler(change(handler.unary_unary), *codec)
+    if handler.stream_stream:
+        return grpc.stream_stream_rpc_method_handler(change(handler.stream_stream), *codec)
+    if handler.unary_stream:
+        return grpc.unary_stream_rpc_method_handler(change(handler.unary_stream), *codec)
+    return handler
+
+
+def _wrap(behavior: Any, method: str) -> Any:
+    """Wrap a handler. Streaming handlers are generators, or write to the context.
+
+    gRPC keeps the exception with which `abort` ends a call, in a cycle that only the garbage collector frees. So the
+    call ends after its request and the handler's error are forgotten: they may hold megabytes.
+    """
+    if inspect.isasyncgenfunction(behavior):
+        return _wrap_generator(behavior, method)
+
+    async def call(request: Any, context: Context) -> Any:
+        try:
+            return await behavior(request, context)
+        except PenstockError as error:
+            end = _end_of(error)
+        except NotImplementedError:
+            end = _not_offered(method)
+        except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
+            raise
+        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
+            end = _end_of(fault(method))
+        del request
+        return await context.abort(*end)
+
+    return call
+
+
+def _wrap_generator(behavior: Any, method: str) -> Any:
+    async def call(request: Any, context: Context) -> AsyncIterator[Any]:
+        try:
+            async for response in behavior(request, context):
+                yield response
+        except PenstockError as error:
+            end = _end_of(error)
+        except NotImplementedError:
+            end = _not_offered(method)
+        except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
+            raise
+        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
+            end = _end_of(fault(method))
+        else:
+            return
+        del request
+        await context.abort(*end)
+
+    return call

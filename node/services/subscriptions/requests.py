@@ -1,0 +1,158 @@
+"""The requests of Subscribe and Acknowledge, read and checked. Pure."""
+
+from collections.abc import Mapping
+from typing import NamedTuple, Self
+
+from penstock.node.coordinators.group.membership.subscription import check_subscription
+from penstock.node.services.records.consumer_service import check_isolation
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_GROUP_ID
+from penstock.protocol.reasons import Reason
+from penstock.v1 import common_pb2
+from penstock.v1 import consumer_service_pb2 as pb
+
+DEFAULT_RECORDS, MAX_RECORDS = 500, 10_000
+"""Of one response."""
+DEFAULT_UNACKNOWLEDGED, MAX_UNACKNOWLEDGED = 10_000, 1_000_000
+DEFAULT_ACKNOWLEDGE_MS, MIN_ACKNOWLEDGE_MS, MAX_ACKNOWLEDGE_MS = 300_000, 1_000, 43_200_000
+MAX_STARTS = 10_000
+"""Partitions whose offset a request may name."""
+_ONLY_IN_GROUPS = ("max_unacknowledged", "acknowledge_timeout", "auto_acknowledge")
+_PARTS = 4
+MAX_DIGITS = 19
+
+
+class SubscribeOptions(NamedTuple):
+    """A checked SubscribeRequest, with the defaults filled in."""
+
+    topics: tuple[str, ...]
+    pattern: str
+    group: str
+    latest: bool
+    since_ms: int | None
+    offsets: Mapping[tuple[str, int], int]
+    """By topic and partition."""
+    until_end: bool
+    read_committed: bool
+    as_text: bool
+    max_records: int
+    max_unacknowledged: int
+    acknowledge_timeout_ms: int
+    auto_acknowledge: bool
+
+
+def options_of(request: pb.SubscribeRequest) -> SubscribeOptions:
+    """Check a request. Raises INVALID_ARGUMENT, INVALID_SUBSCRIPTION, INVALID_GROUP_ID."""
+    topics, pattern = _selection(request)
+    isolation = request.isolation if request.HasField("isolation") else common_pb2.ISOLATION_READ_UNCOMMITTED
+    check_isolation(isolation)
+    if request.latest and request.HasField("since"):
+        raise _invalid("latest and since are set: reading can begin at one of them")
+    _check_group(request)
+    return SubscribeOptions(
+        topics=topics,
+        pattern=pattern,
+        group=request.group,
+        latest=request.latest,
+        since_ms=_since_ms(request),
+        offsets=_offsets(request),
+        until_end=request.until_end,
+        read_committed=isolation == common_pb2.ISOLATION_READ_COMMITTED,
+        as_text=request.text,
+        max_records=_number(request, "max_records", DEFAULT_RECORDS, MAX_RECORDS),
+        max_unacknowledged=_number(request, "max_unacknowledged", DEFAULT_UNACKNOWLEDGED, MAX_UNACKNOWLEDGED),
+        acknowledge_timeout_ms=_timeout_ms(request),
+        auto_acknowledge=request.auto_acknowledge,
+    )
+
+
+def _selection(request: pb.SubscribeRequest) -> tuple[tuple[str, ...], str]:
+    if request.offsets and not request.topics and not request.pattern:
+        return (), ""
+    subscription = check_subscription(request.topics, request.pattern)
+    return subscription.topics, subscription.pattern
+
+
+def _check_group(request: pb.SubscribeRequest) -> None:
+    if len(request.group) > MAX_GROUP_ID:
+        text = f"group has {len(request.group)} characters, the limit is {MAX_GROUP_ID}"
+        raise PenstockError(Reason.INVALID_GROUP_ID, text)
+    if request.group and request.offsets:
+        raise _invalid("offsets and group are set: a group goes on after what it has acknowledged")
+    if not request.group:
+        for name in _ONLY_IN_GROUPS:
+            if name in {field.name for field, _ in request.ListFields()}:
+                raise _invalid(f"{name} is set, but no group: without one nothing is acknowledged")
+
+
+def _since_ms(request: pb.SubscribeRequest) -> int | None:
+    if not request.HasField("since"):
+        return None
+    since = request.since
+    if not 0 <= since.nanos < 1_000_000_000:
+        raise _invalid(f"since.nanos is {since.nanos}, not 0 to 999999999")
+    return since.seconds * 1000 + -(-since.nanos // 1_000_000)
+
+
+def _offsets(request: pb.SubscribeRequest) -> dict[tuple[str, int], int]:
+    if len(request.offsets) > MAX_STARTS:
+        raise _invalid(f"offsets names {len(request.offsets)} partitions, the limit is {MAX_STARTS}")
+    for start in request.offsets:
+        if start.offset < 0:
+            raise _invalid(f"offset {start.offset} of {start.topic}-{start.partition} is negative")
+    return {(start.topic, start.partition): start.offset for start in request.offsets}
+
+
+def _number(request: pb.SubscribeRequest, name: str, default: int, most: int) -> int:
+    value: int = getattr(request, name)
+    if value > most:
+        raise _invalid(f"{name} is {value}, the limit is {most}")
+    return value or default
+
+
+def _timeout_ms(request: pb.SubscribeRequest) -> int:
+    if not request.HasField("acknowledge_timeout"):
+        return DEFAULT_ACKNOWLEDGE_MS
+    timeout_ms = request.acknowledge_timeout.seconds * 1000 + request.acknowledge_timeout.nanos // 1_000_000
+    if not MIN_ACKNOWLEDGE_MS <= timeout_ms <= MAX_ACKNOWLEDGE_MS:
+        text = f"from {MIN_ACKNOWLEDGE_MS // 1000} s to {MAX_ACKNOWLEDGE_MS // 3_600_000} h"
+        raise _invalid(f"acknowledge_timeout is {timeout_ms} ms, not {text}")
+    return timeout_ms
+
+
+def _invalid(text: str) -> PenstockError:
+    return PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+class SubscribeAckToken(NamedTuple):
+    """The name of one response of a stream, as Acknowledge takes it. Any node can tell from it whom to ask."""
+
+    group: str
+    node_id: int
+    """Of the node that serves the stream."""
+    subscription: str
+    """Identifies the stream. Cannot be guessed."""
+    number: int
+    """Of the response in its stream, from 1 on."""
+
+    def __str__(self) -> str:
+        return ":".join(map(str, self))
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Return the position of a text. Raises INVALID_ARGUMENT."""
+        parts = text.rsplit(":", _PARTS - 1)  # only the group may have colons
+        if len(parts) == _PARTS and all(part.isdecimal() and part.isascii() for part in (parts[1], parts[3])):
+            group, node_id, subscription, number = parts
+            if group and max(len(node_id), len(number)) < MAX_DIGITS:
+                return cls(group, int(node_id), subscription, int(number))
+        shown = text if len(text) <= 100 else f"{text[:100]}..."
+        problem = "is missing" if not text else f"{shown!r} is none"
+        text = f"position {problem}: send the one of a SubscribeResponse unchanged"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def over() -> PenstockError:
+    """Make the error of who acknowledges too late."""
+    text = "the stream of this position has ended; what was not acknowledged is sent again to other members"
+    return PenstockError(Reason.SUBSCRIPTION_ENDED, text)

@@ -1,0 +1,165 @@
+"""Derives the configuration files of a machine's nodes from that of one node, for `penstockd configure-machine`.
+
+The files lie beside the one that they come from, so relative paths keep their meaning. None is written unless all are
+valid. Data directories are never touched.
+"""
+
+import json
+import os
+import re
+import shutil
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from penstock.node.settings.config import ConfigError, Endpoint, NodeConfig, NodeLimits, from_table, read_table
+from penstock.protocol.address import address_text
+
+GIB = 1024**3
+MIN_MEMORY_BYTES = GIB
+"""For each node, as the next two."""
+AMPLE_MEMORY_BYTES = 2 * GIB
+"""What the default buffers are made for. More serves as page cache."""
+MIN_STORE_BYTES = GIB // 4
+STORES_PERCENT = 90
+"""Of the file system. The rest is for journals, ballast and metadata."""
+MAX_PORT = 65_535
+_BUFFERS = ("tail_cache_bytes", "produce_node_bytes", "compaction_key_bytes", "store_journal_bytes")
+
+
+@dataclass(frozen=True, slots=True)
+class MachineLayout:
+    """How many nodes a machine gets, and what they divide."""
+
+    nodes: int
+    id_step: int
+    port_step: int
+    memory_bytes: int | None = None
+    """None: all of this machine."""
+    disk_bytes: int | None = None
+    """None: the file's store_bytes, else STORES_PERCENT of the file system."""
+
+
+class NodeConfigFile(NamedTuple):
+    """The configuration file of one node."""
+
+    path: Path
+    text: str
+    config: NodeConfig
+
+
+def derive(path: Path, layout: MachineLayout) -> list[NodeConfigFile]:
+    """Return the files for the machine whose first node `path` describes. Raises ConfigError and OSError."""
+    table = read_table(path)
+    first = from_table(path, table)
+    _check_first(path, table, first, layout)
+    limits = _memory_limits(layout) | table.get("limits", {}) | {"store_bytes": _store_bytes(first, layout)}
+    tables = [_node_table(table, layout, index) | {"limits": limits} for index in range(layout.nodes)]
+    _check_ports(tables)
+    _check_voters(path, first, [one["node_id"] for one in tables])
+    files = [
+        NodeConfigFile(path.with_name(f"node-{one['node_id']}.toml"), "".join(_toml(one)), from_table(path, one))
+        for one in tables
+    ]
+    if any(file.path.resolve() == path.resolve() for file in files):
+        raise ConfigError(f"{path} would be replaced by the file of a node: rename it, for example to machine.toml")
+    return files
+
+
+def write(files: Sequence[NodeConfigFile], *, force: bool) -> None:
+    """Write the files. Raises OSError, and ConfigError if one exists and differs, unless `force`."""
+    differing = [
+        str(file.path) for file in files if file.path.exists() and file.path.read_bytes() != file.text.encode()
+    ]
+    if differing and not force:
+        raise ConfigError(f"other settings are in {', '.join(differing)}: use --force to replace them")
+    for file in files:
+        file.path.write_bytes(file.text.encode())
+
+
+def _check_first(path: Path, table: Mapping[str, Any], first: NodeConfig, layout: MachineLayout) -> None:
+    if not first.machine:
+        raise ConfigError(f'{path}: machine: is required: add machine = "NAME", with a name that no other machine has')
+    if first.node_id > layout.id_step > 1:
+        text = (
+            f"is above --id-step {layout.id_step}, so another machine may get the same ids: use a greater step on all"
+        )
+        raise ConfigError(f"{path}: node_id: {text}")
+    if Path(table.get("security", {}).get("audit_log", "")).is_absolute():
+        raise ConfigError(f"{path}: security.audit_log: all nodes would write to this file: make the path relative")
+    if first.store_dir.exists():
+        own = first.data_dir / f"node-{first.node_id}"
+        raise ConfigError(f"{first.data_dir} has the data of a node: stop that node, and move all of it into {own}")
+
+
+def _memory_limits(layout: MachineLayout) -> dict[str, int]:
+    total = layout.memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    share = min(_share("memory", total, layout.nodes, MIN_MEMORY_BYTES), AMPLE_MEMORY_BYTES)
+    mib = 1024**2
+    return {name: getattr(NodeLimits(), name) * share // AMPLE_MEMORY_BYTES // mib * mib for name in _BUFFERS}
+
+
+def _store_bytes(first: NodeConfig, layout: MachineLayout) -> int:
+    total = layout.disk_bytes or first.limits.store_bytes
+    if not total:
+        existing = next(folder for folder in (first.data_dir, *first.data_dir.parents) if folder.exists())
+        total = shutil.disk_usage(existing).total * STORES_PERCENT // 100
+    return _share("disk", total, layout.nodes, MIN_STORE_BYTES)
+
+
+def _share(what: str, total: int, nodes: int, least: int) -> int:
+    if total // nodes < least:
+        text = f"each node needs {least / GIB:g} GiB of {what}, and there are {total / GIB:.1f} for {nodes}"
+        raise ConfigError(f"{text}: use fewer --nodes, or more --{what}-gib")
+    return total // nodes
+
+
+def _node_table(first: dict[str, Any], layout: MachineLayout, index: int) -> dict[str, Any]:
+    node_id = first["node_id"] + index * layout.id_step
+    addresses = {
+        section: {name: _shifted(text, index * layout.port_step) for name, text in first[section].items()}
+        for section in ("listen", "advertise")
+        if section in first
+    }
+    return first | addresses | {"node_id": node_id, "data_dir": str(Path(first["data_dir"], f"node-{node_id}"))}
+
+
+def _shifted(text: str, by: int) -> str:
+    address = Endpoint.parse(text)
+    if address.port + by > MAX_PORT:
+        raise ConfigError(f"{text} would become port {address.port + by}: use lower ports, or a smaller --port-step")
+    return address_text(address.host, address.port + by)
+
+
+def _check_ports(tables: Sequence[Mapping[str, Any]]) -> None:
+    for section in ("listen", "advertise"):
+        owners: dict[int, int] = {}
+        for table in tables:
+            for text in table.get(section, {}).values():
+                port, node_id = Endpoint.parse(text).port, table["node_id"]
+                if owners.setdefault(port, node_id) != node_id:
+                    clash = f"nodes {owners[port]} and {node_id} would both have port {port} in [{section}]"
+                    raise ConfigError(f"{clash}: use another --port-step")
+
+
+def _check_voters(path: Path, first: NodeConfig, node_ids: Sequence[int]) -> None:
+    hosts = Counter(address.host for address in first.voters.values() if not address.is_loopback)
+    same_host = [node_id for node_id, address in first.voters.items() if hosts[address.host] > 1]
+    for together in ([node_id for node_id in node_ids if node_id in first.voters], same_host):
+        if len(together) > 1:
+            raise ConfigError(
+                f"{path}: voters: {together} would share a machine: name one node of each machine at most"
+            )
+
+
+def _toml(table: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
+    """Yield the lines. The values of settings are spelled alike in JSON and TOML."""
+    for key, value in sorted(table.items(), key=lambda item: isinstance(item[1], dict)):
+        name = key if re.fullmatch(r"\w+", key, re.ASCII) else json.dumps(key, ensure_ascii=False)
+        if isinstance(value, dict):
+            yield f"\n[{prefix}{name}]\n"
+            yield from _toml(value, f"{prefix}{name}.")
+        else:
+            yield f"{name} = {json.dumps(value, ensure_ascii=False)}\n"

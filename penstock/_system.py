@@ -1,0 +1,384 @@
+"""What differs between operating systems and C libraries: Linux with glibc or musl, and macOS (ADR 50).
+
+No other module of the product uses a call that one of them lacks. Each is looked up when it is needed, so that tests
+can take it away or make it fail. Clients import this too, so it uses only the standard library.
+"""
+
+import contextlib
+import ctypes
+import errno
+import mmap
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+if os.name == "posix":
+    import fcntl
+    import resource
+
+OPEN_FILES = 10_240
+"""What `raise_open_files_limit` asks for. Every macOS allows so many."""
+THREAD_STACK_BYTES = 8 * 1024 * 1024
+"""As with glibc."""
+PARENT_POLL_S = 0.1
+_NOT_OFFERED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY)
+"""How file systems say that they do not have a call."""
+_ZEROS = bytes(4096)
+_CHUNK_BYTES = 256 * len(_ZEROS)
+_KEEP_SIZE, _PUNCH_HOLE = 1, 2
+_PR_SET_PDEATHSIG = 1
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+_ARENA_BYTES = 64 * 1024 * 1024
+_PROC = Path("/proc")
+OWN_THREADS = _PROC / "self/task"
+"""On Linux, it has a folder for each thread of this process. Elsewhere it is missing."""
+_STATE, _USER_TICKS, _SYSTEM_TICKS, _THREADS, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 0, 11, 12, 17, 19, 20, 21
+"""Places in a process's `stat` after the program's name (proc_pid_stat(5))."""
+_ESTABLISHED = b"01"
+
+
+@cache
+def _c_function(name: str) -> Any:
+    """Return a function of the C library, or None."""
+    return getattr(ctypes.CDLL(None, use_errno=True), name, None)
+
+
+# ---- files
+
+
+def sync_file(descriptor: int) -> None:
+    """Make a file durable, or the names in a directory. Raises OSError."""
+    if not flush_drive(descriptor):
+        os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Make the content and length of a file durable; perhaps not its times. Raises OSError."""
+    if not flush_drive(descriptor):
+        getattr(os, "fdatasync", os.fsync)(descriptor)
+
+
+def flush_drive(descriptor: int) -> bool:
+    """On macOS, sync a file and empty the cache of its drive, where fsync and O_DSYNC leave all that they write.
+
+    Return False, and do nothing, on other systems and on file systems without this call. Raises OSError.
+    """
+    command = getattr(fcntl, "F_FULLFSYNC", None) if os.name == "posix" else None
+    if command is None:
+        return False
+    try:
+        fcntl.fcntl(descriptor, command)
+    except OSError as error:
+        if error.errno not in _NOT_OFFERED:
+            raise
+        return False
+    return True
+
+
+def allocate(descriptor: int, position: int, size: int) -> None:
+    """Let a file have a range, and blocks for it. Its content stays. Raises OSError.
+
+    The descriptor is open for reading and writing, not directly, and nobody else writes the range meanwhile.
+    On macOS only the length is set: its file system takes new blocks for every write, so none could be kept for later.
+    """
+    if not hasattr(os, "posix_fallocate"):
+        if os.fstat(descriptor).st_size < position + size:
+            os.ftruncate(descriptor, position + size)
+        return
+    try:
+        os.posix_fallocate(descriptor, position, size)
+    except OSError as error:  # where the file system cannot allocate, glibc writes by itself, and musl does not
+        if error.errno not in _NOT_OFFERED:
+            raise
+        for start in range(position, position + size, _CHUNK_BYTES):
+            _write_zeros(descriptor, start, min(_CHUNK_BYTES, position + size - start))
+
+
+def _write_zeros(descriptor: int, position: int, size: int) -> None:
+    """Write what is beyond the end of the file or reads as zeros, because it may be a hole."""
+    for start, end in _zero_ranges(os.pread(descriptor, size, position).ljust(size, b"\0"), position):
+        done = start
+        while done < end:
+            done += os.pwrite(descriptor, bytes(end - done), done)
+
+
+def _zero_ranges(content: bytes, position: int) -> Iterator[tuple[int, int]]:
+    """Yield where the blocks of the file are that have only zeros in `content`, which begins at `position`."""
+    start, end = position, position + len(content)
+    for block in range(position - position % len(_ZEROS), end, len(_ZEROS)):
+        if not _ZEROS.startswith(content[max(0, block - position) : block + len(_ZEROS) - position]):
+            yield start, block
+            start = block + len(_ZEROS)
+    yield start, end
+
+
+def punch_hole(descriptor: int, position: int, size: int) -> None:
+    """Give a range of a file back to the file system. It then reads as zeros. Only on Linux. Raises OSError."""
+    fallocate = _c_function("fallocate64") or _c_function("fallocate")  # musl's offsets always have 64 bits
+    if fallocate is None:
+        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+    while fallocate(descriptor, _KEEP_SIZE | _PUNCH_HOLE, ctypes.c_int64(position), ctypes.c_int64(size)):
+        if (number := ctypes.get_errno()) != errno.EINTR:
+            raise OSError(number, os.strerror(number))
+
+
+def drop_cached(descriptor: int, position: int = 0) -> None:
+    """Let the written pages of a file leave the page cache, from a position on. Only on Linux. Raises OSError."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, position, 0, os.POSIX_FADV_DONTNEED)
+
+
+def direct_flag() -> int:
+    """Return the flag of `os.open` for writes that bypass the page cache. 0: there is none."""
+    return getattr(os, "O_DIRECT", 0)
+
+
+@contextlib.contextmanager
+def private_file(content: bytes) -> Iterator[str]:
+    """Yield the name of a file that only this user can read. On Linux it is never on a disk. Raises OSError."""
+    open_files = _PROC / "self/fd"
+    in_memory = hasattr(os, "memfd_create") and open_files.is_dir()
+    with open(os.memfd_create("penstock"), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
+        file.write(content)
+        file.flush()
+        yield str(open_files / str(file.fileno())) if in_memory else file.name
+
+
+def raise_open_files_limit() -> None:
+    """Allow this process OPEN_FILES files and connections, as far as its hard limit does. macOS begins with 256."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+# ---- memory
+
+
+def prefer_huge_pages(memory: mmap.mmap) -> None:
+    """Ask for huge pages, where there are any."""
+    if hasattr(mmap, "MADV_HUGEPAGE"):
+        with contextlib.suppress(OSError):
+            memory.madvise(mmap.MADV_HUGEPAGE)
+
+
+def keep_freed_memory(buffer_bytes: int, total_bytes: int) -> None:
+    """Let malloc reuse buffers up to a size, instead of mapping and unmapping each. Only with glibc."""
+    if (mallopt := _c_function("mallopt")) is not None:
+        mallopt(_M_MMAP_THRESHOLD, buffer_bytes)
+        mallopt(_M_TRIM_THRESHOLD, total_bytes)
+
+
+def address_space_share(wanted_bytes: int) -> int:
+    """Return `wanted_bytes`, but at most a sixteenth of this process's address space (`ulimit -v`)."""
+    limit = resource.getrlimit(resource.RLIMIT_AS)[0]
+    return wanted_bytes if limit == resource.RLIM_INFINITY else min(wanted_bytes, limit // 16)
+
+
+def limit_arenas() -> None:
+    """Keep glibc from using up a small address space: it reserves an arena for each thread, up to 8 for each core."""
+    usual = 8 * (os.cpu_count() or 1)
+    fitting = address_space_share(usual * _ARENA_BYTES) // _ARENA_BYTES
+    if fitting < usual and (mallopt := _c_function("mallopt")) is not None:
+        mallopt(_M_ARENA_MAX, max(1, fitting))
+
+
+def enlarge_thread_stacks() -> None:
+    """Give new threads stacks for Python's deepest recursion. musl's 128 KiB end the process before that."""
+    if sys.platform == "linux" and _c_function("gnu_get_libc_version") is None:
+        threading.stack_size(THREAD_STACK_BYTES)
+
+
+def resident_bytes() -> int:
+    """Return the resident memory of this process on Linux, and its maximum so far on other systems."""
+    try:
+        return int((_PROC / "self/statm").read_text().split()[1]) * mmap.PAGESIZE
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+# ---- processes
+
+
+class ProcessFigures(NamedTuple):
+    """What Linux tells about this process."""
+
+    cpu_s: float
+    resident_bytes: int
+    virtual_bytes: int
+    started_s: float
+    """Unix time."""
+
+
+def process_figures() -> ProcessFigures | None:
+    """Return None on other systems. Reads only the process's own files: a service of systemd may see no others."""
+    stat = _stat("self")
+    if stat is None:
+        return None
+    ticks_per_s = os.sysconf("SC_CLK_TCK")
+    return ProcessFigures(
+        (int(stat[_USER_TICKS]) + int(stat[_SYSTEM_TICKS])) / ticks_per_s,
+        int(stat[_RESIDENT_PAGES]) * mmap.PAGESIZE,
+        int(stat[_VIRTUAL_BYTES]),
+        _boot_s() + int(stat[_START_TICKS]) / ticks_per_s,
+    )
+
+
+def _stat(process: int | str) -> list[bytes] | None:
+    try:
+        return (_PROC / f"{process}/stat").read_bytes().rpartition(b")")[2].split()  # the name may have spaces
+    except OSError:
+        return None
+
+
+@cache
+def _boot_s() -> float:
+    """Return the Unix time at which the machine started. It stays the same, so that the process seems to start once."""
+    return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def process_start(pid: int) -> str | None:
+    """Return a text that is different for every process that ever has this pid; None if no process runs.
+
+    A zombie counts as running while it still has threads: a thread that was killed while it waits for a disk keeps the
+    process's files open.
+    """
+    if not (_PROC / "self/stat").exists():
+        return _process_start_by_ps(pid)
+    stat = _stat(pid)
+    if not stat or (stat[_STATE] in (b"Z", b"X") and int(stat[_THREADS]) <= 1):
+        return None
+    try:
+        return f"{(_PROC / 'sys/kernel/random/boot_id').read_text().strip()}:{int(stat[_START_TICKS])}"
+    except OSError:
+        return None
+
+
+def _process_start_by_ps(pid: int) -> str | None:
+    command = ["/bin/ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)]
+    same = {"LC_ALL": "C", "TZ": "UTC"}  # whoever asks, and wherever the machine is by then
+    done = subprocess.run(command, env=same, capture_output=True, text=True, check=False)  # noqa: S603  fixed command
+    state, _, started = done.stdout.strip().partition(" ")
+    return None if not state or state.startswith("Z") else started.strip()
+
+
+def signal_process(pid: int, started: str, number: signal.Signals) -> bool:
+    """Signal a process if it still has this `process_start`, and say whether it had.
+
+    With Linux's pidfd, the pid cannot be reused in between.
+    """
+    with contextlib.ExitStack() as closing, contextlib.suppress(ProcessLookupError):
+        handle = None
+        with contextlib.suppress(AttributeError, OSError):  # also a kernel or a sandbox without pidfds
+            handle = os.pidfd_open(pid)
+            closing.callback(os.close, handle)
+        if process_start(pid) != started:
+            return False
+        if handle is None:
+            os.kill(pid, number)
+        else:
+            signal.pidfd_send_signal(handle, number)
+        return True
+    return False
+
+
+def function_address(name: str) -> int | None:
+    """Return the address of a C function that this process's program or one of its libraries exports."""
+    return ctypes.cast(_c_function(name), ctypes.c_void_p).value
+
+
+def signal_handler_address(number: int) -> int | None:
+    """Return the address of the C function that handles a signal. `signal.getsignal` knows only Python's handlers."""
+    handler_of = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
+    address: int | None = handler_of(number)
+    return address
+
+
+def thread_names() -> Iterator[str]:
+    """Yield the names of this process's threads, also of those that Python does not know. Only on Linux."""
+    for thread in OWN_THREADS.glob("*/comm"):
+        with contextlib.suppress(OSError):  # it has ended
+            yield thread.read_text().strip()
+
+
+def end_with_parent() -> None:
+    """Let this process be killed when the one that started it has ended."""
+    if (prctl := _c_function("prctl")) is not None:
+        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    else:
+        threading.Thread(target=_watch_parent, args=(os.getppid(),), daemon=True).start()
+
+
+def _watch_parent(parent: int) -> None:
+    while os.getppid() == parent:
+        time.sleep(PARENT_POLL_S)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+# ---- sockets
+
+
+def established_by_port() -> Counter[int] | None:
+    """Count the TCP connections of each local port. None: the system does not tell."""
+    files = [path for name in ("tcp", "tcp6") if (path := _PROC / "self/net" / name).exists()]
+    rows = (line.split(None, 4) for path in files for line in path.read_bytes().splitlines()[1:])
+    found = Counter(int(row[1].rpartition(b":")[2], 16) for row in rows if row[3] == _ESTABLISHED)
+    return found if files else None
+
+
+def is_listened_on(host: str, port: int) -> bool:
+    """Whether a program listens on a TCP port of an IPv4 address, also as one of all addresses."""
+    # macOS lets a socket with SO_REUSEADDR take one address away from a program that listens on all.
+    for address in (host,) if sys.platform == "linux" else (host, ""):
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((address, port))
+            except OSError:
+                return True
+    return False
+
+
+def reserve_port(port: int) -> int | None:
+    """Reserve the number of a TCP port among the programs that call this. None: one of them has reserved it.
+
+    Return a descriptor. The reservation needs no file, and ends when that is closed. It is a Unix socket with an
+    abstract name on Linux, and the UDP port of the same number elsewhere.
+    """
+    is_linux = sys.platform == "linux"
+    with socket.socket(socket.AF_UNIX) if is_linux else socket.socket(type=socket.SOCK_DGRAM) as mark:
+        try:
+            mark.bind(f"\0penstock-port-{port}" if is_linux else ("127.0.0.1", port))
+        except OSError:
+            return None
+        return mark.detach()
+
+
+class _Timespec(ctypes.Structure):
+    _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
+
+
+@cache
+def _clock_gettime() -> Any:
+    with contextlib.suppress(OSError, TypeError, AttributeError):  # there is no such C library
+        return ctypes.PyDLL(None).clock_gettime
+    return None
+
+
+def real_wall_s() -> float:
+    """Ask the C library for the time, as gRPC does: time-machine replaces all that the module `time` has for this."""
+    now, ask = _Timespec(), _clock_gettime()
+    if ask is None or ask(time.CLOCK_REALTIME, ctypes.byref(now)) != 0:
+        return time.time()
+    return float(now.seconds + now.nanoseconds / 1e9)

@@ -1,0 +1,106 @@
+"""Generate what cannot read the table of topic settings at run time, or with --check compare with what is committed.
+
+These are the typed fields, which mypy and editors must see, and the rows of the console's script.
+"""
+
+import json
+import sys
+import textwrap
+from pathlib import Path
+
+from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
+from penstock.v1.topic_service_pb2 import TopicConfig
+
+ROOT = Path(__file__).parent.parent
+NOTICE = "Generated from proto/penstock/protocol/topic_settings.py by `make proto`. Do not edit."
+LAST_REQUIRED_LEVEL = 3
+"""Later settings have a default in the client's class, so that older calls of its constructor still work."""
+CONSOLE_ORDER = (
+    "cleanup_policy",
+    "retention_ms",
+    "retention_bytes",
+    "min_insync_replicas",
+    "max_batch_bytes",
+    "timestamp_type",
+    "timestamp_before_max_ms",
+    "timestamp_after_max_ms",
+    "delete_retention_ms",
+    "min_compaction_lag_ms",
+    "max_compaction_lag_ms",
+    "min_dirty_ratio",
+    "key_schema_validation",
+    "value_schema_validation",
+    "unclean_leader_election",
+)
+"""By subject. Settings that are not named here come last."""
+ANNOTATIONS = {SettingType.BOOLEAN: "bool", SettingType.RATIO: "float", SettingType.TEXT: "str"}
+
+
+def node_fields() -> str:
+    """Return the module with the fields of a node's TopicConfig."""
+    lines = [f"{one.attribute}: {_annotation(one)} = {_literal(one.default)}" for one in TOPIC_SETTINGS]
+    return _module("TopicConfigFields", "A typed field for each topic setting, with its default.", lines)
+
+
+def client_fields() -> str:
+    """Return the module with the client's TopicConfig, in which choices are names."""
+    lines = []
+    for one in TOPIC_SETTINGS:
+        default = next((choice.name for choice in one.choices if choice.number == one.default), one.default)
+        assignment = f" = {_literal(default)}" if one.feature_level > LAST_REQUIRED_LEVEL else ""
+        lines.append(f"{one.name}: {'str' if one.choices else _annotation(one)}{assignment}")
+        lines += textwrap.wrap(f'"""{one.text}"""', 116, break_on_hyphens=False)
+    return _module("TopicConfig", "The settings of a topic, including defaults.", lines)
+
+
+def _annotation(setting: TopicSetting) -> str:
+    return ANNOTATIONS.get(setting.type, "int") + (" | None" if setting.default is None else "")
+
+
+def _literal(value: object) -> str:
+    return json.dumps(value) if isinstance(value, str) else repr(value)
+
+
+def _module(name: str, docstring: str, lines: list[str]) -> str:
+    head = f'"""{NOTICE}"""\n\nfrom dataclasses import dataclass\n\n\n@dataclass(frozen=True, slots=True)\n'
+    return f'{head}class {name}:\n    """{docstring}"""\n\n' + "".join(f"    {line}\n" for line in lines)
+
+
+def console_rows() -> str:
+    """Return the script with the settings that the console shows."""
+    rows = {one.name: _console_row(one) for one in TOPIC_SETTINGS if one.summary}
+    lines = "".join(f"  {json.dumps(rows[name])},\n" for name in dict.fromkeys([*CONSOLE_ORDER, *rows]))
+    return f"// {NOTICE}\n\nexport const TOPIC_SETTINGS = [\n{lines}];\n"
+
+
+def _console_row(setting: TopicSetting) -> dict[str, object]:
+    row: dict[str, object] = {"field": setting.field, "name": setting.name, "type": setting.type.name}
+    if setting.default is None:
+        row["unlimited"] = setting.console_unlimited
+    if setting.choices:
+        values = TopicConfig.DESCRIPTOR.fields_by_name[setting.field].enum_type.values_by_number
+        row["choices"] = {values[choice.number].name: choice.name for choice in setting.choices}
+    return row | {"summary": setting.summary}
+
+
+FILES = {
+    "raft/metadata/topic_config_fields.py": node_fields,
+    "client/admin/topic_config_fields.py": client_fields,
+    "node/listeners/console/static/lib/topic_settings.js": console_rows,
+}
+
+
+def main() -> int:
+    """Return the exit code: 1 when --check found a difference."""
+    if "--check" not in sys.argv:
+        for name, make in FILES.items():
+            (ROOT / name).write_text(make(), encoding="utf-8")
+        return 0
+    stale = [name for name, make in FILES.items() if (ROOT / name).read_text(encoding="utf-8") != make()]
+    if stale:
+        print("generated files differ from the table of topic settings; run `make proto`:", *stale, sep="\n  ")
+    return 1 if stale else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,284 @@
+"""The table of topic settings: each one's names, type, default, limits and text. Pure.
+
+Controller, stored metadata, clients, command line, backups, Kafka's port, console and manual all follow from it. They
+convert and check a value by its `SettingType`. Rules between several settings are in raft/metadata/topic_config.py.
+
+To add a setting:
+
+1. Append a row to `TOPIC_SETTINGS`. Never reorder the rows: theirs is the order of `TopicConfig`'s arguments.
+2. Add its field to `TopicConfig` in v1/topic_service.proto: a `Duration`, an enum, or an `optional` scalar.
+3. Add an `optional` field to `StoredTopicConfig` in internal/v1/metadata.proto.
+4. Give the row a feature level that no release supports, because older nodes would drop the value. If there is none
+   yet, raise `SUPPORTED_LEVEL` in raft/metadata/command.py.
+5. Run `make proto reference`. It writes the stubs, the typed fields of node and client, the console's rows and the
+   manual's table. A node now has the value in `topic.config`.
+
+tests/protocol/test_topic_settings.py fails if a field is missing or a generated file is stale. The default of a
+released setting must never change: above feature level 1, a value that equals it is not stored.
+"""
+
+from dataclasses import KW_ONLY, dataclass
+from enum import IntEnum, auto
+
+from penstock.protocol import limits
+from penstock.v1 import common_pb2 as common
+
+
+class SettingType(IntEnum):
+    """The type of a topic setting. Of several values out of range, a node names the first in this order."""
+
+    DURATION = auto()
+    """Milliseconds, from `least` to MAX_DURATION_MS. If the default is None, that means no limit."""
+    REPLICA_COUNT = auto()
+    """From `least` to the topic's replication factor."""
+    CHOICE = auto()
+    """One of `choices`."""
+    INTEGER = auto()
+    """From `least` to `most`, which is below 2^31."""
+    BYTE_LIMIT = auto()
+    """Bytes, below 2^63. 0 means no limit, for which Kafka writes -1."""
+    TEXT = auto()
+    """Up to `most` characters."""
+    RATIO = auto()
+    """From 0 to 1."""
+    BOOLEAN = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class SettingChoice:
+    """One value of an enumerated setting: as users write it, as the API's number, and as Kafka writes it."""
+
+    name: str
+    number: int
+    kafka_name: str
+
+
+@dataclass(frozen=True, slots=True)
+class TopicSetting:
+    """The definition of one topic setting."""
+
+    name: str
+    """In the Python client, the command line, the console and backups."""
+    type: SettingType
+    _: KW_ONLY
+    default: int | float | str | None
+    """As a node keeps it: of a choice, the number."""
+    feature_level: int
+    """The first one whose nodes know the setting."""
+    text: str
+    """For the manual and the client's docstring, in Markdown."""
+    summary: str = ""
+    """Plain text for the console, which shows only settings that have one."""
+    kafka_name: str = ""
+    """Empty: Kafka's port does not offer the setting."""
+    aliases: tuple[str, ...] = ()
+    """Names that clients take besides `name`, `kafka_name` and `field`."""
+    api_name: str = ""
+    """Only where `field` does not follow from `name`."""
+    stored_name: str = ""
+    """Only where `attribute` is not `name`."""
+    least: int = 0
+    most: int = 2**31 - 1
+    choices: tuple[SettingChoice, ...] = ()
+    legend: str = ""
+    """What the numbers of the choices mean, for the refusal of another number."""
+    kafka_unlimited: int = 2**63 - 1
+    """How Kafka writes a duration of None."""
+    console_unlimited: str = "any"
+    """How the console shows it."""
+    affects_old_records: bool = False
+    """The setting would change or refuse the records of a topic that is copied, so the copy is created without it."""
+
+    @property
+    def field(self) -> str:
+        """The name in v1.TopicConfig. It has no unit where the field is a Duration."""
+        return self.api_name or self.name.removesuffix("_ms")
+
+    @property
+    def attribute(self) -> str:
+        """The name in a node's TopicConfig, and in StoredTopicConfig."""
+        return self.stored_name or self.name
+
+    def choice_name(self, number: int) -> str:
+        """Return the name of a choice. For one that only a newer version knows, return its number as text."""
+        return next((choice.name for choice in self.choices if choice.number == number), str(number))
+
+
+TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
+    TopicSetting(
+        "min_insync_replicas",
+        SettingType.REPLICA_COUNT,
+        default=1,  # 2 from three replicas on: `defaults` in raft/metadata/topic_config.py
+        feature_level=1,
+        kafka_name="min.insync.replicas",
+        least=1,
+        text="How many replicas must be in sync for an append: 1 to the replication factor.",
+        summary="So many copies must be in sync for a write.",
+    ),
+    TopicSetting(
+        "cleanup_policy",
+        SettingType.CHOICE,
+        default=common.CLEANUP_POLICY_DELETE,
+        feature_level=1,
+        kafka_name="cleanup.policy",
+        choices=(
+            SettingChoice("delete", common.CLEANUP_POLICY_DELETE, "delete"),
+            SettingChoice("compact", common.CLEANUP_POLICY_COMPACT, "compact"),
+            SettingChoice("compact,delete", common.CLEANUP_POLICY_COMPACT_AND_DELETE, "compact,delete"),
+            SettingChoice("none", common.CLEANUP_POLICY_NONE, ""),
+        ),
+        legend="1 is DELETE, 2 COMPACT, 3 COMPACT_AND_DELETE, 4 NONE",
+        text="What happens to old records: `delete`, `compact`, `compact,delete` or `none`.",
+        summary="What happens to old records: the oldest are deleted, or the latest of each key are kept, or both.",
+    ),
+    TopicSetting(
+        "retention_ms",
+        SettingType.DURATION,
+        default=None,
+        feature_level=1,
+        kafka_name="retention.ms",
+        api_name="retention_time",
+        stored_name="retention_time_ms",
+        least=1,
+        kafka_unlimited=-1,
+        console_unlimited="for ever",
+        text="Older records may be deleted: 1 ms to 10,000 years. None: they are kept forever.",
+        summary="Older records may be deleted.",
+    ),
+    TopicSetting(
+        "retention_bytes",
+        SettingType.BYTE_LIMIT,
+        default=0,
+        feature_level=1,
+        kafka_name="retention.bytes",
+        text="A partition's oldest batches are deleted while the committed ones after them hold at least this many"
+        " bytes. 0: unlimited.",
+        summary="Of each partition. The oldest records are deleted when there are more bytes. 0: unlimited.",
+    ),
+    TopicSetting(
+        "max_batch_bytes",
+        SettingType.INTEGER,
+        default=limits.DEFAULT_MAX_BATCH_BYTES,
+        feature_level=1,
+        kafka_name="max.message.bytes",
+        aliases=("max_message_bytes",),
+        least=1024,
+        most=limits.MAX_BATCH_BYTES,
+        text="Size of the largest batch, as it is sent: 1 KiB to 32 MiB.",
+        summary="Largest batch of records.",
+    ),
+    TopicSetting(
+        "timestamp_type",
+        SettingType.CHOICE,
+        default=common.TIMESTAMP_TYPE_CREATE,
+        feature_level=1,
+        kafka_name="message.timestamp.type",
+        choices=(
+            SettingChoice("create", common.TIMESTAMP_TYPE_CREATE, "CreateTime"),
+            SettingChoice("append", common.TIMESTAMP_TYPE_APPEND, "LogAppendTime"),
+        ),
+        legend="1 is CREATE, 2 is APPEND",
+        affects_old_records=True,
+        text="Whose time records have: the producer's (`create`) or the leader's (`append`).",
+        summary="Whose clock a record's time is by: the producer's, or the leader's.",
+    ),
+    TopicSetting(
+        "unclean_leader_election",
+        SettingType.BOOLEAN,
+        default=False,
+        feature_level=1,
+        kafka_name="unclean.leader.election.enable",
+        text="Allows a leader that may lack acknowledged records, when no other is left.",
+        summary="A copy that may lack records may lead if no other is left.",
+    ),
+    TopicSetting(
+        "delete_retention_ms",
+        SettingType.DURATION,
+        default=limits.DEFAULT_DELETE_RETENTION_MS,
+        feature_level=3,
+        kafka_name="delete.retention.ms",
+        api_name="delete_retention_time",
+        text="How long a compacted topic keeps a tombstone, at least: 0 to 10,000 years.",
+        summary="How long a compacted topic shows that a key was deleted.",
+    ),
+    TopicSetting(
+        "min_compaction_lag_ms",
+        SettingType.DURATION,
+        default=0,
+        feature_level=3,
+        kafka_name="min.compaction.lag.ms",
+        text="Younger records are not compacted: 0 to 10,000 years.",
+        summary="Younger records are not compacted.",
+    ),
+    TopicSetting(
+        "max_compaction_lag_ms",
+        SettingType.DURATION,
+        default=None,
+        feature_level=3,
+        kafka_name="max.compaction.lag.ms",
+        least=1,
+        text="Older records are compacted at any dirty ratio: 1 ms to 10,000 years, and not below "
+        "`min_compaction_lag_ms`. None: no limit.",
+        summary="Older records are compacted in any case.",
+    ),
+    TopicSetting(
+        "min_dirty_ratio",
+        SettingType.RATIO,
+        default=limits.DEFAULT_MIN_DIRTY_RATIO,
+        feature_level=3,
+        kafka_name="min.cleanable.dirty.ratio",
+        aliases=("min_cleanable_dirty_ratio",),
+        text="A log is compacted when this share of its bytes, from 0 to 1, is not compacted yet.",
+        summary="Share of a log that is new before it is compacted, from 0 to 1.",
+    ),
+    TopicSetting(
+        "timestamp_before_max_ms",
+        SettingType.DURATION,
+        default=None,
+        feature_level=3,
+        kafka_name="message.timestamp.before.max.ms",
+        affects_old_records=True,
+        text="Batches that begin further in the past are refused: 0 to 10,000 years. None: no limit. No effect "
+        "with `append` timestamps.",
+        summary="Records with older times are refused.",
+    ),
+    TopicSetting(
+        "timestamp_after_max_ms",
+        SettingType.DURATION,
+        default=limits.DEFAULT_TIMESTAMP_AFTER_MAX_MS,
+        feature_level=3,
+        kafka_name="message.timestamp.after.max.ms",
+        text="Batches with a timestamp further in the future are refused: 0 to 10,000 years. No effect with "
+        "`append` timestamps.",
+        summary="Records with times further in the future are refused.",
+    ),
+    TopicSetting(
+        "key_schema_validation",
+        SettingType.BOOLEAN,
+        default=False,
+        feature_level=7,
+        kafka_name="confluent.key.schema.validation",
+        affects_old_records=True,
+        text="Keys must be written with a schema of the subject `<topic>-key`.",
+        summary="Keys must have a schema of the topic.",
+    ),
+    TopicSetting(
+        "value_schema_validation",
+        SettingType.BOOLEAN,
+        default=False,
+        feature_level=7,
+        kafka_name="confluent.value.schema.validation",
+        affects_old_records=True,
+        text="Values must be written with a schema of the subject `<topic>-value`.",
+        summary="Values must have a schema of the topic.",
+    ),
+    TopicSetting(
+        "restoring",
+        SettingType.TEXT,
+        default="",
+        feature_level=9,
+        most=limits.MAX_BACKUP_NAME,
+        text="The backup from which `penstock backup restore` is filling the topic: at most 249 characters. Until "
+        "it is empty again, producers cannot write, and nothing is deleted or compacted.",
+    ),
+)

@@ -1,0 +1,235 @@
+"""The schema registry in the metadata image, as frozen values that any thread may read, and its stored form.
+
+Invariants (kept by `apply_schemas`): a schema (type, text and references) has one id, whatever subjects have it. An id
+is never used for another schema, and neither is a version of a subject as long as the subject exists. A schema exists
+while a version has it, deleted or not. What a schema refers to exists.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.compression import decompress
+from penstock.protocol.record_set import varint
+from penstock.v1.record_pb2 import COMPRESSION_ZSTD
+
+
+class SubjectAndVersion(NamedTuple):
+    """A version of a subject."""
+
+    subject: str
+    version: int
+
+
+class ResolvedSchemaReference(NamedTuple):
+    """Another schema that a schema uses, by the name that it has there."""
+
+    name: str
+    subject: str
+    version: int
+    schema_id: int
+
+
+class SubjectVersionInfo(NamedTuple):
+    """A version, and its schema."""
+
+    version: int
+    schema_id: int
+    deleted: bool = False
+    """Deleted, but not for good: its schema can still be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaInfo:
+    """A schema."""
+
+    schema_id: int
+    type: int
+    """v1.SchemaType."""
+    fingerprint: bytes
+    """SHA-256 of type, text and references."""
+    normalized: bytes
+    """The same with the normalized text. So it is equal for schemas that differ only in how they are written."""
+    record: bytes
+    """A serialized SchemaRegistryRecord with this schema alone. A snapshot contains their concatenation, so it is made
+    quickly."""
+    references: tuple[ResolvedSchemaReference, ...] = ()
+    places: tuple[SubjectAndVersion, ...] = ()
+    """The versions that have it, in order. Not stored: the subjects say it."""
+
+    @property
+    def stored(self) -> pb.StoredSchema:
+        """The stored form, with the compressed text."""
+        return pb.SchemaRegistryRecord.FromString(self.record).schemas[0]
+
+    @property
+    def text(self) -> str:
+        """The text, which is decompressed for each call."""
+        record = self.stored
+        return decompress(record.text, COMPRESSION_ZSTD, record.text_bytes).decode()
+
+
+@dataclass(frozen=True, slots=True)
+class SubjectInfo:
+    """A subject. It has versions, or rules of its own, or both."""
+
+    name: str
+    subject_epoch: int
+    """Raft index of its last change. A new version must name it (compare-and-set)."""
+    versions: tuple[SubjectVersionInfo, ...] = ()
+    """Ascending."""
+    last_version: int = 0
+    """The highest version that it has ever had."""
+    compatibility: int = 0
+    """v1.Compatibility. 0: that of the registry."""
+    mode: int = 0
+    """SchemaMode. 0: that of the registry."""
+
+    def version(self, number: int) -> SubjectVersionInfo | None:
+        """Return a version, deleted or not."""
+        return next((version for version in self.versions if version.version == number), None)
+
+    @property
+    def live(self) -> tuple[SubjectVersionInfo, ...]:
+        """The versions that are not deleted."""
+        return tuple(version for version in self.versions if not version.deleted)
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaRegistryImage:
+    """All schemas and subjects of the cluster."""
+
+    last_schema_id: int = 0
+    config_epoch: int = 0
+    """Raft index of the last change of the rules below."""
+    compatibility: int = 0
+    """v1.Compatibility of subjects that have none of their own. 0: the default."""
+    mode: int = 0
+    """SchemaMode of subjects that have none of their own. 0: the default."""
+    schemas: Mapping[int, SchemaInfo] = field(default_factory=dict)
+    """By id."""
+    schema_ids: Mapping[bytes, int] = field(default_factory=dict)
+    """By fingerprint."""
+    subjects: Mapping[str, SubjectInfo] = field(default_factory=dict)
+    """By name."""
+    stored_bytes: int = 0
+    """Size of the records of all schemas."""
+    versions: int = 0
+    """Of all subjects, the deleted ones included."""
+
+    def referring(self, subject: str, versions: Collection[int]) -> Iterator[SchemaInfo]:
+        """Yield the schemas that refer to one of these versions. Looks at every schema."""
+        for schema in self.schemas.values():
+            if schema.references and any(
+                ref.subject == subject and ref.version in versions for ref in schema.references
+            ):
+                yield schema
+
+
+EMPTY_REGISTRY = SchemaRegistryImage()
+
+
+# ---- Converts the schema registry to and from its stored form. Equal registries have equal bytes.
+
+
+def registry_of(record: pb.SchemaRegistryRecord) -> SchemaRegistryImage:
+    """Read the stored form of the registry."""
+    subjects = {subject.name: _subject_of(subject) for subject in record.subjects}
+    places: dict[int, list[SubjectAndVersion]] = {}
+    for name, subject in subjects.items():
+        for version in subject.versions:
+            places.setdefault(version.schema_id, []).append(SubjectAndVersion(name, version.version))
+    schemas = {schema.schema_id: schema_of(schema, places=tuple(places[schema.schema_id])) for schema in record.schemas}
+    return SchemaRegistryImage(
+        last_schema_id=record.last_schema_id,
+        config_epoch=record.config_epoch,
+        compatibility=record.compatibility,
+        mode=record.mode,
+        schemas=schemas,
+        schema_ids={schema.fingerprint: schema_id for schema_id, schema in schemas.items()},
+        subjects=subjects,
+        stored_bytes=sum(len(schema.record) for schema in schemas.values()),
+        versions=sum(len(subject.versions) for subject in subjects.values()),
+    )
+
+
+def schema_of(record: pb.StoredSchema, places: tuple[SubjectAndVersion, ...] = ()) -> SchemaInfo:
+    """Read the stored form of a schema."""
+    return SchemaInfo(
+        schema_id=record.schema_id,
+        type=record.type,
+        fingerprint=record.fingerprint,
+        normalized=record.normalized or record.fingerprint,
+        record=pb.SchemaRegistryRecord(schemas=[record]).SerializeToString(deterministic=True),
+        references=tuple(
+            ResolvedSchemaReference(ref.name, ref.subject, ref.version, ref.schema_id) for ref in record.references
+        ),
+        places=places,
+    )
+
+
+def _subject_record(subject: SubjectInfo) -> pb.SubjectRecord:
+    return pb.SubjectRecord(
+        name=subject.name,
+        subject_epoch=subject.subject_epoch,
+        last_version=subject.last_version,
+        compatibility=subject.compatibility,
+        mode=subject.mode,
+        versions=[version.version for version in subject.versions],
+        schema_ids=[version.schema_id for version in subject.versions],
+        deleted=[version.version for version in subject.versions if version.deleted],
+    )
+
+
+def _subject_of(record: pb.SubjectRecord) -> SubjectInfo:
+    deleted = frozenset(record.deleted)
+    return SubjectInfo(
+        name=record.name,
+        subject_epoch=record.subject_epoch,
+        last_version=record.last_version,
+        compatibility=record.compatibility,
+        mode=record.mode,
+        versions=tuple(
+            SubjectVersionInfo(version, schema_id, version in deleted)
+            for version, schema_id in zip(record.versions, record.schema_ids, strict=True)
+        ),
+    )
+
+
+class SchemaSnapshotEncoder:
+    """An encoder of the schema registries of successive images for MetadataSnapshot.
+
+    Subjects that did not change are not encoded again, because consensus stops while a snapshot is made.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[SubjectInfo, bytes]] = {}
+
+    def encode(self, registry: SchemaRegistryImage) -> bytes:
+        """Return the serialized field `schemas` of MetadataSnapshot. Empty: the registry was never used."""
+        if registry == EMPTY_REGISTRY:
+            return b""
+        rules = pb.SchemaRegistryRecord(
+            last_schema_id=registry.last_schema_id,
+            config_epoch=registry.config_epoch,
+            compatibility=registry.compatibility,
+            mode=registry.mode,
+        )
+        first = rules.SerializeToString(deterministic=True)
+        schemas = [registry.schemas[schema_id].record for schema_id in sorted(registry.schemas)]
+        content = b"".join((first, *schemas, *self._subjects(registry)))
+        return _TAG + varint(len(content)) + content
+
+    def _subjects(self, registry: SchemaRegistryImage) -> Iterator[bytes]:
+        known, self._known = self._known, {}
+        for name in sorted(registry.subjects):
+            subject, former = registry.subjects[name], known.get(name)
+            if former is None or former[0] is not subject:
+                record = pb.SchemaRegistryRecord(subjects=[_subject_record(subject)])
+                former = subject, record.SerializeToString(deterministic=True)
+            self._known[name] = former
+            yield former[1]
+
+
+_TAG = varint(pb.MetadataSnapshot.SCHEMAS_FIELD_NUMBER << 3 | 2)

@@ -1,0 +1,285 @@
+"""The index of blocks in the state store, the blocks that are inline, and what each segment still holds.
+
+Invariants: the blocks of a log do not overlap, and cover its stored offsets from its first batch on. A segment has a
+row as long as a block is in it; the file may be removed when that row's deletion is committed. The inline blocks of a
+log and its part of the legacy file have such a row too, under INLINE and LEGACY.
+
+An inline block is cut into rows of at most a page. LMDB needs adjacent pages for a larger one, and the search for them
+takes the square of the free pages.
+"""
+
+import struct
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from penstock.storage import layout
+from penstock.storage.blocks import (
+    FIRST_SEGMENT,
+    INLINE,
+    LEGACY,
+    BlockIndexEntry,
+    EncodedBlock,
+    pack_block,
+    unpack_block,
+)
+from penstock.storage.layout import NO_MAXIMUM
+from penstock.storage.rows import ChecksummedRows
+
+PIECE_BYTES = 4096 - 16 - layout.CRC_BYTES
+"""With LMDB's header and the CRC, a piece fills a page."""
+NEVER = 2**63 - 1
+SOON_MS = 20_000
+"""A segment of which much is deleted is rewritten after this time. Often the rest of it is deleted by then."""
+LEFT_SHARE = 8
+LEFT_BYTES = 1024 * 1024
+"""Much is more than a part in LEFT_SHARE: of the segment, or at a log's start, of the log and also LEFT_BYTES."""
+AT_LATEST_MS = 24 * 3600 * 1000
+"""Any other segment is rewritten when it has held deleted records for this long."""
+
+_PIECE_KEY = struct.Struct(">IQI")
+_SEGMENT = struct.Struct(">QQQQq")
+
+SegmentKey = tuple[int, int]
+"""Data id and segment id."""
+
+
+class SegmentRow(NamedTuple):
+    """A row of `segments`."""
+
+    file_bytes: int = 0  # the file is at least this long. Of LEGACY: the size that the log had there
+    written: int = 0  # weight of all blocks that were ever in it
+    live: int = 0  # weight of those that are still in the index
+    start: int = NEVER  # none of them begins before this offset
+    due_ms: int = NEVER  # wall time at which they are moved, so that the file can go
+
+    @property
+    def deleted(self) -> int:
+        """Weight of the blocks that are in the file, but no longer in the index."""
+        return self.written - self.live
+
+    @property
+    def is_sparse(self) -> bool:
+        """Whether so much of it is deleted that rewriting it is worthwhile."""
+        return self.deleted * LEFT_SHARE > self.written
+
+    def pack(self) -> bytes:
+        """Return the content of its row."""
+        return _SEGMENT.pack(*self)
+
+    @classmethod
+    def unpack(cls, body: bytes) -> "SegmentRow":
+        """Read the content of its row."""
+        return cls._make(_SEGMENT.unpack(body))
+
+
+def read_segment_row(rows: ChecksummedRows, data: int, segment: int) -> SegmentRow | None:
+    """Return the row of a segment. Raises DamagedStoreError."""
+    body = rows.get("segments", layout.offset_key(data, segment))
+    return None if body is None else SegmentRow.unpack(body)
+
+
+def read_segment_rows(rows: ChecksummedRows) -> dict[SegmentKey, SegmentRow]:
+    """Return the rows of all segments. Raises DamagedStoreError."""
+    return {layout.OFFSET_KEY.unpack(key): SegmentRow.unpack(body) for key, body in rows.all("segments")}
+
+
+def block_before(rows: ChecksummedRows, data: int, offset: int) -> BlockIndexEntry | None:
+    """Return the last block that begins before an offset. Raises DamagedStoreError."""
+    found = rows.last("blocks", data, layout.offset_key(data, offset))
+    return None if found is None else unpack_block(found[0], layout.unseal(*found))
+
+
+def scan_blocks(rows: ChecksummedRows, data: int, start: int) -> Iterator[BlockIndexEntry]:
+    """Yield the blocks that begin at or after an offset. The index must not change meanwhile."""
+    for key, row in rows.scan("blocks", layout.offset_key(data, start)):
+        yield unpack_block(key, layout.unseal(key, row))
+
+
+def inline_blocks(rows: ChecksummedRows, data: int) -> Iterator[BlockIndexEntry]:
+    """Yield the blocks of a log that are inline. Raises DamagedStoreError."""
+    start = 0
+    while (piece := next(rows.scan("inline", layout.offset_key(data, start)), None)) is not None:
+        key = piece[0][: layout.OFFSET_KEY.size]
+        body = rows.get("blocks", key)
+        if body is None:
+            raise layout.damaged(f"the block with key {key.hex()} is missing in the index")
+        block = unpack_block(key, body)
+        yield block
+        start = block.end
+
+
+def read_inline(rows: ChecksummedRows, data: int, block: BlockIndexEntry, *, payloads: bool) -> tuple[bytes, bytes]:
+    """Return the heads of an inline block, and its payloads if they are wanted. Raises DamagedStoreError."""
+    pieces = []
+    for key in _piece_keys(data, block.base, block.weight if payloads else block.heads_bytes):
+        piece = rows.get("inline", key)
+        if piece is None:
+            raise layout.damaged(f"a part of the block at offset {block.base} of local partition {data} is missing")
+        pieces.append(piece)
+    content = b"".join(pieces)
+    return content[: block.heads_bytes], content[block.heads_bytes :] if payloads else b""
+
+
+def _piece_keys(data: int, base: int, size: int) -> Iterator[bytes]:
+    return (_PIECE_KEY.pack(data, base, at) for at in range(0, size, PIECE_BYTES))
+
+
+class BlockIndexWriter:
+    """The writer of the index within one transaction. `flush` is the last step before its commit."""
+
+    def __init__(self, rows: ChecksummedRows, segments: Mapping[SegmentKey, SegmentRow]) -> None:
+        self.changed: dict[SegmentKey, SegmentRow] = {}
+        """Segments as they are after the commit. One without live blocks is gone."""
+        self._rows = rows
+        self._segments = segments
+
+    def segment(self, data: int, segment: int) -> SegmentRow:
+        """Return the row of a segment, or an empty one."""
+        return self.changed.get((data, segment)) or self._segments.get((data, segment)) or SegmentRow()
+
+    def insert(self, data: int, blocks: Iterable[EncodedBlock]) -> None:
+        """Add blocks, in order. Those that name a segment are in it already."""
+        end, so_far_ms = None, NO_MAXIMUM
+        for block, heads, payloads in blocks:
+            if block.base != end:
+                before = block_before(self._rows, data, block.base)
+                so_far_ms = NO_MAXIMUM if before is None else before.max_so_far_ms
+            end, so_far_ms = block.end, max(so_far_ms, block.max_time_ms)
+            self.put(data, block._replace(max_so_far_ms=so_far_ms))
+            if block.segment == INLINE:
+                content = b"".join((heads, payloads))
+                for at, key in enumerate(_piece_keys(data, block.base, len(content))):
+                    self._rows.put("inline", key, content[at * PIECE_BYTES : (at + 1) * PIECE_BYTES])
+
+    def put(self, data: int, block: BlockIndexEntry) -> None:
+        """Add a row to the index, as it is."""
+        self._rows.put("blocks", layout.offset_key(data, block.base), pack_block(block))
+        file_bytes, written, live, start, due_ms = self.segment(data, block.segment)
+        written = max(written, live + block.weight) if block.segment < FIRST_SEGMENT else written + block.weight
+        start = min(start, block.base) if live else block.base
+        self.changed[data, block.segment] = SegmentRow(file_bytes, written, live + block.weight, start, due_ms)
+
+    def remove(self, data: int, block: BlockIndexEntry) -> None:
+        """Remove a block."""
+        self._rows.delete("blocks", layout.offset_key(data, block.base))
+        if block.segment == INLINE:
+            for key in _piece_keys(data, block.base, block.weight):
+                self._rows.delete("inline", key)
+        segment = self.segment(data, block.segment)
+        if segment.live < block.weight:
+            raise layout.damaged(f"the row of segment {block.segment} of local partition {data} is missing")
+        start = block.end if block.base <= segment.start else segment.start
+        self.changed[data, block.segment] = segment._replace(live=segment.live - block.weight, start=start)
+
+    def cut_legacy(self, data: int, block: BlockIndexEntry, start: int, end: int) -> None:
+        """Remove the batches of [start, end) from a block in the legacy file."""
+        self.remove(data, block)
+        for rest in (block._replace(end=start), block._replace(base=end)):
+            if rest.base < rest.end:
+                self.put(data, rest)
+
+    def note_length(self, data: int, segment: int, file_bytes: int) -> None:
+        """Record how long a segment's file is."""
+        self.changed[data, segment] = self.segment(data, segment)._replace(file_bytes=file_bytes)
+
+    def drop_segment(self, data: int, segment: int) -> None:
+        """Give up a segment of a log that is deleted, whose blocks nothing reads or counts any more."""
+        self.changed[data, segment] = self.segment(data, segment)._replace(live=0)
+
+    def note_deleted(self, data: int, segment: int, now_ms: int, log_bytes: int | None) -> None:
+        """Say when a segment is rewritten, of which records were deleted.
+
+        `log_bytes`: the log's size, if they were at its start. Then retention usually deletes the rest before long, and
+        copying it is worthwhile only if the log has become much smaller.
+        """
+        if segment in (INLINE, LEGACY):
+            return
+        found = self.segment(data, segment)
+        if log_bytes is None:
+            is_soon = found.is_sparse
+        else:
+            is_much = found.deleted > LEFT_BYTES or 4 * found.live <= found.written
+            is_soon = is_much and found.deleted * LEFT_SHARE > log_bytes
+        due_ms = now_ms + (SOON_MS if is_soon else AT_LATEST_MS)
+        if due_ms < found.due_ms:
+            self.changed[data, segment] = found._replace(due_ms=due_ms)
+
+    def flush(self) -> None:
+        """Write the rows of the segments that have changed."""
+        for (data, segment), row in self.changed.items():
+            if row.live:
+                self._rows.put("segments", layout.offset_key(data, segment), row.pack())
+            else:
+                self._rows.delete("segments", layout.offset_key(data, segment))
+
+
+# ---- the segment table
+#
+# The rows of `segments` in memory, with the sums and lists that the store needs of them. Pure.
+
+SEGMENT_FROM_BYTES = 64 * 1024
+"""A log's blocks wait inline until they have this much. A write to a segment costs two syncs and several pages."""
+
+
+class SegmentTable:
+    """The segments as of the state store's last commit. Only the thread that commits may use it."""
+
+    def __init__(self) -> None:
+        self.rows: dict[SegmentKey, SegmentRow] = {}
+        self.counts: Counter[int] = Counter()
+        """Of the rows, by data id. None is 0."""
+        self.file_bytes = 0
+        """Of all segments."""
+        self.deleted_bytes = 0
+        """What they hold of blocks that are no longer in the index."""
+        self.inline_full: dict[int, None] = {}
+        """Data ids with enough inline blocks for a segment, in the order in which they got them."""
+        self.due: dict[SegmentKey, int] = {}
+        """Segments with deleted records, and when they are rewritten."""
+        self.legacy: dict[int, None] = {}
+        """Data ids with batches in the legacy file."""
+        self.legacy_changed: set[int] = set()
+        """Data ids of which `LegacySpaceReclaimer` is yet to learn what they have there."""
+        self.unnamed: list[SegmentKey] = []
+        """Segments whose files are to be removed. Data id 0: not known."""
+
+    def update(self, changed: Mapping[SegmentKey, SegmentRow]) -> None:
+        """Take over rows. One without live blocks is gone."""
+        for key, row in changed.items():
+            (data, segment), former = key, self.rows.pop(key, None)
+            if row.live:
+                self.rows[key] = row
+            self.counts[data] += bool(row.live) - (former is not None)
+            if not self.counts[data]:
+                del self.counts[data]
+            if segment == INLINE:
+                _list(self.inline_full, data, is_listed=row.live >= SEGMENT_FROM_BYTES)
+            elif segment == LEGACY:
+                _list(self.legacy, data, is_listed=row.live > 0)
+                self.legacy_changed.add(data)
+            else:
+                self.file_bytes += (row.file_bytes if row.live else 0) - (former.file_bytes if former else 0)
+                self.deleted_bytes += (row.deleted if row.live else 0) - (former.deleted if former else 0)
+                if row.live and row.due_ms != NEVER:
+                    self.due[key] = row.due_ms
+                else:
+                    self.due.pop(key, None)
+                if not row.live:
+                    self.unnamed.append(key)
+
+    def files(self) -> dict[int, int]:
+        """Return the length that each segment's file has at least, by its id."""
+        return {segment: row.file_bytes for (_, segment), row in self.rows.items() if segment >= FIRST_SEGMENT}
+
+    def legacy_bytes(self) -> int:
+        """Estimate the size of the batches that are still in the legacy file."""
+        rows = (self.rows[data, LEGACY] for data in self.legacy)
+        return sum(row.file_bytes * row.live // row.written for row in rows)
+
+
+def _list(listed: dict[int, None], data: int, *, is_listed: bool) -> None:
+    if is_listed:
+        listed.setdefault(data)
+    else:
+        listed.pop(data, None)

@@ -1,0 +1,210 @@
+"""How full the store is. Appends are refused before the file system is full.
+
+The capacity is the size of the store's files plus the free space on the file system, less reserve and ballast
+(`env`). If the operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk.
+The journal counts on neither side, but the batches in it do. What it may still grow by is not free.
+
+Free pages of the state store are part of the capacity, but only the state store can use them. So when the files may not
+grow any more, batches stay inline.
+
+    state         begins when                                        ends when
+    OK            usage is a tenth below the watermark
+    NEARLY_FULL   usage reaches the watermark
+    FULL          an append does not fit, or others used the space   usage is below RESUME_SHARE
+"""
+
+import logging
+from collections.abc import Callable
+from enum import IntEnum
+from typing import TYPE_CHECKING, NamedTuple
+
+from penstock.storage.errors import StoreFullError
+
+if TYPE_CHECKING:
+    from penstock.storage.env import StoreEnvironment
+
+_log = logging.getLogger("penstock.storage.room")
+
+OVERHEAD = 1.15
+"""Size of the state store relative to its pages in use. The rest are pages that wait to be reused (measured: 1.13)."""
+RECOUNT_BYTES = 1024 * 1024
+"""What is in use is counted again after this many bytes were appended."""
+REFRESH_BYTES = 16 * 1024 * 1024
+"""The free space is read again after this many bytes were appended. On a small file system: a part of the ballast."""
+CALM_BELOW = 0.10
+"""NEARLY_FULL ends when the share in use is this much below the watermark."""
+RESUME_SHARE = 0.95
+"""FULL ends when the share in use is below this."""
+EXHAUSTED_BYTES = 1024 * 1024
+
+
+class DiskSpaceState(IntEnum):
+    """How full the store is."""
+
+    OK = 1
+    NEARLY_FULL = 2
+    FULL = 3
+
+
+class StoreSizes(NamedTuple):
+    """What a store holds, in bytes."""
+
+    state: int
+    """Pages of the state store that have rows."""
+    files: int
+    """Segments and the legacy file."""
+    pending: int
+    """Batches that are in the journal alone."""
+    journal: int
+    """The journal's file."""
+
+    @property
+    def needed(self) -> int:
+        """What that takes on the disk."""
+        return int(self.state * OVERHEAD) + self.files + self.pending
+
+
+class DiskSpaceStats(NamedTuple):
+    """Sizes in bytes, when they were last measured."""
+
+    used: int
+    """Used by batches and rows, including those that wait to be deleted, as the capacity counts it."""
+    capacity: int
+    disk: int
+    """Size of the state store, with its ballast, and of all other files."""
+    free: int
+    """Free space on the file system."""
+
+
+class DiskSpaceGuard:
+    """The check of what is in use against the capacity. Any thread may read `state` and `figures`."""
+
+    def __init__(self, environment: "StoreEnvironment", usage: Callable[[], StoreSizes]) -> None:
+        self.state = DiskSpaceState.OK
+        self._environment = environment
+        self._usage = usage
+        self._watermark = environment.options.nearly_full_share
+        self._refresh_bytes = min(REFRESH_BYTES, environment.ballast.size_bytes // 4) or REFRESH_BYTES
+        self._disk = self._free = self._files = self._journal = 0
+        self.growth = 0
+        """What the files may still grow by."""
+        self._is_cramped = False
+        """The file system has no more than the reserve."""
+        self._capacity = self._measure()
+        self._unmeasured = 0
+        self._needed = 0
+        self._uncounted = RECOUNT_BYTES
+        self._ran_out = False
+        """A commit failed for lack of space, and the ballast is still missing.
+
+        The state stays FULL until the ballast is allocated again or much was deleted."""
+
+    def _measure(self) -> int:
+        environment, options = self._environment, self._environment.options
+        self._free = environment.free_bytes()
+        disk = environment.disk_bytes() + self._files + environment.legacy_spare_bytes
+        self._disk = disk + self._journal
+        taken = disk - environment.ballast.size_bytes
+        available = self._free - environment.reserve_bytes - max(0, environment.journal_bytes - self._journal)
+        self._is_cramped = available <= 0
+        fits = taken + max(0, available)  # not less if others used up the reserve
+        capacity = min([max(0, fits), *filter(None, (options.map_bytes, options.limit_bytes))])
+        self.growth = 0 if self._is_cramped else capacity - taken
+        return capacity
+
+    @property
+    def figures(self) -> DiskSpaceStats:
+        """What `broker list` shows."""
+        return DiskSpaceStats(self._needed, self._capacity, self._disk, self._free)
+
+    def check(self, appended: int) -> None:
+        """Raise StoreFullError if `appended` more bytes do not fit."""
+        self._unmeasured += appended
+        self._uncounted += appended
+        self._needed += appended
+        if self._uncounted < RECOUNT_BYTES and self._unmeasured < self._refresh_bytes and self._is_easy():
+            return
+        self.update(appended)
+        if self.state is DiskSpaceState.FULL or self._needed > self._capacity:
+            self._needed -= appended
+            text = f"the store at {self._environment.path} is full: it needs {self._needed} of {self._capacity} bytes"
+            if self._needed <= self._capacity:
+                text += f", and stays full until that is below {RESUME_SHARE:.0%}"
+            raise StoreFullError(f"{text}; {self._remedy()}")
+
+    def _remedy(self) -> str:
+        options = self._environment.options
+        limits = {options.map_bytes: "raise store_map_bytes", options.limit_bytes: "raise store_bytes", 0: ""}
+        return f"delete or trim topics, or {limits.get(self._capacity) or 'add disk space'}"
+
+    def take_growth(self, size_bytes: int) -> bool:
+        """Whether so much may be written to a segment. If not, nothing may until the space is measured again."""
+        fits = size_bytes <= self.growth
+        self.growth = self.growth - size_bytes if fits else 0
+        return fits
+
+    def can_spare(self, size_bytes: int) -> bool:
+        """Whether the state store can take so much now, and still has room for all memtables and for deleting."""
+        environment, usage = self._environment, self._usage()
+        unused = environment.disk_bytes() - usage.state + environment.free_bytes()
+        return unused - (usage.pending + size_bytes) * OVERHEAD >= environment.ballast.kept_bytes
+
+    def check_rewrite(self, size_bytes: int) -> None:
+        """Raise StoreFullError if the new batches of a compaction would leave no room for deleting."""
+        if not self.can_spare(size_bytes):
+            text = f"the store at {self._environment.path} has no room for {size_bytes} bytes of compacted batches"
+            raise StoreFullError(f"{text}; {self._remedy()}")
+
+    def _is_easy(self) -> bool:
+        return (
+            self.state is not DiskSpaceState.FULL and self._needed <= self._capacity and self._environment.has_ballast
+        )
+
+    def update(self, appended: int = 0) -> None:
+        """Count and measure again, and determine the state. Called about every second by the thread that commits."""
+        usage = self._usage()
+        self._needed, self._files, self._journal = usage.needed, usage.files, usage.journal
+        self._uncounted = self._unmeasured = 0
+        self._capacity = self._measure()
+        share = self.share_used()
+        self._needed += appended
+        self._ran_out &= not self._environment.has_ballast and share >= self._watermark - CALM_BELOW
+        self._become(self._state_at(share, fits=self._needed <= self._capacity and not self._is_cramped))
+
+    def on_exhausted(self) -> None:
+        """A commit failed for lack of space."""
+        self._ran_out = True
+        self._capacity = self._measure()
+        self._become(DiskSpaceState.FULL)
+
+    def _state_at(self, share: float, *, fits: bool) -> DiskSpaceState:
+        if self._ran_out or share > 1.0 or (share >= RESUME_SHARE and (not fits or self.state is DiskSpaceState.FULL)):
+            return DiskSpaceState.FULL
+        above = self._watermark if self.state is DiskSpaceState.OK else self._watermark - CALM_BELOW
+        return DiskSpaceState.NEARLY_FULL if share >= above else DiskSpaceState.OK
+
+    def share_used(self) -> float:
+        """Return the share of the capacity in use. It can be above 1."""
+        return self._needed / max(1, self._capacity)
+
+    def is_exhausted(self) -> bool:
+        """Whether the file system has no space at all, so that this is why a commit failed."""
+        return self._environment.free_bytes() < EXHAUSTED_BYTES
+
+    def _become(self, state: DiskSpaceState) -> None:
+        """Change the state, and log the change once."""
+        former, self.state = self.state, state
+        if former is state:
+            return
+        path, percent = self._environment.path, round(100 * self.share_used())
+        if state is DiskSpaceState.OK:
+            _log.info("the store at %s has enough space again: it uses %d %% of its capacity", path, percent)
+        elif state is DiskSpaceState.NEARLY_FULL:
+            again = " again" if former is DiskSpaceState.FULL else ""
+            text = "the store at %s accepts appends%s, but uses %d %% of its capacity; make room before it is full"
+            _log.warning(text, path, again, percent)
+        else:
+            text = (
+                "the store at %s is full: appends are refused. It uses %d of %d bytes, its file system has %d left; %s"
+            )
+            _log.error(text, path, self._needed, self._capacity, self._free, self._remedy())

@@ -1,0 +1,83 @@
+"""Input in any encoding becomes UTF-8, and a mark is no part of the text."""
+
+import codecs
+from collections.abc import Iterator
+
+import pytest
+
+from penstock.client.cli.records.input.entries import InputError
+from penstock.client.cli.records.input.text import as_utf8, check_encoding
+
+TEXT = "zoë-1,Öl €\r\nbob-2,tea\r\n"
+MARKED = [
+    codecs.BOM_UTF8 + TEXT.encode(),
+    codecs.BOM_UTF16_LE + TEXT.encode("utf-16-le"),
+    codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
+    codecs.BOM_UTF32_LE + TEXT.encode("utf-32-le"),
+]
+
+
+def _read(data: bytes, encoding: str | None = None, *, size: int = 1, must_be_text: bool = False) -> bytes:
+    chunks = [data[start : start + size] for start in range(0, len(data), size)]
+    return b"".join(as_utf8(chunks, encoding, must_be_text=must_be_text))
+
+
+@pytest.mark.parametrize("data", MARKED)
+@pytest.mark.parametrize("size", [1, 3, 1000])
+def test_a_mark_says_the_encoding_and_is_taken_away(data: bytes, size: int) -> None:
+    assert _read(data, size=size) == TEXT.encode()
+    assert _read(data, "cp1252", size=size) == TEXT.encode()
+
+
+def test_bytes_without_a_mark_pass_unless_text_is_needed() -> None:
+    data = b"abc\xff\x00\xfe\n"
+    assert _read(data) == data
+    assert _read(MARKED[1], "binary") == MARKED[1]
+    with pytest.raises(InputError, match="line 1 is not UTF-8"):
+        _read(data, must_be_text=True)
+
+
+@pytest.mark.parametrize(
+    ("head", "told"), [(b"PK\x03\x04\x14\0", "save the table as CSV"), (b"\x1f\x8b\x08\0", "gzip -dc")]
+)
+def test_files_that_are_taken_for_tables(head: bytes, told: str) -> None:
+    with pytest.raises(InputError, match=told):
+        _read(head, "cp1252", size=100, must_be_text=True)
+    assert _read(head, size=100) == head
+
+
+def test_a_mark_that_is_none() -> None:
+    with pytest.raises(InputError, match=r"line 1 is not UTF-16-LE.*--encoding binary"):
+        _read(b"\xff\xfe\0\xdc\0\0", size=100)
+
+
+def test_nothing_is_read_before_it_is_wanted() -> None:
+    def waits() -> Iterator[bytes]:
+        pytest.fail("nobody has typed anything yet")
+        yield b""
+
+    as_utf8(waits(), None, must_be_text=False)
+
+
+def test_an_encoding_can_be_named() -> None:
+    assert _read(TEXT.encode("cp1252"), "cp1252") == TEXT.encode()
+    assert _read(TEXT.encode("utf-16-le"), "utf-16-le") == TEXT.encode()
+    with pytest.raises(InputError, match="utf-16-le"):
+        _read(TEXT.encode("utf-16-le"), "utf-16")
+
+
+@pytest.mark.parametrize("size", [1, 3, 1000])
+def test_a_wrong_byte_is_named_with_its_line_after_what_is_before_it(size: int) -> None:
+    data = "ä,item\r\nzoë".encode() + b"\xeb-1,caf\xe9\r\n"
+    chunks = as_utf8([data[start : start + size] for start in range(0, len(data), size)], None, must_be_text=True)
+    read: list[bytes] = []
+    with pytest.raises(InputError, match=r"line 2 is not UTF-8 \(byte 0xeb after 'zoë'\).*--encoding cp1252"):
+        read.extend(chunks)
+    assert b"".join(read) == "ä,item\r\nzoë".encode()
+
+
+def test_only_encodings_of_text_can_be_named() -> None:
+    assert [check_encoding(name) for name in ("utf-8", "latin1", "binary")] == ["utf-8", "latin1", "binary"]
+    for name in ("cp9999", "base64", "rot13"):
+        with pytest.raises(ValueError, match=name):
+            check_encoding(name)

@@ -1,0 +1,170 @@
+"""`penstock dev` with the real server: up, status, down, up again with its data, reset."""
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from penstock.client.cli import settings
+from penstock.client.cli.tools import dev
+from penstock.client.local.cluster import DevCluster, DevClusterError, remove
+from penstock.client.local.plan import make_plan
+from tests import ports
+from tests.forks import program
+from tests.kafka.access.raw_client import RawClient
+
+Run = Callable[..., subprocess.CompletedProcess[bytes]]
+
+
+@pytest.fixture
+def penstock(tmp_path: Path) -> Iterator[Run]:
+    env = {**os.environ, "PENSTOCK_HOME": str(tmp_path)}
+    env.pop("PENSTOCK_BOOTSTRAP", None)
+
+    def run(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+        command = [*program("penstock.client.cli"), *arguments]
+        return subprocess.run(command, input=stdin, capture_output=True, env=env, timeout=250, check=False)
+
+    yield run
+    remove(tmp_path / "dev")
+
+
+def base_port(nodes: int = 1) -> str:
+    return str(ports.base_port(nodes))
+
+
+def test_a_user_without_a_home_has_no_dev_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in a container that runs with any user id."""
+    for name in ("PENSTOCK_HOME", "XDG_STATE_HOME", "HOME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    assert settings._running_dev_cluster() == (None, {})
+    with pytest.raises(DevClusterError, match="set PENSTOCK_HOME"):
+        settings.home()
+
+
+def test_one_node_from_up_to_reset(penstock: Run, tmp_path: Path) -> None:
+    up = penstock("dev", "up", "--nodes", "1", "--base-port", base_port(), "--format", "json")
+    assert up.returncode == 0, up.stderr.decode()
+    assert json.loads(up.stdout)["serving"]
+    assert penstock("topic", "create", "orders").returncode == 0  # finds the running dev cluster by itself
+    assert penstock("produce", "orders", stdin=b"kept\n").returncode == 0
+    assert penstock("dev", "up").returncode == 0
+    assert penstock("dev", "status").returncode == 0
+    assert penstock("dev", "up", "--nodes", "3").returncode == 1
+
+    assert penstock("dev", "down").returncode == 0
+    status = penstock("dev", "status", "--format", "json")
+    assert (status.returncode, json.loads(status.stdout)["nodes"][0]["state"]) == (10, "stopped")
+    again = penstock("dev", "up")
+    assert again.returncode == 0, again.stderr.decode()
+    assert penstock("consume", "orders", "--from-beginning", "--exit-at-end").stdout == b"kept\n"
+
+    assert penstock("dev", "reset").returncode == 2  # no terminal to ask on
+    assert penstock("dev", "reset", "--yes").returncode == 0
+    assert sorted(path.name for path in (tmp_path / "dev").iterdir()) == ["lock"]
+    assert penstock("dev", "status").returncode == 1
+
+
+@pytest.mark.long
+def test_a_new_cluster_creates_topics_for_kafkas_clients_until_it_is_told_not_to(penstock: Run) -> None:
+    port = base_port()
+
+    def appears(name: str) -> bool:
+        with RawClient(int(port)) as client:
+            return client.call("Metadata", 9, topics=[(bytes(16), name)]).topics[0].error_code == 0
+
+    assert penstock("dev", "up", "--nodes", "1", "--base-port", port).returncode == 0
+    assert appears("first")
+    assert b"stop it with" in penstock("dev", "up", "--no-auto-create-topics").stderr
+    for options in (["--no-auto-create-topics"], []):
+        assert penstock("dev", "down").returncode == 0
+        assert penstock("dev", "up", *options).returncode == 0
+        assert not appears("second")
+
+
+def test_the_ports_for_metrics_stay_if_they_are_free(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are chosen at each start, so those of the last start must not count as taken."""
+    besides = set[int]()
+    monkeypatch.setattr(dev, "ports_from", lambda first, count, taken: besides.update(taken) or [first] * count)
+    cluster = DevCluster.create(tmp_path / "cluster", make_plan([1, 2]))
+    for _ in range(2):
+        dev._add_metrics(cluster)
+        assert cluster.plan.nodes[0].metrics_port not in besides
+
+
+@pytest.mark.long
+def test_a_secure_cluster(penstock: Run, tmp_path: Path) -> None:
+    """Its certificates are found by themselves, and other programs get them from the environment."""
+    up = penstock("dev", "up", "--secure", "--nodes", "1", "--base-port", base_port(), "--format", "json")
+    assert up.returncode == 0, up.stderr.decode()
+    shown = json.loads(up.stdout)
+    assert penstock("whoami").stdout.startswith(b"admin ")
+    assert penstock("topic", "create", "orders").returncode == 0
+    assert penstock("produce", "orders", stdin=b"secret\n").returncode == 0
+    assert penstock("consume", "orders", "--from-beginning", "--max-records", "1", "--group", "g").stdout == b"secret\n"
+
+    refused = penstock("topic", "list", "--bootstrap-server", shown["bootstrap"])
+    assert refused.returncode == 1
+    assert b"it uses TLS, and this client does not" in refused.stderr
+    assert set(shown["environment"]) == {"PENSTOCK_TLS_CA", "PENSTOCK_TLS_CERTIFICATE", "PENSTOCK_TLS_KEY"}
+    options = [
+        f"--{name.lower().replace('_', '-').removeprefix('penstock-')}={v}" for name, v in shown["environment"].items()
+    ]
+    assert penstock("topic", "list", "--bootstrap-server", shown["bootstrap"], *options).returncode == 0
+
+    assert b"stop it with" in penstock("dev", "up", "--no-secure").stderr
+    assert penstock("dev", "down").returncode == 0
+    assert penstock("dev", "up", "--no-secure").returncode == 0
+    assert penstock("topic", "list").returncode == 0
+
+
+def test_a_taken_port_is_told_and_another_base_port_helps(penstock: Run, tmp_path: Path) -> None:
+    with socket.socket() as taken:
+        port = ports.base_port()
+        taken.bind(("127.0.0.1", port))
+        taken.listen()
+        up = penstock("dev", "up", "--nodes", "1", "--base-port", str(port))
+        assert up.returncode == 1
+        assert f"port {port}".encode() in up.stderr
+        assert b"--base-port" in up.stderr
+        moved = penstock("dev", "up", "--base-port", base_port())
+        assert moved.returncode == 0, moved.stderr.decode()
+
+
+def test_a_half_started_cluster_is_told_with_the_log_and_stopped(penstock: Run, tmp_path: Path) -> None:
+    assert penstock("dev", "up", "--nodes", "1", "--base-port", base_port()).returncode == 0
+    assert penstock("dev", "down").returncode == 0
+    cluster = DevCluster.find(tmp_path / "dev")
+    assert cluster is not None
+    store = cluster.node_dir(1) / "data" / "store"
+    shutil.rmtree(store)
+    store.mkdir()
+    up = penstock("dev", "up", "--format", "json")
+    assert up.returncode == 1
+    message = json.loads(up.stdout)["error"]["message"]
+    assert message.startswith("node 1 exited during startup")
+    assert "penstockd format" in message
+    assert not cluster.is_running(1)
+
+
+@pytest.mark.long
+def test_a_cluster_moves_to_other_ports_with_its_data(penstock: Run) -> None:
+    """Its nodes have kept the former addresses of each other."""
+    first = penstock("dev", "up", "--base-port", base_port(3), "--format", "json")
+    assert first.returncode == 0, first.stderr.decode()
+    assert penstock("topic", "create", "orders").returncode == 0
+    assert penstock("produce", "orders", stdin=b"kept\n").returncode == 0
+    assert penstock("dev", "down").returncode == 0
+    with socket.socket() as taken:  # nothing of the cluster may be where it was
+        taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # its last connections may not be forgotten yet
+        taken.bind(("127.0.0.1", int(json.loads(first.stdout)["nodes"][0]["address"].rpartition(":")[2]) + 1))
+        taken.listen()
+        moved = penstock("dev", "up", "--base-port", base_port(3))
+        assert moved.returncode == 0, moved.stderr.decode()
+        assert penstock("consume", "orders", "--from-beginning", "--exit-at-end").stdout == b"kept\n"

@@ -1,0 +1,288 @@
+"""Programs that send RECORDS records to the topic NAME, and end without a flush: BOOTSTRAP NAME [HOST].
+
+Their records linger for a minute, so only the end of the program can deliver them. HOST patches the process first.
+"""
+
+import sys
+
+if sys.argv[3:] == ["gevent"]:
+    __import__("gevent.monkey").monkey.patch_all()
+elif sys.argv[3:] == ["eventlet"]:
+    __import__("warnings").simplefilter("ignore")  # it says that it is deprecated
+    __import__("eventlet").monkey_patch()
+
+import _thread
+import asyncio
+import atexit
+import contextlib
+import gc
+import inspect
+import multiprocessing
+import os
+import signal
+import threading
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from typing import Any
+
+LATE: list[Callable[[], object]] = []
+atexit.register(lambda: [late() for late in LATE])  # before the client's own handler, so it runs after that
+
+from penstock import client  # noqa: E402 - see above
+from penstock.client import blocking, exits  # noqa: E402 - see above
+
+BOOTSTRAP, NAME = sys.argv[1:3]
+RECORDS = 100
+SETTINGS: dict[str, Any] = {"linger_ms": 60_000}
+
+
+def opened(**settings: Any) -> blocking.Producer:
+    producer = blocking.Producer(BOOTSTRAP, **SETTINGS, **settings)
+    producer.open()
+    return producer
+
+
+def send(producer: Any, numbers: range = range(RECORDS)) -> None:
+    for number in numbers:
+        (producer.send if number % 2 else producer.send_nowait)(NAME, b"%d" % number)
+
+
+async def send_async(producer: Any, numbers: range = range(RECORDS)) -> None:
+    for number in numbers:
+        if number % 2:
+            await producer.send(NAME, b"%d" % number)
+        else:
+            producer.send_nowait(NAME, b"%d" % number)
+
+
+async def opened_async() -> client.Producer:
+    producer = client.Producer(BOOTSTRAP, **SETTINGS)
+    await producer.open()
+    return producer
+
+
+def terminate() -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    signal.raise_signal(signal.SIGTERM)
+
+
+# -- the blocking producer
+
+
+def exit_3_in_with() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        sys.exit(3)
+
+
+def sigterm_handler() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        terminate()
+
+
+def never_closed() -> None:
+    send(opened())
+    gc.collect()
+
+
+def uncaught() -> None:
+    send(opened())
+    raise ValueError("uncaught")
+
+
+def uncaught_in_with() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        raise ValueError("uncaught")
+
+
+def late_thread() -> None:
+    producer = opened()
+    send(producer, range(1))
+
+    def work() -> None:
+        threading.main_thread().join()
+        send(producer, range(1, RECORDS))
+
+    threading.Thread(target=work).start()
+
+
+def late_atexit() -> None:
+    producer = opened()
+    send(producer, range(50))
+    LATE.append(lambda: send(producer, range(50, RECORDS)))
+
+
+def thread_pool() -> None:
+    producer = opened()
+    send(producer, range(1))
+    ThreadPoolExecutor(1).submit(send, producer, range(1, RECORDS))
+
+
+def exit_in_callback() -> None:
+    producer = opened()
+    producer.send_nowait(NAME, b"0", on_delivery=lambda *_: sys.exit(0))
+    send(producer, range(1, RECORDS))
+    producer.flush()
+
+
+def cluster_away() -> None:
+    exits.EXIT_S = 0.1
+    send(opened())
+
+
+def stuck_callback() -> None:
+    exits.EXIT_S = exits.CLOSING_S = 0.1
+    producer, is_stuck = opened(), threading.Event()
+
+    def stick(*_: object) -> None:
+        is_stuck.set()
+        threading.Event().wait()
+
+    producer.send_nowait(NAME, b"", partition=99, on_delivery=stick)
+    is_stuck.wait()
+    send(producer)
+
+
+def open_transaction() -> None:
+    producer = blocking.Producer(BOOTSTRAP, transactional_id=NAME)
+    producer.open()
+    transaction = producer.transaction().__enter__()
+    send(transaction)
+    transaction.flush()
+
+
+def exit_in_transaction() -> None:
+    with blocking.Producer(BOOTSTRAP, transactional_id=NAME) as producer, producer.transaction() as transaction:
+        send(transaction)
+        transaction.flush()
+        sys.exit(0)
+
+
+def ctrl_c_in_a_wait() -> None:
+    main = threading.get_ident()
+
+    def interrupt() -> None:
+        while sys._current_frames()[main].f_code.co_name != "wait":
+            os.sched_yield()
+        signal.pthread_kill(main, signal.SIGINT)
+
+    with blocking.Consumer(BOOTSTRAP, topics=NAME) as consumer:
+        _thread.start_new_thread(interrupt, ())
+        consumer.poll(timeout=60)
+
+
+# -- other processes
+
+
+def child(method: str, work: Callable[[], None] = never_closed) -> None:
+    process = multiprocessing.get_context(method).Process(target=work)  # type: ignore[attr-defined]  # all have it
+    process.start()
+    process.join()
+    sys.exit(process.exitcode)
+
+
+def child_spawn() -> None:
+    child("spawn")
+
+
+def child_forkserver() -> None:
+    child("forkserver")
+
+
+def child_with_late_thread() -> None:
+    child("fork", late_thread)
+
+
+def pool() -> None:
+    with multiprocessing.get_context("fork").Pool(1) as workers:  # its end terminates them
+        workers.apply(linger_in_worker)
+
+
+def linger_in_worker() -> None:
+    never_closed()
+    threading.Thread(target=threading.Event().wait, daemon=False).start()  # so it cannot end before the signal does
+
+
+def process_pool() -> None:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as workers:
+        workers.submit(never_closed).result()
+
+
+def fork_with_records() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        if os.fork() == 0:
+            threading.Event().wait(0.001)  # other greenlets get a turn
+            sys.exit(0)
+        assert os.wait()[1] == 0
+
+
+# -- the asyncio producer
+
+
+async def async_exit_in_with() -> None:
+    async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        await send_async(producer)
+        sys.exit(0)
+
+
+async def async_sigterm_handler() -> None:
+    async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        await send_async(producer)
+        asyncio.get_running_loop().call_soon(terminate)
+        await asyncio.Event().wait()
+
+
+async def async_never_closed() -> None:
+    await send_async(await opened_async())
+    gc.collect()
+
+
+async def async_uncaught() -> None:
+    await send_async(await opened_async())
+    raise ValueError("uncaught")
+
+
+async def async_ctrl_c_in_with() -> None:
+    async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        await send_async(producer)
+        signal.raise_signal(signal.SIGINT)
+        await asyncio.Event().wait()
+
+
+def async_loop_left() -> None:
+    asyncio.new_event_loop().run_until_complete(async_never_closed())
+
+
+def async_loop_closed() -> None:
+    loop = asyncio.new_event_loop()
+    loop.set_exception_handler(lambda *_: None)  # of tasks that are destroyed
+    loop.run_until_complete(async_never_closed())
+    loop.close()
+
+
+def async_loop_in_daemon_thread() -> None:
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    asyncio.run_coroutine_threadsafe(async_never_closed(), loop).result()
+
+
+def async_fork_with_records() -> None:
+    async def main() -> None:
+        async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+            await send_async(producer)
+            if os.fork() == 0:
+                sys.exit(0)
+            assert os.wait()[1] == 0  # noqa: ASYNC222 - the records must stay where they are
+
+    parent = os.getpid()
+    with contextlib.suppress(RuntimeError):  # in the child, where asyncio says that its loop does not run
+        asyncio.run(main())
+    assert os.getpid() == parent
+
+
+if __name__ == "__main__":
+    if inspect.iscoroutine(result := globals()[NAME]()):
+        asyncio.run(result)

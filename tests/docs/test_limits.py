@@ -1,0 +1,70 @@
+"""docs/operations/limits.md lists the counts that have a limit, as the code has them."""
+
+import re
+
+import pytest
+import typer
+
+from penstock.client.cli import app
+from penstock.node.cluster.vitals.conditions import of_groups, of_metadata
+from penstock.node.coordinators.group.offsets.table import GENERATIONS_KEPT
+from penstock.node.listeners.console import listener as console
+from penstock.node.listeners.console.sessions import MAX_SESSIONS
+from penstock.node.partitions.participant import OPEN_TRANSACTIONS
+from penstock.node.parts import health_port
+from penstock.node.schemas.rest import listener as registry
+from penstock.node.services.rpc.server import MAX_CONNECTIONS
+from penstock.node.settings.config import NodeLimits
+from penstock.protocol import limits
+from penstock.protocol.count_limits import CountLimit
+from penstock.raft.metadata.image import EMPTY_IMAGE
+from tests.docs.repository import ROOT
+
+PAGE = (ROOT / "docs/operations/limits.md").read_text()
+OF_ONE_REQUEST = """
+    MESSAGE_BYTES REQUEST_BATCHES BATCH_BYTES RECORDS_SIZE COMPACTED_RECORDS_SIZE BATCH_RECORDS DURATION_MS TOPIC_NAME
+    BACKUP_NAME PARTITIONS_PER_TOPIC GROUP_ID MEMBER_ID MEMBER_HOST SUBSCRIBED_TOPICS PATTERN REBALANCE_CAUSE
+    GROUP_OFFSETS OFFSET_METADATA TRANSACTIONAL_ID TRANSACTION_PARTICIPANTS TRANSACTION_TIMEOUT_MS SCHEMA_BYTES
+    SCHEMA_REFERENCES SUBJECT_NAME USER_NAME USER_ROLES ACL_CHANGES QUOTA_CHANGES QUOTA_KEYS
+"""
+"""The limits of `protocol.limits` that no count approaches over time."""
+WATCHED = """
+    GROUPS GROUP_MEMBERS GROUP_PARTITIONS GROUP_PRODUCERS TRANSACTIONAL_IDS SCHEMAS_BYTES SCHEMA_SUBJECTS
+    SCHEMA_VERSIONS SUBJECT_VERSIONS USERS USER_TOKENS ACLS QUOTAS
+"""
+
+
+def test_the_page_has_each_watched_count_with_its_limit() -> None:
+    most = {count.limit: count.most for count in (*of_metadata(EMPTY_IMAGE), *of_groups([]))} | {
+        CountLimit.TRANSACTIONAL_IDS: NodeLimits().transactional_ids,
+        CountLimit.OPEN_TRANSACTIONS: OPEN_TRANSACTIONS,
+        CountLimit.GROUP_PRODUCERS: limits.MAX_GROUP_PRODUCERS,
+        CountLimit.KAFKA_CONNECTIONS: NodeLimits().kafka_connections,
+        CountLimit.GRPC_CONNECTIONS: MAX_CONNECTIONS,
+        CountLimit.SUBSCRIBERS: NodeLimits().subscribers,
+    }
+    table = PAGE.partition("<!-- counts -->")[2].partition("<!-- end of counts -->")[0]
+    assert re.findall(r"^\| `(\w+)` \| .+? \| ([\d,]+) \| (.+?) \|", table, re.MULTILINE) == [
+        (one.label, f"{most[one]:,}", "stops programs" if one.stops_programs else "refused") for one in CountLimit
+    ]
+
+
+def test_the_page_has_the_counts_that_always_make_room() -> None:
+    table = PAGE.partition("## Counts that always make room")[2]
+    connections = ", ".join(str(port.MAX_CONNECTIONS) for port in (registry, console, health_port))
+    assert re.findall(r"\| (\d[\d, ]*) \|", table) == [str(GENERATIONS_KEPT), f"{MAX_SESSIONS:,}", connections]
+
+
+def test_a_new_limit_is_watched_or_is_one_of_a_single_request() -> None:
+    named = {name.removeprefix("MAX_") for name in vars(limits) if name.startswith("MAX_")}
+    assert named == {*OF_ONE_REQUEST.split(), *WATCHED.split()}
+
+
+@pytest.mark.parametrize("limit", CountLimit)
+def test_the_advice_names_commands_and_settings_that_exist(limit: CountLimit) -> None:
+    assert all(hasattr(NodeLimits(), name) for name in re.findall(r"limits\.(\w+)", limit.remedy))
+    for words in re.findall(r"`penstock((?: [a-z][\w-]*)+)", limit.remedy):
+        command = typer.main.get_command(app)
+        for word in words.split():
+            command = command.commands[word]
+        assert not hasattr(command, "commands")

@@ -1,0 +1,231 @@
+"""How much clients may have unanswered before a node reads no more."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+
+import pytest
+
+from penstock.node.guard.quotas.meter import UNLIMITED
+from penstock.node.listeners.kafka.server.backpressure import ProduceAdmission
+from penstock.node.network.in_flight_limit import LEAST_BYTES, LITTLE_BYTES, InFlightLimit
+from penstock.node.partitions import AppendResult, Done
+from penstock.node.services.records import producer_service
+from penstock.node.services.records.producer_service import (
+    ProduceRequestBatch,
+    ProduceStreamHandler,
+    ProduceStreamRequest,
+)
+from penstock.node.settings.config import NodeLimits
+from penstock.v1 import producer_service_pb2 as pb
+from penstock.v1.common_pb2 import ACKS_ALL
+
+MIB = 1 << 20
+
+
+async def settle() -> None:
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+class Client:
+    """A Produce stream whose batches stay unanswered until the test answers them."""
+
+    def __init__(self, unanswered: InFlightLimit) -> None:
+        self.appended: list[Done] = []
+        self.responses: asyncio.Queue[pb.ProduceResponse] = asyncio.Queue()
+        self._requests: asyncio.Queue[ProduceStreamRequest] = asyncio.Queue()
+        context = SimpleNamespace(
+            read=self._requests.get, write=lambda data: self.responses.put(pb.ProduceResponse.FromString(data))
+        )
+        locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
+        stream = ProduceStreamHandler(context, locator, unanswered, NodeLimits(), UNLIMITED.meter("", ""))
+        stream._append = lambda _, __, done, is_named: self.appended.append(done)
+        self.task = asyncio.create_task(stream.run())
+
+    async def send(self, size: int) -> None:
+        self._requests.put_nowait(
+            ProduceStreamRequest(
+                ACKS_ALL, None, [ProduceRequestBatch(0, b"", 0, None, None, bytes(size))], names_partitions=False
+            )
+        )
+        await settle()
+
+    async def answer(self) -> None:
+        self.appended.pop(0)(AppendResult(0, 0, 0, 0, 0, duplicate=False))
+        await settle()
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[SimpleNamespace]:
+    """A node's limit, its clock, and four clients."""
+    made = SimpleNamespace(now_s=0.0)
+    made.unanswered = InFlightLimit(64 * MIB, lambda: made.now_s)
+    made.clients = [Client(made.unanswered) for _ in range(4)]
+    yield made
+    for client in made.clients:
+        client.task.cancel()
+    await asyncio.wait([client.task for client in made.clients])
+
+
+def appended(node: SimpleNamespace) -> list[int]:
+    return [len(client.appended) for client in node.clients]
+
+
+async def test_large_requests_take_turns_and_a_little_one_passes_them(node: SimpleNamespace) -> None:
+    first, second, third, small = node.clients
+    for client in (first, third, second, first):
+        await client.send(LEAST_BYTES + 1)
+    await small.send(100)
+    assert appended(node) == [1, 0, 0, 1]
+    node.now_s += 10  # it takes long to answer
+    await first.answer()
+    assert appended(node) == [0, 0, 1, 1]
+    node.now_s += 10
+    await third.answer()
+    assert appended(node) == [0, 1, 0, 1]
+
+
+async def test_many_little_requests_of_one_stream_are_a_large_one(node: SimpleNamespace) -> None:
+    heavy, other, *_ = node.clients
+    await heavy.send(LEAST_BYTES + 1)
+    for _ in range(3):
+        await other.send(LITTLE_BYTES // 2)
+    assert appended(node) == [1, 2, 0, 0]
+
+
+async def test_little_requests_wait_above_the_limit(node: SimpleNamespace) -> None:
+    heavy, small, *_ = node.clients
+    await heavy.send(64 * MIB + 1)
+    await small.send(100)
+    assert appended(node) == [1, 0, 0, 0]
+    await heavy.answer()
+    assert appended(node) == [0, 1, 0, 0]
+
+
+@pytest.mark.parametrize(("answered_mib", "room_mib"), [(4, 8), (40, 20), (400, 64)])
+def test_there_is_room_for_what_the_node_answers_in_half_a_second(answered_mib: int, room_mib: int) -> None:
+    now_s = 0.0
+    unanswered = InFlightLimit(64 * MIB, lambda: now_s)
+    while unanswered.enter(MIB, is_little=False):
+        pass
+    unanswered.add(answered_mib * MIB)
+    unanswered.remove(answered_mib * MIB)
+    now_s = 1.0
+    while unanswered.enter(MIB, is_little=False):
+        pass
+    assert unanswered.used == (room_mib + 1) * MIB, "the last one may exceed it"
+
+
+async def test_who_waits_hears_that_the_node_lives_and_leaves_nothing_behind(
+    node: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(producer_service, "ALIVE_S", 0.001)
+    heavy, waiting, admitted, _ = node.clients
+    for client in (heavy, waiting, admitted):
+        await client.send(LEAST_BYTES + 1)
+    assert await waiting.responses.get() == pb.ProduceResponse()
+    waiting.task.cancel()
+    await settle()
+    heavy.appended.pop()(AppendResult(0, 0, 0, 0, 0, duplicate=False))
+    admitted.task.cancel()  # in the moment in which its turn has come
+    await settle()
+    assert (appended(node), node.unanswered.used) == ([0, 0, 0, 0], 0)
+
+
+async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for() -> None:
+    unanswered, served = InFlightLimit(1000), []
+    ends = [asyncio.Event() for _ in range(6)]
+
+    async def call(number: int) -> None:
+        await unanswered.hold(400)
+        served.append(number)
+        await ends[number].wait()
+        unanswered.remove(400, is_little=True)
+
+    calls = [asyncio.create_task(call(number)) for number in range(6)]
+    await settle()
+    assert served == [0, 1, 2], "the last one may exceed the limit"
+    calls[3].cancel()
+    ends[1].set()
+    await settle()
+    assert served == [0, 1, 2, 4]
+    for end in ends:
+        end.set()
+    await asyncio.wait(calls)
+    assert served == [0, 1, 2, 4, 5]
+    assert unanswered.used == 0
+
+
+async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> None:
+    now_s = 0.0
+    unanswered = InFlightLimit(64 * MIB, lambda: now_s)
+    assert unanswered.enter(2 * LEAST_BYTES, is_little=False)  # and is never answered
+    assert not unanswered.enter(MIB, is_little=False)
+
+    def wait_on() -> None:
+        nonlocal now_s
+        now_s += 1
+        assert now_s <= 2
+
+    await unanswered.turn(MIB, is_little=False, every_s=0, waits_on=wait_on)
+    assert unanswered.used == 2 * LEAST_BYTES + MIB
+
+
+async def test_little_requests_take_no_room_from_large_ones(node) -> None:
+    large, little, *_ = node.clients
+    for _ in range(500):
+        await node.unanswered.hold(60_000)
+    await little.send(100)
+    await large.send(100_000)
+    assert appended(node) == [1, 1, 0, 0]
+    await little.answer()
+    await large.answer()
+    assert (node.unanswered.used, node.unanswered._large_bytes) == (500 * 60_000, 0)
+
+
+async def test_at_the_limit_little_and_large_requests_take_turns() -> None:
+    unanswered = InFlightLimit(MIB)
+    little = [asyncio.create_task(unanswered.hold(60_000)) for _ in range(30)]
+    large = [asyncio.create_task(unanswered.hold(100_000)) for _ in range(3)]
+
+    async def entered() -> tuple[int, int]:
+        await settle()
+        return sum(call.done() for call in little), sum(call.done() for call in large)
+
+    assert await entered() == (18, 0)
+    unanswered.remove(60_000, is_little=True)
+    assert await entered() == (19, 1)
+    unanswered.remove(100_000)
+    unanswered.remove(60_000, is_little=True)
+    assert await entered() == (20, 2)
+    for call in (*little, *large):
+        call.cancel()
+    await settle()
+
+
+async def test_answers_to_little_requests_do_not_hide_a_partition_that_stands_still() -> None:
+    now_s = 0.0
+    unanswered = InFlightLimit(64 * MIB, lambda: now_s)
+    assert unanswered.enter(2 * LEAST_BYTES, is_little=False)  # and is never answered
+    assert not unanswered.enter(MIB, is_little=False)
+    for _ in range(100):
+        await unanswered.hold(60_000)
+        unanswered.remove(60_000, is_little=True)
+    now_s += 1
+    assert unanswered.enter(MIB, is_little=False)
+
+
+async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted() -> None:
+    unanswered = InFlightLimit(64 * MIB)
+    turns, kinds = ProduceAdmission(unanswered, lambda: None), []
+    for size in (100, 200, MIB, 300):
+        assert turns.may_begin(size)
+        kinds.append(turns.begin())
+    assert kinds == [True, True, False, False]
+    turns.answered(100, is_little=True)
+    turns.answered(MIB, is_little=False)
+    assert turns.may_begin(400)
+    assert (unanswered.used, unanswered._large_bytes) == (900, 300)
+    turns.close()
+    assert (unanswered.used, unanswered._large_bytes) == (0, 0)

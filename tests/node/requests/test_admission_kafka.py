@@ -1,0 +1,119 @@
+"""Kafka's batches are accepted and refused as others are."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from penstock.node.requests import validation
+from penstock.node.requests.validation import admit, admit_kafka
+from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
+from penstock.protocol.compression import COMPRESSIONS
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.kafka_batch import fields_of_kafka, kafka_prefix
+from penstock.protocol.markers import marker
+from penstock.protocol.payload import check_payload, to_kafka
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TopicConfig, TopicInfo
+from penstock.v1 import common_pb2 as common
+from penstock.v1 import record_pb2
+
+NOW = 1_700_000_000_000
+HOUR = 3_600_000
+COMPACT = TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT)
+TIMED = TopicConfig(timestamp_before_max_ms=HOUR)
+APPENDED = TopicConfig(timestamp_type=common.TIMESTAMP_TYPE_APPEND)
+
+
+def topic(config: TopicConfig) -> TopicInfo:
+    return TopicInfo(b"t" * 16, "t", config, ())
+
+
+def as_sent(batch: record_pb2.RecordBatch) -> bytes:
+    """The whole Kafka batch, as a client sends it."""
+    payload = to_kafka(batch.SerializeToString(), batch.record_count - 1).run()
+    return kafka_prefix(0, -1, len(payload)) + payload
+
+
+def transactional(stamp: ProducerStamp) -> record_pb2.RecordBatch:
+    plain = build([NewRecord(b"k", b"v", NOW)], stamp=stamp)
+    return seal(plain.records, header_of(plain)._replace(transactional=True))
+
+
+def one(key: bytes | None = b"k", value: bytes = b"v", time_ms: int = NOW) -> record_pb2.RecordBatch:
+    return build([NewRecord(key, value, time_ms)])
+
+
+SENT = {
+    "plain": (one(), TopicConfig()),
+    "without a key": (one(None), COMPACT),
+    "with a key": (one(b""), COMPACT),
+    "too large": (one(value=bytes(2000)), TopicConfig(max_batch_bytes=1024)),
+    "ahead": (one(time_ms=NOW + HOUR + 1), TopicConfig()),
+    "long ago": (one(time_ms=NOW - HOUR - 1), TIMED),
+    "no time": (one(time_ms=-1), TIMED),
+    "transactional": (transactional(ProducerStamp(7, 3, 0)), TopicConfig()),
+    "no epoch above": (transactional(ProducerStamp(7, 32_767, 0)), TopicConfig()),
+    "marker": (marker(7, 3, committed=True, now_ms=NOW), TopicConfig()),
+}
+
+
+def outcome(admitted: Callable[[], object]) -> object:
+    try:
+        return admitted()
+    except PenstockError as error:
+        return error.reason
+
+
+@pytest.mark.parametrize("name", SENT)
+def test_they_are_treated_as_others_are(name: str) -> None:
+    sent, config = SENT[name]
+    whole = as_sent(sent)
+    ours = outcome(lambda: (admit(sent.SerializeToString(), topic(config), NOW)._replace(records_size=0), whole[16:]))
+    assert outcome(lambda: admit_kafka(whole, topic(config), NOW)) == ours
+
+
+def test_clients_do_not_write_internal_topics() -> None:
+    with pytest.raises(PenstockError, match="internal"):
+        admit_kafka(as_sent(one()), replace(topic(COMPACT), internal=True), NOW)
+
+
+def test_damaged_ones_are_told_from_malformed_ones() -> None:
+    whole = as_sent(one())
+    for sent, reason in ((whole[:-1] + b"x", Reason.CORRUPT_BATCH), (whole[:-1], Reason.INVALID_BATCH)):
+        with pytest.raises(PenstockError) as caught:
+            admit_kafka(sent, topic(TopicConfig()), NOW)
+        assert caught.value.reason is reason
+
+
+@pytest.mark.parametrize("compression", COMPRESSIONS)
+def test_keys_are_found_in_every_compression(compression: str) -> None:
+    keyed = [NewRecord(b"k%d" % index * 40, b"v" * index, NOW + index * 9) for index in range(200)]
+    admit_kafka(as_sent(build(keyed, COMPRESSIONS[compression])), topic(COMPACT), NOW)
+    with pytest.raises(PenstockError) as caught:
+        admit_kafka(
+            as_sent(build([*keyed, NewRecord(None, b"v", NOW)], COMPRESSIONS[compression])), topic(COMPACT), NOW
+        )
+    assert (caught.value.reason, caught.value.metadata) == (Reason.KEY_REQUIRED, {"topic": "t", "record": "200"})
+
+
+def test_records_that_are_not_what_the_batch_says_are_refused_where_they_are_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(validation, "MAX_COMPACTED_RECORDS_SIZE", 100_000)
+    two = build([NewRecord(b"k", b"v", NOW)] * 2)
+    two.records = one().records * 2  # both at offset 0
+    two.records_size = len(two.records)
+    for sent in (two, build([NewRecord(b"k", bytes(100_000), NOW)], record_pb2.COMPRESSION_ZSTD)):
+        admit_kafka(as_sent(sent), topic(TopicConfig()), NOW)
+        with pytest.raises(PenstockError) as caught:
+            admit_kafka(as_sent(sent), topic(COMPACT), NOW)
+        assert caught.value.reason is Reason.INVALID_BATCH
+
+
+def test_the_leader_stamps_them_where_the_topic_says_so() -> None:
+    header, payload = admit_kafka(as_sent(one(time_ms=5)), topic(APPENDED), NOW)
+    assert check_payload(payload) == header
+    assert (header.base_timestamp_ms, header.max_timestamp_ms) == (5, NOW)
+    assert fields_of_kafka(payload).append_time
+    assert header[5:8] == NOT_STAMPED

@@ -1,0 +1,218 @@
+"""Calls of Publish that share a batch, and what stays their own."""
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from penstock.node.process.clock import loop_s
+from penstock.node.services.records.shared_batches import MAX_CALL_BYTES, PublishBatch, PublishBatchAccumulator
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import PartitionInfo, TopicConfig, TopicInfo
+from penstock.v1 import producer_service_pb2 as pb
+
+INFO = PartitionInfo(0, (1,), (1,), (), 1, 1, 0, 1)
+TOPIC = TopicInfo(b"t" * 16, "t", TopicConfig(), (INFO, replace(INFO, partition=1)))
+AFTER_ELECTION = replace(TOPIC, partitions=(replace(INFO, leader_epoch=2),))
+
+
+class Log:
+    """Appends batches when it is told to."""
+
+    def __init__(self) -> None:
+        self.batches: list[list[bytes]] = []
+        self.answers: list[asyncio.Future[None]] = []
+        self.refused: dict[bytes, PenstockError] = {}
+        self.end = 0
+        self.shared = PublishBatchAccumulator(self.append)
+
+    async def append(self, batch: PublishBatch) -> Sequence[pb.PublishedRecord]:
+        request = batch.take()
+        values = [record.value for record in request.records]
+        self.batches.append(values)
+        self.answers.append(asyncio.get_running_loop().create_future())
+        await self.answers[-1]
+        for value in values:
+            if value in self.refused:
+                raise self.refused[value]
+        first, self.end = self.end, self.end + len(values)
+        return [pb.PublishedRecord(partition=request.partition, offset=first + i) for i in range(len(values))]
+
+    def publish(self, *values: bytes, topic: TopicInfo = TOPIC, **fields: Any) -> "asyncio.Task[Any]":
+        request = pb.PublishRequest(
+            topic="t", records=[pb.PublishRecord(value=value) for value in values], **{"partition": 0, **fields}
+        )
+        return asyncio.ensure_future(self._offsets(request, topic, loop_s() + 60))
+
+    async def _offsets(self, request: pb.PublishRequest, topic: TopicInfo, deadline: float) -> list[int]:
+        records = await self.shared.publish(PublishBatch(request, topic, deadline), request.ByteSize())
+        return [record.offset for record in records]
+
+    async def answer(self) -> None:
+        """Answer what is under way."""
+        await settled()
+        for answer in self.answers:
+            if not answer.done():
+                answer.set_result(None)
+        await settled()
+
+
+async def settled() -> None:
+    """Let all tasks go on until they wait."""
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+async def refusal(call: Awaitable[Any]) -> Reason:
+    with pytest.raises(PenstockError) as caught:
+        await call
+    return caught.value.reason
+
+
+async def test_calls_that_come_while_a_batch_is_under_way_share_the_next_one() -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b", b"c"), log.publish(b"d")]
+    await settled()
+    assert log.batches == [[b"a"]], "the first call does not wait for others"
+    await log.answer()
+    assert log.batches == [[b"a"], [b"b", b"c", b"d"]]
+    await log.answer()
+    assert [await call for call in calls] == [[0], [1, 2], [3]]
+    last = log.publish(b"e")
+    await settled()
+    assert log.batches[-1] == [b"e"], "nothing is under way any more"
+    await log.answer()
+    assert await last == [4]
+
+
+@pytest.mark.parametrize(
+    "own", [{"partition": 1}, {"request_id": "1"}, {"expected_offset": 1}], ids=["partition", "request_id", "offset"]
+)
+async def test_calls_of_other_partitions_and_those_with_conditions_have_batches_of_their_own(own: Any) -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b", **own), log.publish(b"c", **own)]
+    await settled()
+    assert log.batches[:2] == [[b"a"], [b"b"]]
+    await log.answer()
+    await log.answer()
+    assert log.batches == [[b"a"], [b"b"], [b"c"]]
+    await asyncio.gather(*calls)
+
+
+async def test_large_calls_do_not_wait() -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b" * MAX_CALL_BYTES)]
+    await settled()
+    assert len(log.batches) == 2
+    await log.answer()
+    await asyncio.gather(*calls)
+
+
+async def test_what_waits_is_divided_into_batches_that_the_topic_takes() -> None:
+    log = Log()
+    small = replace(TOPIC, config=replace(TOPIC.config, max_batch_bytes=1024))
+    calls = [log.publish(b"%3d" % number * 50, topic=small) for number in range(7)]
+    await log.answer()
+    assert [len(batch) for batch in log.batches] == [1, 3, 3]
+    await log.answer()
+    assert sorted([(await call)[0] for call in calls]) == list(range(7))
+
+
+async def test_a_refused_call_does_not_make_others_fail() -> None:
+    log = Log()
+    log.refused[b"wrong"] = PenstockError(Reason.KEY_REQUIRED, "record 0 has no key")
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"wrong"), log.publish(b"c")]
+    for _ in range(3):
+        await log.answer()
+    assert log.batches == [[b"a"], [b"b", b"wrong", b"c"], [b"b"], [b"wrong"], [b"c"]]
+    assert [await calls[0], await calls[1], await calls[3]] == [[0], [1], [2]]
+    assert await refusal(calls[2]) is Reason.KEY_REQUIRED
+
+
+async def test_records_whose_fate_is_unknown_are_not_sent_again() -> None:
+    log = Log()
+    log.refused[b"b"] = PenstockError(Reason.OUTCOME_UNKNOWN, "the leader has changed")
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    for _ in range(3):
+        await log.answer()
+    assert log.batches == [[b"a"], [b"b", b"c"]]
+    assert [await refusal(call) for call in calls[1:]] == [Reason.OUTCOME_UNKNOWN] * 2
+
+
+async def test_a_caller_that_leaves_takes_only_its_own_records_along() -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    await settled()
+    calls[0].cancel()  # its batch is under way
+    calls[1].cancel()  # it waits
+    await settled()
+    assert log.batches == [[b"a"], [b"c"]]
+    await log.answer()
+    assert await calls[2] == [0]
+
+
+class Timers(list[Any]):
+    """Deadlines that pass when the test says so."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        super().__init__()
+        monkeypatch.setattr(asyncio.get_running_loop(), "call_at", self.call_at)
+
+    def call_at(self, _: float, callback: Any, *arguments: Any) -> Any:
+        self.append(lambda: callback(*arguments))
+        return SimpleNamespace(cancel=lambda: None)
+
+
+async def test_a_call_that_waits_too_long_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, timers = Log(), Timers(monkeypatch)
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    await settled()
+    timers[0]()
+    assert await refusal(calls[1]) is Reason.OVERLOADED
+    await log.answer()
+    assert log.batches == [[b"a"], [b"c"]]
+    await log.answer()
+    assert await calls[2] == [1]
+
+
+async def test_the_deadline_of_a_call_that_was_sent_leaves_its_outcome_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, timers = Log(), Timers(monkeypatch)
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    await log.answer()
+    assert log.batches == [[b"a"], [b"b", b"c"]]
+    timers[0]()
+    assert await refusal(calls[1]) is Reason.OUTCOME_UNKNOWN
+    await log.answer()
+    assert await calls[2] == [2]
+
+
+async def test_a_new_leader_is_not_kept_waiting_by_the_former_one() -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c", topic=AFTER_ELECTION)]
+    await settled()
+    assert sorted(log.batches) == [[b"a"], [b"b"], [b"c"]]
+    await log.answer()
+    await asyncio.gather(*calls)
+
+
+async def test_a_fault_is_told_to_everybody() -> None:
+    log = Log()
+    log.refused[b"b"] = ZeroDivisionError()  # type: ignore[assignment]  # a bug
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    await log.answer()
+    await log.answer()
+    found = await asyncio.gather(*calls, return_exceptions=True)
+    assert [type(result) for result in found] == [list, ZeroDivisionError, ZeroDivisionError]
+
+
+async def test_closing_ends_what_is_under_way() -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    await log.answer()
+    await log.shared.close()
+    await settled()
+    assert [call.cancelled() for call in calls] == [False, True, True]
