@@ -45,11 +45,22 @@ def cluster(behind, tmp_path_factory):
         yield cluster
 
 
+def published(stub, request):
+    """Nodes that have just started serve before their replicas are in sync again."""
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            return stub.Publish(request, timeout=60, wait_for_ready=True)
+        except grpc.RpcError as error:
+            if error.code() is not grpc.StatusCode.UNAVAILABLE or time.monotonic() > deadline:
+                raise
+
+
 def stamped_by_node_1(cluster, topic):
     """Publish a record without a time, and return the one that it got."""
     with grpc.insecure_channel(cluster.plan.nodes[0].client) as channel:
         request = pb.PublishRequest(topic=topic, records=[pb.PublishRecord(value=b"x")])
-        offset = ProducerServiceStub(channel).Publish(request, timeout=60, wait_for_ready=True).records[0].offset
+        offset = published(ProducerServiceStub(channel), request).records[0].offset
     with blocking.Consumer(cluster.bootstrap, topics=[topic], start="earliest") as consumer:
         return next(record for record in consumer if record.offset == offset).timestamp_ms
 
