@@ -312,12 +312,18 @@ def thread_names() -> Iterator[str]:
             yield thread.read_text().strip()
 
 
-def end_with_parent() -> None:
-    """Let this process be killed when the one that started it has ended."""
+def end_with_parent(parent: int | None = None) -> None:
+    """Let this process be killed when the one that started it has ended.
+
+    `parent`: its pid. Without it, an end before this call is not noticed.
+    """
+    parent = parent or os.getppid()
     if (prctl := _c_function("prctl")) is not None:
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     else:
-        threading.Thread(target=_watch_parent, args=(os.getppid(),), daemon=True).start()
+        threading.Thread(target=_watch_parent, args=(parent,), daemon=True).start()
+    if os.getppid() != parent:
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def _watch_parent(parent: int) -> None:

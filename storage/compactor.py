@@ -2,7 +2,7 @@
 
 It is a process and not a thread, because it parses every record and would block the node meanwhile. It reads the node's
 state store, in short transactions, and its segments, and returns finished rows on stdout. The node writes them. The
-process has a low priority, and ends with the node that started it.
+process has a low priority, and ends with the node that started it, whose pid is its argument.
 """
 
 import contextlib
@@ -170,7 +170,7 @@ def main(source: BinaryIO, target: BinaryIO) -> None:
 
 
 if __name__ == "__main__":
-    _system.end_with_parent()
+    _system.end_with_parent(*map(int, sys.argv[1:]))
     with contextlib.suppress(OSError):
         os.nice(NICENESS)
     with contextlib.suppress(BrokenPipeError):

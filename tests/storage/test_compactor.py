@@ -1,5 +1,6 @@
 """The process that plans a compaction, on a real store that is written to meanwhile."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -221,6 +222,34 @@ def test_it_ends_with_the_node(tmp_path: Path) -> None:
     parent.send_signal(signal.SIGKILL)
     parent.wait()
     wait_until(lambda: not Path(f"/proc/{child}/stat").exists() or is_zombie(child))
+
+
+def test_it_leaves_the_store_alone_if_the_node_has_ended_before_it_began(store: Store) -> None:
+    program = textwrap.dedent(
+        f"""
+        import os, sys
+        from types import SimpleNamespace
+        from penstock.node.partitions.cleanup.log_compactor import LENGTH, _request, _started
+        from penstock.storage.compaction import CompactionParameters
+        request = _request(sys.argv[1], SimpleNamespace(local={filled(store).local}), {TASK!r})
+        compactor = _started()
+        os.kill(compactor.pid, {signal.SIGSTOP:d})
+        os.write(compactor.stdin.fileno(), LENGTH.pack(len(request)) + request)
+        print(compactor.pid, flush=True)
+        os._exit(0)
+        """
+    )
+    path = store.environment.path
+    store.close()
+    (path / READERS_FILE).unlink()
+    command = [sys.executable, "-c", program, str(path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as node:
+        compactor = int(node.stdout.readline())
+        node.wait()
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(compactor, signal.SIGCONT)
+        node.stderr.read()  # the compactor has this pipe too
+    assert not (path / READERS_FILE).exists()
 
 
 def has_niceness(pid: int) -> bool:

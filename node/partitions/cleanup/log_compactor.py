@@ -138,7 +138,7 @@ def _started() -> subprocess.Popen[bytes]:
     signal ends the child before it has become another program. The subprocess module uses vfork where the system
     supports it. It must be called on a thread that lives as long as the node, because the child ends with that thread.
     """
-    command = [sys.executable, "-P", "-m", "penstock.storage.compactor"]
+    command = [sys.executable, "-P", "-m", "penstock.storage.compactor", str(os.getpid())]
     try:
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603  ours
     except OSError as error:
