@@ -41,8 +41,6 @@ class InFlightLimit:
         self.limit = limit
         self.used = 0
         self._now_s = now_s
-        self._has_room = asyncio.Event()
-        self._has_room.set()
         self._little: _AdmissionQueue = {}
         self._large: _AdmissionQueue = {}
         self._large_bytes = 0
@@ -59,8 +57,6 @@ class InFlightLimit:
         self.used += size
         if not is_little:
             self._large_bytes += size
-        if self.used > self.limit:
-            self._has_room.clear()
 
     def remove(self, size: int, *, is_little: bool = False) -> None:
         """Count what has been answered. `is_little`: as when it was counted."""
@@ -73,10 +69,7 @@ class InFlightLimit:
         self.used -= size
         if not is_little:
             self._large_bytes -= size
-        if self.used > self.limit:
-            return
-        self._has_room.set()
-        if not self._little and not self._large:
+        if self.used > self.limit or not (self._little or self._large):
             return
         is_due = self._large and self._is_short()  # asked first: the little ones may fill the node again
         while self._little and self.used <= self.limit:
@@ -84,10 +77,6 @@ class InFlightLimit:
         while is_due:
             self._admit(self._large)
             is_due = self._large and self._is_short()
-
-    async def room(self) -> None:
-        """Wait until no more than the limit is unanswered."""
-        await self._has_room.wait()
 
     def enter(self, size: int, *, is_little: bool) -> bool:
         """Count a request if it need not wait. Return whether it was counted."""

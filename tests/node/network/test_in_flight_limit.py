@@ -40,7 +40,7 @@ class Client:
         )
         locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
         stream = ProduceStreamHandler(context, locator, unanswered, NodeLimits(), UNLIMITED.meter("", ""))
-        stream._append = lambda _, __, done, is_named: self.appended.append(done)
+        stream._append = lambda _, __, done: self.appended.append(done)
         self.task = asyncio.create_task(stream.run())
 
     async def send(self, size: int) -> None:

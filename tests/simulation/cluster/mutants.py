@@ -373,7 +373,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "acks",
         "acks=all is answered as acks=leader",
         MANY,
-        ((Partition, "_wait", nodes.wait_for_local_commit),),
+        ((Partition, "append_batch", nodes.wait_for_local_commit),),
     ),
     Mutant(
         "success at the end of a role",
