@@ -4,7 +4,7 @@
 
 Each partition has one batch of one record in flight, as in the workload `parallel-1000`. Three nodes share one process
 (see `wired_nodes`), so there are no sessions that a busy machine could interrupt. Other programs still change the
-processor time. The number of function calls in the event loop (--calls) they hardly change.
+processor time. The number of calls of Penstock's Python functions in the event loop (--calls) they hardly change.
 """
 
 import argparse

@@ -104,8 +104,9 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
     ) -> "Future[Delivery]":
-        """Send a record. Waits only for memory. `result()` of the future returns the delivery, or raises its error.
+        """Send a record. `result()` of the future returns the delivery, or raises its error.
 
+        Waits only while the buffer is full, or nodes ask the producer to slow down.
         In a callback, which must not wait, it raises BufferFullError, and `result()` of a record without a result
         raises RuntimeError.
         """
@@ -330,7 +331,10 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             batch, self._turn = self._turn, []
             if self._awaited:
                 self._end_linger(batch)
-            if len(batch) == RECORDS_A_TURN:
+            if self._inner.must_wait():
+                with contextlib.suppress(PenstockError):  # the next record meets it too
+                    await self._inner.wait_for_room()
+            elif len(batch) == RECORDS_A_TURN:
                 await let_grpc_catch_up()
             elif batch:
                 await asyncio.sleep(0)

@@ -130,6 +130,8 @@ class RecordAccumulator(BufferMemory):
     def __init__(self, limits: AccumulatorLimits, monotonic_ms: Callable[[], int]) -> None:
         self.limits = limits
         self.used_bytes = 0
+        self.released_bytes = 0
+        """Of all batches so far."""
         self.lingering: dict[PartitionBatchQueue, None] = {}
         """Lanes whose open batch is not due yet, with the oldest batch first."""
         self.live: dict[PendingBatch, None] = {}
@@ -294,11 +296,16 @@ class RecordAccumulator(BufferMemory):
         """Release the memory of a batch that was acknowledged or has failed."""
         if batch in self.live:
             del self.live[batch]
-            self.used_bytes -= batch.size + batch.record_count * RECORD_MEMORY
+            size = batch.size + batch.record_count * RECORD_MEMORY
+            self.used_bytes -= size
+            self.released_bytes += size
 
-    def has_room(self) -> bool:
-        """Return whether a quarter of the memory is free. So a waiting producer does not stop again at each record."""
-        return self.used_bytes <= self.limits.buffer_bytes * 3 // 4
+    def has_room(self, window_bytes: int | None = None) -> bool:
+        """Return whether a quarter of the memory, or of this part of it, is free.
+
+        So a waiting producer does not stop again at each record.
+        """
+        return self.used_bytes <= (window_bytes or self.limits.buffer_bytes) * 3 // 4
 
     def _roll(self, lane: PartitionBatchQueue, timestamp_ms: int) -> PendingBatch:
         self.close(lane)

@@ -30,6 +30,7 @@ from penstock.client.producer.held_records import Held, MetadataWaitQueue
 from penstock.client.producer.options import ACKS, ProducerConfig
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.produce_stream import UNANSWERED_GRACE_MS, LeaderProduceStream, PartitionSendQueue
+from penstock.client.producer.send_window import SendWindow
 from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWindow
 from penstock.client.producer.transaction_manager import OngoingTransaction
 from penstock.client.producer.transaction_outcomes import callback_failure
@@ -170,6 +171,7 @@ class BatchDispatcher:
         """A batch was filled, so the event loop should run. The producer clears the flag."""
         self.transaction: OngoingTransaction | None = None
         """With a transactional id: the transaction that records belong to now."""
+        self.window = SendWindow(config.buffer_bytes, config.delivery_timeout_ms)
         self._config = config
         self._session = session
         self._clock = session.clock
@@ -364,6 +366,12 @@ class BatchDispatcher:
             if is_final:
                 self._abort_lane(lane, error)
 
+    def told_to_wait(self, wait_ms: int) -> None:
+        """See ProduceStreamListener."""
+        now_ms = self._clock.monotonic_ms()
+        self.window.on_wait(now_ms, wait_ms)
+        self._review_window(now_ms)
+
     def unreachable(self) -> None:
         """See ProduceStreamListener."""
         self._session.metadata.refresh_soon()
@@ -460,7 +468,8 @@ class BatchDispatcher:
         self._settle(lane.window.abort(error), append_time=False)
 
     def _has_room(self) -> bool:
-        return self._accumulator.has_room() and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
+        is_in_window = self._accumulator.has_room(self.window.limit_bytes)
+        return is_in_window and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
 
     def memory_freed(self) -> None:
         """See MetadataWaitQueueOwner. Also called when a batch has a result."""
@@ -491,6 +500,7 @@ class BatchDispatcher:
         if now_ms >= self._next_expiry_ms:
             self._next_expiry_ms = now_ms + EXPIRY_INTERVAL_MS
             self._expire(now_ms)
+            self._review_window(now_ms)
         if self._accumulator.live:
             self._arm(self._next_expiry_ms)
         due_ms = self._accumulator.next_due_ms()
@@ -498,6 +508,12 @@ class BatchDispatcher:
             self._arm(due_ms)
         for lane in self._retrying:
             self._arm(lane.window.retry_at_ms)
+
+    def _review_window(self, now_ms: float) -> None:
+        former = self.window.limit_bytes
+        self.window.review(now_ms, self._accumulator.released_bytes)
+        if self.window.limit_bytes > former:
+            self.memory_freed()
 
     def _expire(self, now_ms: float) -> None:
         for lane in dict.fromkeys(batch.lane for batch in self._accumulator.live):

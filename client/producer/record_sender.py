@@ -56,11 +56,14 @@ class RecordSender(Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
     ) -> "asyncio.Future[Delivery]":
-        """Send a record. Waits only for memory. The future returns the delivery, or raises PenstockError.
+        """Send a record. The future returns the delivery, or raises PenstockError.
 
-        Fields of the wrong type raise TypeError here. Other errors of an invalid record come here or from the future.
+        Waits only while the buffer is full, or nodes ask the producer to slow down (`must_wait`). Fields of the wrong
+        type raise TypeError here. Other errors of an invalid record come here or from the future.
         """
         future: asyncio.Future[Delivery] = self._open_loop().create_future()
+        while self.must_wait():
+            await self.wait_for_room()
         while True:
             try:
                 self.send_nowait(
@@ -161,8 +164,15 @@ class RecordSender(Generic[V, K]):
             pass
         return taken
 
+    def must_wait(self) -> bool:
+        """Return whether nodes ask the producer to slow down, and it holds more than it can deliver soon.
+
+        Then call `wait_for_room`. The methods that do not wait still take records, but those may expire.
+        """
+        return self._refusal is None and self._accumulator.used_bytes > self._dispatcher.window.limit_bytes
+
     async def wait_for_room(self) -> None:
-        """Wait until a part of the memory is free. Lets the event loop run in any case."""
+        """Wait until a part of the memory is free, and `must_wait` is over. Lets the event loop run in any case."""
         self._open_loop()
         if self._writing is not None:
             await self._writing.wait()

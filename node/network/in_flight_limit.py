@@ -45,6 +45,8 @@ class InFlightLimit:
         self._large: _AdmissionQueue = {}
         self._large_bytes = 0
         """Of `used`."""
+        self._queued_bytes = 0
+        """Of the requests that wait."""
         self._answered = 0
         """Bytes of large requests since `_since_s`."""
         self._since_s: float | None = None
@@ -89,6 +91,7 @@ class InFlightLimit:
         """Wait until a request that could not enter is counted. `waits_on` is called each `every_s`, and may raise."""
         line, call = self._little if is_little else self._large, asyncio.get_running_loop().create_future()
         line[call] = size
+        self._queued_bytes += size
         try:
             while not call.done():
                 await asyncio.wait((call,), timeout=every_s)
@@ -99,6 +102,12 @@ class InFlightLimit:
             if line.pop(call, None) is None:
                 self.release(size, is_little=is_little)
             raise
+        finally:
+            self._queued_bytes -= size
+
+    def queue_time_s(self) -> float:
+        """Estimate how long a large request waits that arrives now: all that waits, at the latest pace."""
+        return QUEUE_S * self._queued_bytes / max(LEAST_BYTES, self._pace, self._answered)
 
     async def hold(self, size: int) -> None:
         """Count a single call, which is little up to LITTLE_BYTES. Raises OVERLOADED if it finds no room in time."""

@@ -91,12 +91,14 @@ def read_request(data: bytes) -> ProduceStreamRequest:
     return _REQUESTS.read(data)[0]
 
 
-def write_response(results: Iterable[Result], pause_ms: int, quota: str) -> bytes:
+def write_response(results: Iterable[Result], pause_ms: int, quota: str, queue_ms: int) -> bytes:
     """Return a serialized ProduceResponse, with the results in their order.
 
     Serialized messages that are joined are one message with the fields of all.
     """
     parts = [pb.ProduceResponse(throttle_time_ms=pause_ms, quota=quota).SerializeToString()] if pause_ms else []
+    if queue_ms:
+        parts.append(pb.ProduceResponse(queue_time_ms=queue_ms).SerializeToString())
     appended: list[tuple[int, AppendResult]] = []
     for batch_number, outcome in results:
         if isinstance(outcome, PenstockError):
@@ -113,7 +115,8 @@ def write_response(results: Iterable[Result], pause_ms: int, quota: str) -> byte
 SERVICE = "penstock.v1.ProducerService"
 RESULTS_PER_RESPONSE = 10_000
 ALIVE_S = 1.0
-"""While a request waits for room, an empty response this often tells the client that the node is not dead."""
+"""While a request waits for room, a response this often tells the client that the node is not dead, and how long the
+queue is. A request that is expected to wait longer than this gets the first one at once."""
 
 
 _ACKS = frozenset({common_pb2.ACKS_NONE, common_pb2.ACKS_LEADER, common_pb2.ACKS_ALL})
@@ -203,7 +206,7 @@ class ProduceStreamHandler:
         """Counted for the node: of the present request's batches, those that are not begun."""
         self._is_little = False
         """How the present request is counted for the node."""
-        self._shows_life = False
+        self._queue_ms = 0  # which the client has yet to be told
         self._limits = limits
         self._meter = meter
         self._pause_ms = 0  # which the client has yet to be told
@@ -249,11 +252,13 @@ class ProduceStreamHandler:
             await turn_to_write(self._meter, size, self._tell)
         is_little = size + self._unanswered_bytes <= LITTLE_BYTES
         if not self._of_node.enter(size, is_little=is_little):
-            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._show_life)
+            if not is_little and self._of_node.queue_time_s() >= ALIVE_S:
+                self._tell_queue_time()
+            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._tell_queue_time)
         self._reserved, self._is_little = size, is_little
 
-    def _show_life(self) -> None:
-        self._shows_life = True
+    def _tell_queue_time(self) -> None:
+        self._queue_ms = ceil(1000 * min(max(self._of_node.queue_time_s(), ALIVE_S), LONGEST_PAUSE_S))
         self._changed.set()
 
     async def _note(self, busy_s: float) -> None:
@@ -355,8 +360,8 @@ class ProduceStreamHandler:
         """Send results as they arrive. Ends when the client has ended and everything is answered."""
         while not (self._ended and self._in_flight == 0 and not self._results):
             await self._changed.wait()
-            while self._results or self._pause_ms or self._shows_life:
-                sending, pause_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms
+            while self._results or self._pause_ms or self._queue_ms:
+                sending, pause_ms, queue_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms, self._queue_ms
                 del self._results[:RESULTS_PER_RESPONSE]
-                self._pause_ms, self._shows_life = 0, False
-                await self._context.write(write_response(sending, pause_ms, self._quota))
+                self._pause_ms = self._queue_ms = 0
+                await self._context.write(write_response(sending, pause_ms, self._quota, queue_ms))
