@@ -11,7 +11,7 @@ A module has a tuple `APIS` of what it serves, and versions.py collects them.
 import contextlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.producer_ids import ProducerIdManager
@@ -54,13 +54,13 @@ class HandlerState:
 
     def get(self, key: StateKey[Value]) -> Value | None:
         """Return the value, if there is one."""
-        return self._values.get(key)
+        return cast("Value | None", self._values.get(key))
 
     def get_or_create(self, key: StateKey[Value], create: Callable[[], Value]) -> Value:
         """Return the value, which the first call creates."""
         if key not in self._values:
             self._values[key] = create()
-        value: Value = self._values[key]
+        value: Value = self._values[key]  # each Produce comes here, and `cast` is a call
         return value
 
     def __setitem__(self, key: StateKey[Value], value: Value) -> None:
@@ -69,7 +69,7 @@ class HandlerState:
 
     def pop(self, key: StateKey[Value]) -> Value | None:
         """Forget the value and return it, if there is one."""
-        return self._values.pop(key, None)
+        return cast("Value | None", self._values.pop(key, None))
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import grpc
 
@@ -37,7 +37,8 @@ from penstock.v1 import producer_service_pb2 as pb
 
 MAX_REQUEST_ID = 256
 _WORST_FIRST = (Outcome.UNKNOWN, Outcome.DEFINITE, Outcome.RETRIABLE)
-_TEXTS = {"key_text": "key", "value_text": "value", "time": "timestamp_ms"}
+_Text = Literal["key_text", "value_text", "time"]
+_TEXTS: dict[_Text, str] = {"key_text": "key", "value_text": "value", "time": "timestamp_ms"}
 """Fields of a record, and those for which they stand."""
 
 
@@ -65,7 +66,7 @@ def _validate(request: pb.PublishRequest, count: int) -> None:
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
 
-def _take_text(record: Any, text: str, index: int) -> None:
+def _take_text(record: Any, text: _Text, index: int) -> None:
     """Put what is given as text where everything else reads it."""
     name, given = _TEXTS[text], getattr(record, text)
     if record.HasField(name):
