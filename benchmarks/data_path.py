@@ -24,6 +24,7 @@ import uvloop
 
 from benchmarks.drive import tune_process
 from benchmarks.wired_nodes import TOPIC, WiredNode, image_of, leader_of, start, wires
+from penstock.client.bench.machine import interpreter
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.in_flight_limit import InFlightLimit
@@ -155,6 +156,7 @@ def main() -> None:
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     parser.add_argument("--calls", action="store_true", help="count function calls instead of time")
     asked = parser.parse_args()
+    sys.stdout.write(f"{interpreter()}\n")
     tune_process()
     folder = Path(tempfile.mkdtemp(prefix="penstock-bench-", dir=asked.path))
     try:

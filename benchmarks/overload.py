@@ -20,6 +20,7 @@ from benchmarks.kafka_flood import RECORD_BYTES, Flooded, flood
 from benchmarks.memory import Peaks
 from benchmarks.procfs import usage
 from penstock.client import Admin
+from penstock.client.bench.machine import interpreter
 from penstock.client.bench.producers import SubprocessProducerPool
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
@@ -141,6 +142,7 @@ def main() -> None:
     parser.add_argument("--kafka", action="store_true", help="the many producers use Kafka's client and protocol")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     with new_cluster(3, arguments.path, kafka=arguments.kafka) as cluster:
         is_whole = asyncio.run(measure(cluster, arguments))
     raise SystemExit(not is_whole)
