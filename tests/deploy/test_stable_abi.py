@@ -13,7 +13,8 @@ from tests import pythons
 
 ROOT = Path(__file__).parents[2]
 PARTS = ROOT / "proto/penstock/protocol"
-SOURCES = sorted(file for folder in (PARTS, ROOT / "client", ROOT / "storage") for file in folder.rglob("*.[ch]"))
+FOLDERS = (PARTS, ROOT / "client", ROOT / "storage", ROOT / "node")
+SOURCES = sorted(file for folder in FOLDERS for file in folder.rglob("*.[ch]"))
 READ = """
     PyArg_ParseTuple PyBUF_READ PyBytes_Check PyBytes_CheckExact PyDict_Check PyDict_CheckExact PyList_Check
     PyList_CheckExact PyLong_Check PyLong_CheckExact PyMODINIT_FUNC PyModuleDef_HEAD_INIT PyModule_Create PyObject_HEAD

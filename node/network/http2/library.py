@@ -1,0 +1,29 @@
+"""Finds the machine's libnghttp2. It is loaded when a node starts, so Penstock is installed without it."""
+
+import sys
+
+NAMES = (
+    ("libnghttp2.14.dylib", "/opt/homebrew/lib/libnghttp2.14.dylib", "/usr/local/lib/libnghttp2.14.dylib")
+    if sys.platform == "darwin"
+    else ("libnghttp2.so.14",)
+)
+"""14 is the version of the binary interface in nghttp2_abi.h."""
+
+
+class MissingLibraryError(Exception):
+    """HTTP/2 cannot run on the event loop here. The message says why."""
+
+
+def load_nghttp2() -> str:
+    """Load the library, unless that was done, and return its version. Raises MissingLibraryError."""
+    try:
+        from penstock.node.network.http2.compiled_session import load  # noqa: PLC0415  it is optional
+    except ImportError as error:
+        raise MissingLibraryError("Penstock was installed without its compiled modules") from error
+    problems = []
+    for name in NAMES:
+        try:
+            return load(name)
+        except OSError as error:
+            problems.append(str(error))
+    raise MissingLibraryError("; ".join(problems))
