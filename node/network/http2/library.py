@@ -2,6 +2,8 @@
 
 import sys
 
+from penstock.protocol.compiled import check_wanted
+
 NAMES = (
     ("libnghttp2.14.dylib", "/opt/homebrew/lib/libnghttp2.14.dylib", "/usr/local/lib/libnghttp2.14.dylib")
     if sys.platform == "darwin"
@@ -17,9 +19,10 @@ class MissingLibraryError(Exception):
 def load_nghttp2() -> str:
     """Load the library, unless that was done, and return its version. Raises MissingLibraryError."""
     try:
+        check_wanted()
         from penstock.node.network.http2.compiled_session import load  # noqa: PLC0415  it is optional
     except ImportError as error:
-        raise MissingLibraryError("Penstock was installed without its compiled modules") from error
+        raise MissingLibraryError(f"Penstock runs without its compiled modules ({error})") from error
     problems = []
     for name in NAMES:
         try:

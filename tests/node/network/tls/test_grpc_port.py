@@ -17,6 +17,7 @@ from penstock.node.services.rpc.server import GrpcListener, ListenError, new_ser
 from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
+from tests.nghttp2 import LIBRARIES
 
 METHOD = "/service/name"
 REFUSED = grpc.StatusCode.UNAVAILABLE
@@ -30,14 +31,15 @@ async def tell_name(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
 class Served:
     """A server, and the authority of its certificate."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, library: str) -> None:
+        self.library = library
         self.authority = Authority(folder)
         self.files = self.authority.issue("node")
         (port,) = free_ports(1)
         self.endpoint = Endpoint("127.0.0.1", port)
 
     def port_of(self, **settings: Any) -> GrpcListener:
-        server = new_server()
+        server = new_server(on_loop=self.library == "nghttp2")
         handler = grpc.unary_unary_rpc_method_handler(tell_name)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("service", {"name": handler}),))
         security = ClientListenerTls(ClientTlsSettings(self.files.certificate, self.files.key, **settings))
@@ -66,9 +68,9 @@ class Served:
                 return error.code()
 
 
-@pytest.fixture
-def served(tmp_path: Path) -> Served:
-    return Served(tmp_path)
+@pytest.fixture(params=LIBRARIES)
+def served(tmp_path: Path, request: pytest.FixtureRequest) -> Served:
+    return Served(tmp_path, request.param)
 
 
 async def test_certificates_of_clients(served: Served, tmp_path: Path) -> None:
