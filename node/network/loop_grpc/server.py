@@ -28,7 +28,7 @@ from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
 from penstock.node.network.tls.port import BACKLOG, SHUTDOWN_S, ConnectionAcceptor, ListeningPort, listening_sockets
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
-from penstock.protocol.address import Address
+from penstock.protocol.address import Address, unmapped
 from penstock.protocol.keepalive import ChannelOptions
 
 HANDLERS_PER_STREAM = 2
@@ -86,8 +86,12 @@ class LoopServer(grpc.aio.Server):
     # ---- ports
 
     def listen(self, address: Address, tls: ServerTls | None = None) -> None:
-        """Take a port, which is served from `start` on. All ports have the same TLS. Raises OSError."""
+        """Take a port, which is served from `start` on. All ports have the same TLS. Raises OSError.
+
+        As with grpcio, 0.0.0.0 stands for the addresses of IPv6 too.
+        """
         self._tls = tls
+        address = address._replace(host="::" if address.is_wildcard else unmapped(address.host))
         if tls is None:
             self._sockets += listening_sockets(address)
         else:

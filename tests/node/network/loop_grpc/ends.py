@@ -99,6 +99,9 @@ class Served(NamedTuple):
     address: Address
     service: Service
 
+    def at(self, host: str) -> "Served":
+        return self._replace(address=self.address._replace(host=host))
+
     def channel(self, library: str = "grpcio", **given: int) -> Any:
         return channel_to(self.address, None, options(**given), on_loop=library == "nghttp2")
 

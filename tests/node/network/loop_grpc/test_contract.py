@@ -183,12 +183,12 @@ async def test_an_orderly_stop_ends_calls_well_and_takes_no_more(server: str, cl
 @servers
 @clients
 @pytest.mark.parametrize(("host", "begins"), [("127.0.0.1", "ipv4:127.0.0.1:"), ("::1", "ipv6:%5B::1%5D:")])
-async def test_a_handler_knows_its_client(server: str, client: str, host: str, begins: str) -> None:
+async def test_a_port_for_all_addresses_knows_its_clients(server: str, client: str, host: str, begins: str) -> None:
     try:
         socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError:
         pytest.skip(f"this machine does not have {host}")
-    async with serving(server, host) as served, served.channel(client) as channel:
+    async with serving(server, "0.0.0.0") as served, served.at(host).channel(client) as channel:
         call = channel.unary_unary("/t.T/Wait")(b"")
         await served.service.until(lambda: served.service.began == 1)
         context = served.service.context
