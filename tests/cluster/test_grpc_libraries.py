@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from penstock.client import Admin, Producer
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -15,6 +17,7 @@ from tests.nodes import formatted, running
 SAID = {1: "on the event loop, with nghttp2 1.", 2: "as grpc_library says", 3: "for lack of nghttp2: Penstock runs"}
 
 
+@pytest.mark.long
 @needs_nghttp2
 async def test_by_default_by_the_setting_and_for_lack_of_the_library(tmp_path):
     plan = make_plan(free_ports(6), limits=CALM)

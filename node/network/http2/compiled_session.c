@@ -24,6 +24,8 @@ enum {
     MAX_CONTINUATIONS = 8,
     RESET_BURST = 10000,
     RESETS_PER_SECOND = 1000,
+    GLITCH_BURST = 100000, /* frames that are discarded: a call that is cancelled may have 256 on their way */
+    GLITCHES_PER_SECOND = 10000,
     MAX_PIECES = 64, /* of DATA frames that become one event */
 };
 
@@ -539,6 +541,10 @@ static int prepare(void *library)
     *(void **)&allow_spaces = dlsym(library, "nghttp2_option_set_no_rfc9113_leading_and_trailing_ws_validation");
     if (allow_spaces != NULL)
         allow_spaces(options, 1);
+    void (*limit_glitches)(void *, uint64_t, uint64_t); /* from 1.67 on, with a default that is too low for gRPC */
+    *(void **)&limit_glitches = dlsym(library, "nghttp2_option_set_glitch_rate_limit");
+    if (limit_glitches != NULL)
+        limit_glitches(options, GLITCH_BURST, GLITCHES_PER_SECOND);
     h2.session_callbacks_set_on_begin_headers_callback(made, on_begin_headers);
     h2.session_callbacks_set_on_header_callback(made, on_field);
     h2.session_callbacks_set_on_data_chunk_recv_callback(made, on_data);

@@ -243,7 +243,9 @@ class Http2Connection(asyncio.Protocol, ABC):
             return
         self._end(reason)
         self._set_timer(LINGER_S, self.transport.abort)
-        if self.transport.is_closing() or not self.transport.can_write_eof():
+        if self.transport.is_closing():
+            return
+        if not self.transport.can_write_eof():
             self.transport.close()
             return
         with contextlib.suppress(OSError):  # a socket that is closed while bytes arrive drops what it has not sent

@@ -6,8 +6,6 @@ IDLE. The texts of failures are grpcio's, because callers read them. Loop thread
 """
 
 import asyncio
-import contextlib
-import os
 import random
 import socket
 import ssl
@@ -21,6 +19,7 @@ from penstock.node.network.addresses import address_of
 from penstock.node.network.http2.connection import GOAWAY, SETTINGS, ConnectionLimits, Http2Connection
 from penstock.node.network.loop_grpc.callers import address_uri
 from penstock.node.network.loop_grpc.calls import ClientCall, Codec
+from penstock.node.network.loop_grpc.dialing import Place, connect, look_up
 from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
 from penstock.node.network.loop_grpc.options import limits_of
 from penstock.protocol.address import Address
@@ -56,7 +55,7 @@ class LoopChannel:
         self._connecting: asyncio.Task[None] | None = None
         self._calls: set[ClientCall] = set()
         self._waiting: dict[ClientCall, bool] = {}  # for a connection; and whether beyond a failed attempt
-        self._places: list[tuple[int, Any]] = []  # family and address for a socket
+        self._places: list[Place] = []
         self._resolved_s = 0.0
         self.unary_unary = self.unary_stream = partial(self._method, self._call_with_request)
         self.stream_unary = self.stream_stream = partial(self._method, self._call_with_stream)
@@ -185,27 +184,28 @@ class LoopChannel:
     async def _attempt(self, connect_s: float) -> "_ClientConnection":
         """Try each address in turn. Raises _ConnectError."""
         last = ""
-        for family, place in await self._resolve():
+        for place in await self._resolve():
             try:
-                return await self._greet(await _connected(family, place, connect_s))
+                return await self._greet(await connect(place, connect_s))
+            except OSError as error:
+                last = f"{address_uri(*place.address[:2])}: Failed to connect to remote host: {error.strerror}"
             except _ConnectError as error:
-                last = f"{address_uri(*place[:2])}: {error}"
+                last = f"{address_uri(*place.address[:2])}: {error}"
         raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last}")
 
-    async def _resolve(self) -> list[tuple[int, Any]]:
+    async def _resolve(self) -> list[Place]:
         """Return where to connect. A name is looked up by a thread. Raises _ConnectError."""
         loop, (host, port) = asyncio.get_running_loop(), self._address
         if "%" not in host and (literal := address_of(host)) is not None:
-            return [(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
+            return [Place(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
         if not self._places or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
             try:
                 async with asyncio.timeout(RESOLVE_S):
-                    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+                    self._places = await look_up(self._address)
             except (OSError, UnicodeError) as error:
                 raise _ConnectError(
                     f"DNS resolution failed for {self._address}: {str(error) or 'timed out'}"
                 ) from error
-            self._places = list(dict.fromkeys((family, place) for family, _, _, _, place in found))
             self._resolved_s = loop.time()
         return self._places
 
@@ -274,21 +274,6 @@ def _end_of(call: ClientCall) -> "asyncio.Future[None]":
     ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     call.add_done_callback(lambda _: ended.set_result(None))
     return ended
-
-
-async def _connected(family: int, place: Any, timeout_s: float) -> socket.socket:
-    """Return a socket that is connected. Raises _ConnectError."""
-    try:
-        with contextlib.ExitStack() as unconnected:
-            connection = unconnected.enter_context(socket.socket(family))
-            connection.settimeout(0)
-            async with asyncio.timeout(timeout_s):
-                await asyncio.get_running_loop().sock_connect(connection, place)
-            unconnected.pop_all()
-    except OSError as error:
-        cause = os.strerror(error.errno) if error.errno else "Connection timed out"
-        raise _ConnectError(f"Failed to connect to remote host: {cause}") from error
-    return connection
 
 
 class _ClientConnection(Http2Connection):

@@ -283,7 +283,8 @@ class _ServerConnection(Http2Connection):
                 stream.fail(Code.UNAVAILABLE, STOPPED)
         self.flush()
         self.close(STOPPED)
-        self.transport.close()  # without waiting for the client's end
+        if not self.transport.is_closing():
+            self.transport.close()  # without waiting for the client's end
 
     def on_ended(self, reason: str) -> None:
         """Nobody else needs to know."""

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import socket
+import threading
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -101,6 +103,28 @@ async def test_a_name_that_cannot_be_looked_up_says_so() -> None:
         call = channel.unary_unary("/t.T/Echo")(b"")
         assert await call.code() is Code.UNAVAILABLE
         assert plain_reason(await call.details()) == "the name of the host is unknown here"
+
+
+async def test_names_without_an_answer_hold_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, answer, real = [], threading.Event(), socket.getaddrinfo
+
+    def slow(host: str, *more: Any, **named: Any) -> Any:
+        if ".." not in host:
+            return real(host, *more, **named)
+        asked.append(host)
+        answer.wait(ends.WAIT_S)
+        raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    monkeypatch.setattr(socket, "getaddrinfo", slow)
+    names = [f"node..{number}" for number in range(8)]  # not even the real function would ask a server for them
+    async with serving() as served, contextlib.AsyncExitStack() as stack:
+        stack.callback(answer.set)
+        addresses = [Address(name, served.address.port) for name in (*names, *names, "localhost")]
+        channels = [await stack.enter_async_context(channel_to(address, on_loop=True)) for address in addresses]
+        *stuck, last = (channel.unary_unary("/t.T/Echo")(b"here", wait_for_ready=True) for channel in channels)
+        assert await last == b"here"
+        assert not any(call.done() for call in stuck)
+        assert len(asked) == len(set(asked))
 
 
 async def test_a_connection_without_further_numbers_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,12 +5,19 @@ import gc
 import gzip
 import weakref
 from collections.abc import Callable
+from pathlib import Path
 
 import grpc
 import pytest
 
+from penstock.client.local.ports import free_ports
 from penstock.node.network.loop_grpc import server as module
 from penstock.node.network.loop_grpc.options import HELD_MESSAGES, limits_of
+from penstock.node.network.tls.credentials import ClientListenerTls
+from penstock.node.services.rpc.server import GrpcListener, new_server
+from penstock.node.settings.tls import ClientTlsSettings
+from penstock.protocol.address import Address
+from tests.certificates import Authority
 from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import Served, call, code_of, frame, message, raw_client, reset, serving
@@ -62,6 +69,35 @@ async def test_rapid_resets_end_in_goaway() -> None:
             await asyncio.sleep(0)
         assert away.result() is not None
         assert await is_serving(served)
+
+
+async def test_data_that_was_on_its_way_to_calls_that_have_ended_is_no_flood() -> None:
+    async with serving() as served, raw_client(served.address) as client:
+        client.writer.write(call(1, "Unknown"))
+        await client.next(ends.RST_STREAM)
+        client.writer.write(frame(ends.DATA, message(b"late"), 0, 1) * 20_000)
+        assert await client.round_trip()
+
+
+async def test_a_client_with_tls_that_reads_nothing_is_sent_little(tmp_path: Path) -> None:
+    authority, (port,) = Authority(tmp_path), free_ports(1)
+    files = authority.issue("node")
+    tls = ClientListenerTls(ClientTlsSettings(files.certificate, files.key))
+    server, service = new_server(on_loop=True), ends.Service()
+    server.add_generic_rpc_handlers((service.handler(),))
+    listener = GrpcListener(server, Address("127.0.0.1", port), "listen.client", tls)
+    await listener.start()
+    _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=authority.context(), limit=1)
+    try:
+        wide = frame(ends.SETTINGS, b"\0\4\x7f\0\0\0") + frame(ends.WINDOW_UPDATE, b"\x7f\0\0\0")
+        writer.write(ends.PREFACE + wide + call(1, "Pour"))
+        await service.until(lambda: service.began == 1)
+        for _ in range(200):  # a handler that is not held back writes a megabyte in each turn
+            await asyncio.sleep(0)
+        assert service.written < 20  # most of it is in the buffers of the operating system
+    finally:
+        writer.transport.abort()
+        await listener.stop(None)
 
 
 async def test_handlers_of_cancelled_calls_count_until_they_end() -> None:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from penstock.node.services.rpc import server as module
 from penstock.node.services.rpc.server import PUBLIC_SERVICES, GrpcHealthStatus, new_server
@@ -144,5 +145,19 @@ async def test_the_health_of_all_services_is_listed(on_loop: bool) -> None:
                 assert {name: found.status for name, found in response.statuses.items()} == dict.fromkeys(
                     ("", *PUBLIC_SERVICES), expected
                 )
+    finally:
+        await server.stop(None)
+
+
+async def test_reflection_lists_the_services(on_loop: bool) -> None:
+    server = new_server(on_loop=on_loop)
+    GrpcHealthStatus().register(server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            ask = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo
+            (answer,) = [one async for one in ask([reflection_pb2.ServerReflectionRequest(list_services="")])]
+        assert {service.name for service in answer.list_services_response.service} > set(PUBLIC_SERVICES)
     finally:
         await server.stop(None)
