@@ -1,11 +1,13 @@
 """The server on the event loop with clients that break rules or flood it: it stays small, and serves the others."""
 
 import asyncio
+import contextlib
 import gc
 import gzip
 import weakref
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
@@ -157,6 +159,26 @@ async def test_a_request_that_is_no_call_is_told_so() -> None:
         client.writer.write(call(1, "Echo", message(b""), {"content-type": "text/html"}))
         assert (await client.next(ends.DATA)).payload == module.NOT_GRPC
         assert served.service.began == 0
+
+
+async def test_a_connection_that_another_port_has_begun_to_read_is_taken_over_for_good() -> None:
+    class First(asyncio.BufferedProtocol):
+        """Reads into a buffer of its own, as Kafka's port does."""
+
+        def connection_made(self, transport: Any) -> None:
+            self.transport, self.room = transport, bytearray(1_000)
+
+        def get_buffer(self, sizehint: int) -> bytearray:
+            return self.room
+
+        def buffer_updated(self, nbytes: int) -> None:
+            served.server.take_transport(self.transport, bytes(self.room[:nbytes]))
+
+    other = await asyncio.get_running_loop().create_server(First, "127.0.0.1", 0)
+    with contextlib.closing(other):
+        async with serving() as served, raw_client(Address(*other.sockets[0].getsockname())) as client:
+            assert [await client.round_trip() for _ in range(3)] == [True] * 3
+            assert len(served.server.connections) == 1
 
 
 async def test_a_deadline_ends_a_call_whose_client_takes_nothing() -> None:
