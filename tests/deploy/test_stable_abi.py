@@ -21,6 +21,7 @@ READ = """
     PyObject_TypeCheck PyTuple_Check PyType_Check Py_CLEAR Py_DECREF Py_False Py_LIMITED_API Py_NewRef Py_None
     Py_TPFLAGS_BASETYPE Py_TPFLAGS_DEFAULT Py_TPFLAGS_HAVE_GC Py_TYPE Py_True Py_UNUSED Py_VISIT Py_XDECREF Py_XNewRef
     Py_mod_exec Py_tp_clear Py_tp_dealloc Py_tp_free Py_tp_members Py_tp_methods Py_tp_new Py_tp_traverse
+    PyBUF_SIMPLE Py_BuildValue
 """
 """Macros whose code is right for 3.11 in the headers of later versions too. Read those before you add one."""
 USE = """

@@ -123,7 +123,7 @@ def _against_server(handlers: Sequence[Any], judge: Callable[[Target], Iterator[
 
 
 class _InteropService:
-    """The service of gRPC's interop-test-descriptions.md."""
+    """The service that gRPC's interoperability tests describe."""
 
     def __init__(self, described: Path) -> None:
         pool = DescriptorPool()

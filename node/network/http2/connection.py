@@ -13,6 +13,8 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol, cast
 
+from penstock import _system
+
 HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY = range(9)
 """The kinds of events, as in compiled_session.c."""
 FULL_OUTPUT_BYTES = 256 << 10
@@ -274,5 +276,4 @@ def _tune(connection: socket.socket | None, limits: ConnectionLimits) -> None:
     if connection is None:
         return
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if (user_timeout := getattr(socket, "TCP_USER_TIMEOUT", None)) is not None:
-        connection.setsockopt(socket.IPPROTO_TCP, user_timeout, limits.unacknowledged_ms)
+    _system.limit_unacknowledged(connection, limits.unacknowledged_ms)

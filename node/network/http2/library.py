@@ -1,15 +1,10 @@
 """Finds the machine's libnghttp2. It is loaded when a node starts, so Penstock is installed without it."""
 
-import sys
-
+from penstock import _system
 from penstock.protocol.compiled import check_wanted
 
-NAMES = (
-    ("libnghttp2.14.dylib", "/opt/homebrew/lib/libnghttp2.14.dylib", "/usr/local/lib/libnghttp2.14.dylib")
-    if sys.platform == "darwin"
-    else ("libnghttp2.so.14",)
-)
-"""14 is the version of the binary interface in nghttp2_abi.h."""
+ABI_VERSION = 14
+"""Of the binary interface in nghttp2_abi.h."""
 
 
 class MissingLibraryError(Exception):
@@ -24,7 +19,7 @@ def load_nghttp2() -> str:
     except ImportError as error:
         raise MissingLibraryError(f"Penstock runs without its compiled modules ({error})") from error
     problems = []
-    for name in NAMES:
+    for name in _system.shared_library_names("nghttp2", ABI_VERSION):
         try:
             return load(name)
         except OSError as error:
