@@ -15,6 +15,7 @@ Never commits a transaction. Starts no thread while the interpreter exits: Pytho
 import asyncio
 import atexit
 import concurrent.futures
+import faulthandler
 import importlib
 import os
 import signal
@@ -151,11 +152,16 @@ def _watch_hosts() -> None:
     if celery is not None and "celery" not in _watched:
         _watched.add("celery")
         celery.worker_process_shutdown.connect(_celery_ends)
-    if multiprocessing is None or multiprocessing.parent_process() is None:
+    if multiprocessing is None:
         return
-    if multiprocessing.current_process().daemon and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        with suppress(ValueError):  # only the main thread may
-            signal.signal(signal.SIGTERM, _terminated)
+    if getattr(multiprocessing.current_process(), "_inheriting", False):
+        # A child imports the program's modules before it knows what it is. A forkserver's then forgets its finalizers.
+        _watch_termination()
+        importlib.import_module("multiprocessing.util").register_after_fork(_watch_hosts, lambda again: again())
+    if multiprocessing.parent_process() is None:
+        return
+    if multiprocessing.current_process().daemon:
+        _watch_termination()
     if "multiprocessing" not in _watched and multiprocessing.get_start_method(allow_none=True) != "spawn":  # it exits
         _watched.add("multiprocessing")
         util = importlib.import_module("multiprocessing.util")
@@ -184,6 +190,27 @@ def _close_after_threads() -> None:
     while others := [one for one in threading.enumerate() if one is not own and not one.daemon and one.is_alive()]:
         others[0].join()
     close_all()
+
+
+def _watch_termination() -> None:
+    """Have SIGTERM close the producers, unless the program has a handler."""
+    if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL or "termination" in _watched:
+        return
+    try:
+        signal.signal(signal.SIGTERM, _terminated)
+    except ValueError:  # only the main thread may. Any may set faulthandler's, which writes into a pipe
+        _watched.add("termination")
+        reading, writing = os.pipe()
+        os.set_blocking(writing, False)
+        with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them
+            threading.Thread(target=_await_termination, args=(reading,), name="penstock-exit", daemon=True).start()
+            faulthandler.register(signal.SIGTERM, writing, all_threads=False)
+
+
+def _await_termination(reading: int) -> None:
+    os.read(reading, 1)
+    faulthandler.unregister(signal.SIGTERM)
+    _close_and_die()
 
 
 def _terminated(*_: object) -> None:
@@ -220,6 +247,8 @@ def _after_fork_in_child() -> None:
     for one in _open:
         one.disown()
     _open.clear()
+    if "termination" in _watched and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        faulthandler.unregister(signal.SIGTERM)  # else a signal for this process would end its parent
     _watched.clear()
     if signal.getsignal(signal.SIGTERM) is _terminated:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -200,8 +200,32 @@ def pool() -> None:
         workers.apply(linger_in_worker)
 
 
-def linger_in_worker() -> None:
-    never_closed()
+def pool_with_thread() -> None:
+    with multiprocessing.get_context("fork").Pool(1) as workers:
+        workers.apply(linger_in_worker, (send_in_thread,))
+
+
+def send_in_thread() -> None:
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(never_closed).result()
+
+
+def send_the_rest() -> None:
+    send(IMPORTED, range(1, RECORDS))
+
+
+def used_at_import_in_forkserver() -> None:
+    multiprocessing.set_forkserver_preload([])
+    child("forkserver", send_the_rest)
+
+
+def used_at_import_in_pool() -> None:
+    with multiprocessing.get_context("spawn").Pool(1) as workers:
+        workers.apply(linger_in_worker, (send_the_rest,))
+
+
+def linger_in_worker(work: Callable[[], None] = never_closed) -> None:
+    work()
     threading.Thread(target=threading.Event().wait, daemon=False).start()  # so it cannot end before the signal does
 
 
@@ -282,6 +306,10 @@ def async_fork_with_records() -> None:
         asyncio.run(main())
     assert os.getpid() == parent
 
+
+if __name__ == "__mp_main__" and NAME.startswith("used_at_import"):  # before the process knows that it is a child
+    IMPORTED = opened()
+    send(IMPORTED, range(1))
 
 if __name__ == "__main__":
     if inspect.iscoroutine(result := globals()[NAME]()):
