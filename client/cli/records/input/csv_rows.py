@@ -100,15 +100,19 @@ def _head(text: str, lines: Iterator[str], separator: str | None, read: int) -> 
                 ) from error
         else:
             is_spaced = len(cells) > 1 and all(cell.startswith(" ") for cell in cells[1:])
-            names = [cell.strip() for cell in cells]
-            while names and not names[-1]:
-                names.pop()
-            return CsvHeader(names, used, is_spaced, read + 1, read + count)
+            return CsvHeader(_names(cells), used, is_spaced, read + 1, read + count)
         line = next(lines, "")
         if not line:
             break
         text += line
     raise InputError(read + 1, NO_END)
+
+
+def _names(cells: Iterable[str]) -> list[str]:
+    names = [cell.strip() for cell in cells]
+    while names and not names[-1]:
+        names.pop()
+    return names
 
 
 def _checked(head: CsvHeader) -> CsvHeader:
@@ -268,7 +272,8 @@ def entries(
     try:
         yield from _rows(lines, head, _CsvRowConverter(head, columns, tally), progress, from_line)
     finally:
-        progress.notes = tally.notes() if tally else ()
+        if tally:
+            progress.notes = tally.notes()
 
 
 def _rows(
@@ -276,11 +281,15 @@ def _rows(
 ) -> Iterator[InputRecord | None]:
     before = head.lines
     rows = csv.reader(lines, delimiter=head.separator, skipinitialspace=head.is_spaced, strict=True)
-    begins = before + 1
+    begins, repeated = before + 1, 0
+    first_name = head.names[0] if len(head.names) > 1 else None  # a single column may well hold its own name
     try:
         for row in rows:
             if begins < from_line:
                 pass
+            elif row and row[0].strip() == first_name and _names(row) == head.names:
+                repeated += 1
+                progress.notes = [_repeated_names_note(repeated)]
             elif any(map(str.strip, row)):
                 yield table.entry(begins, row)
             else:
@@ -290,6 +299,12 @@ def _rows(
                 yield None
     except csv.Error as error:
         raise InputError(begins, _problem(error)) from error
+
+
+def _repeated_names_note(rows: int) -> str:
+    if rows == 1:
+        return "1 row repeats the names of the columns, as in files that were joined, and is no record"
+    return f"{rows:,} rows repeat the names of the columns, as in files that were joined, and are no records"
 
 
 class _CsvLineIterator:

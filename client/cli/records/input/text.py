@@ -1,6 +1,7 @@
 """Turns the bytes of the input into text: decompresses them, and converts their encoding to UTF-8. Pure."""
 
 import codecs
+import re
 import zlib
 from collections.abc import Iterable, Iterator
 from itertools import chain
@@ -93,6 +94,7 @@ BINARY = "binary"
 """Instead of an encoding: these bytes are no text, so nothing is decoded, checked or taken away."""
 SHOWN_BEFORE = 20
 """Characters of a line that an error shows before the first wrong byte."""
+_LATER_MARKS = re.compile(rb"([\r\n])(?:\xef\xbb\xbf)+")
 _WITHOUT_MARK = "name the input's encoding, for example --encoding cp1252"
 _AFTER_A_MARK = f"its byte-order mark says so; if it is no text, add --encoding {BINARY}"
 
@@ -123,7 +125,23 @@ def as_utf8(chunks: Iterable[bytes], encoding: str | None, *, must_be_text: bool
         _check_head(head, encoding)
     unmarked = chain((head[len(mark) :],), rest)
     passes = not must_be_text and codec == "utf-8" and encoding is None
-    yield from unmarked if passes else _recoded(unmarked, codec, _AFTER_A_MARK if mark else _WITHOUT_MARK)
+    text = unmarked if passes else _recoded(unmarked, codec, _AFTER_A_MARK if mark else _WITHOUT_MARK)
+    yield from text if passes and not mark else _without_later_marks(text)
+
+
+def _without_later_marks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Leave out the marks at the beginnings of lines: files that were joined have one each."""
+    before, held = b"\n", b""
+    for chunk in chunks:
+        text = before + held + chunk
+        if codecs.BOM_UTF8 in text:
+            text = _LATER_MARKS.sub(rb"\1", text)
+        held = next((part for part in (codecs.BOM_UTF8[:2], codecs.BOM_UTF8[:1]) if text.endswith(part)), b"")
+        text = text.removesuffix(held)
+        yield text[1:]
+        before = text[-1:]
+    if held:
+        yield held
 
 
 def without_unmarked_text(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -1,0 +1,55 @@
+"""Files that were joined, as by `cat *.csv`: what each has at its top is no data."""
+
+import gzip
+from pathlib import Path
+
+import pytest
+
+from penstock.client.cli.records.input.entries import ColumnMapping, InputProgress
+from penstock.client.cli.records.input.source import InputFormat, InputSource
+from penstock.client.cli.records.input.text import as_utf8
+from penstock.client.cli.records.lines import LineParser
+
+
+def _read(folder: Path, data: bytes, form: InputFormat) -> tuple[list[tuple[bytes | None, bytes | None]], list[str]]:
+    (file := folder / "joined").write_bytes(data)
+    is_lines, progress = form is InputFormat.LINES, InputProgress()
+    source = InputSource(
+        [file], LineParser(b":" if is_lines else None), ColumnMapping(() if is_lines else ["who"]), form
+    )
+    return [(one.key, one.value) for one in source.entries(progress) if one], list(progress.notes)
+
+
+@pytest.mark.parametrize("codec", ["utf-8-sig", "utf-16"])
+def test_a_later_mark_is_no_part_of_a_key(tmp_path: Path, codec: str) -> None:
+    joined = "ida:tea\r\n".encode(codec) + "ida:cake\r\n".encode(codec)
+    assert _read(tmp_path, joined, InputFormat.LINES) == ([(b"ida", b"tea"), (b"ida", b"cake")], [])
+
+
+def test_a_later_mark_in_json(tmp_path: Path) -> None:
+    joined = b'{"who":"ida"}\n' + '{"who":"bob"}\n'.encode("utf-8-sig")
+    assert _read(tmp_path, joined, InputFormat.JSON)[0] == [(b"ida", b'{"who":"ida"}'), (b"bob", b'{"who":"bob"}')]
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 5, 100])
+def test_only_marks_at_the_beginning_of_lines_go(size: int) -> None:
+    data = "\ufeffa\n\ufeffb\ufeff\r\ufeff\ufeffc\n\uff21\n".encode() + b"\xef\xbb"
+    chunks = [data[at : at + size] for at in range(0, len(data), size)]
+    assert b"".join(as_utf8(chunks, None, must_be_text=False)) == "a\nb\ufeff\rc\n\uff21\n".encode() + b"\xef\xbb"
+
+
+def test_bytes_that_are_not_known_to_be_text_stay() -> None:
+    data = "a\n\ufeffb\n".encode()
+    assert b"".join(as_utf8([data], None, must_be_text=False)) == data
+
+
+@pytest.mark.parametrize("codec", ["utf-8", "utf-8-sig"])
+def test_the_names_of_the_columns_are_no_record(tmp_path: Path, codec: str) -> None:
+    files = [f'"who", what\n{who}, tea\n'.encode(codec) for who in ("ida", "who", "bob")]
+    records, notes = _read(tmp_path, b"".join(map(gzip.compress, files)), InputFormat.CSV)
+    assert [key for key, _ in records] == [b"ida", b"who", b"bob"]
+    assert notes == ["2 rows repeat the names of the columns, as in files that were joined, and are no records"]
+
+
+def test_a_single_column_may_hold_its_name(tmp_path: Path) -> None:
+    assert _read(tmp_path, b"who\nwho\n", InputFormat.CSV) == ([(b"who", b'{"who":"who"}')], [])
