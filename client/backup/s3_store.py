@@ -172,6 +172,8 @@ class S3Failure(NamedTuple):
     """Of HTTP. 0: the store gave none."""
     code: str = ""
     """The store's own name for it."""
+    is_from_proxy: bool = False
+    """A 404 that is not in S3's form. It says nothing about bucket or object."""
 
 
 def failure_of(error: str, server: str, secrets: Iterable[str]) -> S3Failure:
@@ -197,6 +199,9 @@ def _answered(status_line: str, status: int, body: str) -> S3Failure:
     code, message = _element("Code", body), _element("Message", body)
     words = ": ".join(filter(None, (code, message))) or _shown(re.sub(r"<[^<>]*>", " ", body))
     text = f"the store answers {status_line or 'with an error'}" + (f", {words.removesuffix('.')}" if words else "")
+    if status == 404 and words and not code:
+        text += "; that is a web server's or a proxy's answer, not one of S3"
+        return S3Failure(text, status=status, is_from_proxy=True)
     if code == "NoSuchBucket" or (status == 404 and not code):
         text = f"there is no such bucket; {text}"
     elif status == 403 and code in {"", "AccessDenied"}:
@@ -247,6 +252,8 @@ NAMES_A_DELETE = 1_000
 DELETES_AT_ONCE = 8
 """In a store that deletes one object a request."""
 _ARCHIVED = "InvalidObjectState"
+_MISSING = {"NoSuchKey", "NotFound", ""}
+"""The codes with which a 404 is about the object."""
 
 _LOG = logging.getLogger("penstock.client")
 _T = TypeVar("_T")
@@ -277,7 +284,7 @@ class S3ObjectStore:
         self._endpoint = endpoint_of(os.environ)
         self._address = address
         self._now_s, self._sleep = now_s, sleep
-        self._has_answered = self._has_warned = False
+        self._has_answered = self._has_succeeded = self._has_warned = False
         self._deletes_in_bulk = True
         self._bucket = self._open(checksum_algorithm="sha256")  # Object Lock demands one
 
@@ -376,7 +383,8 @@ class S3ObjectStore:
             await self._repeated(partial(self._bucket.delete_async, names))
         except _S3RequestError as error:
             failure = error.failure
-            if failure.may_pass or not (failure.status in {400, 403, 404, 405, 501} or failure.code == "NoSuchKey"):
+            is_refused = failure.status in {400, 403, 404, 405, 501} or failure.code == "NoSuchKey"
+            if (failure.may_pass and not failure.is_from_proxy) or not is_refused:
                 raise
             return False
         return True
@@ -398,14 +406,17 @@ class S3ObjectStore:
             except Exception as error:  # the library has no common class, and a panic of Rust is one more
                 failure = self._failure(error)
                 self._has_answered |= bool(failure.status or failure.code)
+                if failure.is_from_proxy and self._has_succeeded:  # the address is right, and the store is away
+                    failure = failure._replace(may_pass=True)
                 if not failure.may_pass:
-                    is_missing = isinstance(error, FileNotFoundError) and failure.code != "NoSuchBucket"
+                    is_of_object = failure.code in _MISSING and not failure.is_from_proxy
+                    is_missing = isinstance(error, FileNotFoundError) and is_of_object
                     raise _S3RequestError(self._address, failure, is_missing=is_missing) from error
                 since_s = self._now_s() if since_s is None else since_s
                 if end := self._end_of_patience(self._now_s() - since_s):
                     raise _S3RequestError(self._address, failure._replace(text=f"{failure.text}; {end}")) from error
             else:
-                self._has_answered = True
+                self._has_answered = self._has_succeeded = True
                 return result
             if self._has_answered and not self._has_warned:
                 self._has_warned = True

@@ -15,7 +15,7 @@ import trustme
 from penstock.client.backup.backup_format import SEGMENTS
 from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.backup_plan import MIN_ARCHIVED_BYTES, StoredObjectInfo, first_to_be_archived
-from penstock.client.backup.errors import BackupError
+from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository, damaged_objects
 from penstock.client.backup.restore_job import RestoreOptions
@@ -27,6 +27,8 @@ from tests.client.backup.world import write_backup
 
 SECRET, TOKEN = "wJal/rXUt+nFEMI", "FwoGZXIvYXdz"
 SLOW_DOWN = error(503, "SlowDown", "Reduce your rate.")
+NO_ROUTE = (404, b"404 page not found\n")
+"""A proxy's answer while the store behind it starts again."""
 CHECKSUM = "x-amz-checksum-sha256"
 
 
@@ -91,6 +93,32 @@ async def test_each_kind_of_request_is_repeated(bucket: Bucket, clock: Clock, fa
     assert bucket.objects == {}
 
 
+async def test_a_proxy_without_its_store_makes_no_object_missing(bucket: Bucket, clock: Clock) -> None:
+    store = clock.store()
+    await store.write("a", b"whole")
+    bucket.fail(NO_ROUTE, NO_ROUTE)
+    assert await store.read("a") == b"whole"
+    bucket.fault = lambda _: NO_ROUTE
+    with pytest.raises(BackupError, match=r"404 page not found; .* it was tried again for 60 s") as raised:
+        await store.read("a")
+    assert not isinstance(raised.value, DamagedObjectError)
+
+
+@pytest.mark.parametrize("answer", [error(404, "NoSuchKey"), error(404, "NotFound"), (404, b"")])
+async def test_an_object_is_missing_if_the_store_says_so(bucket: Bucket, clock: Clock, answer: Answer) -> None:
+    bucket.fail(answer)
+    with pytest.raises(DamagedObjectError, match="a: it is missing"):
+        await clock.store().read("a")
+
+
+async def test_a_proxy_that_has_no_route_for_deleting_in_bulk(bucket: Bucket, clock: Clock) -> None:
+    store = clock.store()
+    await store.write("a", b"x")
+    bucket.fault = lambda request: NO_ROUTE if request.method == "POST" else None
+    await store.delete(["a"])
+    assert bucket.objects == {}
+
+
 async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,6 +147,8 @@ async def test_a_listing_goes_on_where_it_failed(bucket: Bucket, clock: Clock) -
         (error(400, "AuthorizationHeaderMalformed", "a - expecting &apos;eu&apos;"), "a - expecting 'eu'; set AWS_REG"),
         (error(301, "PermanentRedirect"), "in another region: set AWS_REGION"),
         (error(404, "NoSuchBucket"), "there is no such bucket"),
+        (error(404, "NoSuchAccessPoint"), "404 Not Found, NoSuchAccessPoint"),
+        (NO_ROUTE, "404 Not Found, 404 page not found; that is a web server's or a proxy's answer"),
         (error(403, "AccessDenied", "By a policy."), "does not allow them this; .* AccessDenied: By a policy$"),
         ((413, b"<html>\n<h1>Too large</h1>\nnginx</html>"), "413 .*, Too large nginx$"),
     ],
