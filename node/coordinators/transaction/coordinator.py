@@ -460,7 +460,12 @@ class TransactionCoordinator(BaseCoordinator):
             self._spawn(self._draw(action.transactional_id))
 
     def _build(self, transactional_id: str) -> TransactionStateRecord | None:
-        return self._core.build(transactional_id, self._dependencies.wall.now_ms())
+        record = self._core.build(transactional_id, self._dependencies.wall.now_ms())
+        state = None if record is None else record.state
+        if state is not None and state.state is TransactionPhase.ABORTING and state.cause == self._transitions.too_many:
+            advice = "commit more often, or divide the partitions among more producers"  # Kafka's clients hear no cause
+            LOG.warning("a transaction of %r is aborted, as %s: %s", transactional_id, state.cause, advice)
+        return record
 
     def _on_written(self, transactional_id: str, error: PenstockError | None) -> None:
         self._act(self._core.on_written(transactional_id, error, monotonic_ms()))

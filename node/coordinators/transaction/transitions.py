@@ -200,7 +200,7 @@ class TransactionStateTransitions:
         if not self._is_known(request.participant):  # this node's metadata is older, or the topic is gone
             return TransactionRegistrationStatus.UNKNOWN
         if not is_registered and len(state.participants) >= self._most_participants:
-            return self._decided(state, TransactionPhase.ABORTING, self._too_many(), new_id)
+            return self._decided(state, TransactionPhase.ABORTING, self.too_many, new_id)
         joined = state._replace(state=TransactionPhase.OPEN, participants=state.participants | {request.participant})
         if request.abort_cause:
             return self._decided(joined, TransactionPhase.ABORTING, request.abort_cause, new_id)
@@ -235,10 +235,12 @@ class TransactionStateTransitions:
         decision, cause = TransactionPhase.COMMITTING if request.committed else TransactionPhase.ABORTING, ""
         if len(participants) > self._most_participants:
             participants = state.participants | set(in_order(request.participants)[: self._most_participants])
-            decision, cause = TransactionPhase.ABORTING, self._too_many()
+            decision, cause = TransactionPhase.ABORTING, self.too_many
         return self._decided(state._replace(participants=participants), decision, cause, new_id)
 
-    def _too_many(self) -> str:
+    @property
+    def too_many(self) -> str:
+        """The cause of an abort at the limit of participants."""
         return f"it has more than {self._most_participants} partitions and groups"
 
     def _not_known(self, state: TransactionMetadata, transaction: TransactionKey) -> PenstockError:

@@ -126,6 +126,23 @@ async def test_a_transaction_is_committed_in_all_its_participants() -> None:
     assert node.told == [(first, one, True) for one in (P0, P1, GROUP)]
 
 
+async def test_the_log_names_a_transaction_with_too_many_partitions(caplog: pytest.LogCaptureFixture) -> None:
+    """Kafka's clients hear only INVALID_TXN_STATE."""
+    node = await Node().active()
+    node.image = replace(node.image, topics={**node.image.topics, ORDERS: topic(ORDERS, "orders", 1_001)})
+    first = await node.init()
+    await asyncio.gather(*(node.coordinator.ask(first, PartitionKey(ORDERS, index)) for index in range(1_000)))
+    assert caplog.messages == []
+    assert await node.coordinator.ask(first, PartitionKey(ORDERS, 1_000)) is TransactionRegistrationStatus.ABORTED
+    await node.end(first, ABORT)
+    assert caplog.messages == [
+        (
+            "a transaction of 'billing-1' is aborted, as it has more than 1000 partitions and groups: "
+            "commit more often, or divide the partitions among more producers"
+        )
+    ]
+
+
 async def test_nothing_is_answered_before_the_log_is_read() -> None:
     node = Node()
     with pytest.raises(PenstockError) as refused:
