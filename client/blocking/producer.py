@@ -193,7 +193,7 @@ class Producer(BlockingRecordSender[V, K]):
         """Close. After an exception in the block (also Ctrl-C), do not wait for deliveries; but do after sys.exit."""
         if kind is None:
             self.close()
-        elif issubclass(kind, _producer.QUIET_ENDS):
+        elif _producer.ends_quietly(kind):
             self._close(_producer.FLUSH_AT_CLOSE_S, exits.EXITING)
         else:
             self._close(None, f"{kind.__name__} ended the producer's block")

@@ -51,6 +51,12 @@ QUIET_ENDS = (SystemExit, GeneratorExit)
 """Exceptions that end a block without a failure. So the producer flushes."""
 
 
+def ends_quietly(kind: type) -> bool:
+    """Whether an exception is one of QUIET_ENDS, or the `Exit` that click and typer have in place of sys.exit."""
+    names = {(base.__module__.partition(".")[0], base.__name__) for base in kind.__mro__}
+    return issubclass(kind, QUIET_ENDS) or not names.isdisjoint({("click", "Exit"), ("typer", "Exit")})
+
+
 class Producer(RecordSender[V, K]):
     """The client that appends records to topics. Use it as an async context manager, from one event loop.
 
@@ -143,7 +149,7 @@ class Producer(RecordSender[V, K]):
         """Close. After an exception in the block, do not wait for deliveries; but do after sys.exit."""
         if not isinstance(kind, type):
             await self.close()
-        elif issubclass(kind, QUIET_ENDS) or (self._loop_end is not None and self._loop_end.has_come):
+        elif ends_quietly(kind) or (self._loop_end is not None and self._loop_end.has_come):
             await self._close(FLUSH_AT_CLOSE_S, exits.EXITING)
         else:
             await self._close(None, f"{kind.__name__} ended the producer's block")

@@ -69,6 +69,16 @@ def terminate() -> None:
 # -- the blocking producer
 
 
+def exit_of_typer() -> None:
+    def command() -> None:
+        with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+            send(producer)
+            raise typer.Exit(3)
+
+    typer, sys.argv[1:] = __import__("typer"), []
+    typer.run(command)
+
+
 def exit_3_in_with() -> None:
     with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
         send(producer)
@@ -250,6 +260,16 @@ async def async_exit_in_with() -> None:
     async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
         await send_async(producer)
         sys.exit(0)
+
+
+def async_exit_of_click() -> None:
+    async def main() -> None:
+        async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+            await send_async(producer)
+            click.get_current_context().exit(0)
+
+    click = __import__("click")
+    click.Command("send", callback=lambda: asyncio.run(main())).main([])
 
 
 async def async_sigterm_handler() -> None:

@@ -36,6 +36,8 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
             pytest.param(name, code, marks=LONG)
             for name, code in {
                 "sigterm_handler": 0,
+                "exit_of_typer": 3,
+                "async_exit_of_click": 0,
                 "never_closed": 0,
                 "uncaught": 1,
                 "late_thread": 0,
