@@ -69,6 +69,16 @@ def terminate() -> None:
 # -- the blocking producer
 
 
+def exit_of_typer() -> None:
+    def command() -> None:
+        with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+            send(producer)
+            raise typer.Exit(3)
+
+    typer, sys.argv[1:] = __import__("typer"), []
+    typer.run(command)
+
+
 def exit_3_in_with() -> None:
     with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
         send(producer)
@@ -200,8 +210,32 @@ def pool() -> None:
         workers.apply(linger_in_worker)
 
 
-def linger_in_worker() -> None:
-    never_closed()
+def pool_with_thread() -> None:
+    with multiprocessing.get_context("fork").Pool(1) as workers:
+        workers.apply(linger_in_worker, (send_in_thread,))
+
+
+def send_in_thread() -> None:
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(never_closed).result()
+
+
+def send_the_rest() -> None:
+    send(IMPORTED, range(1, RECORDS))
+
+
+def used_at_import_in_forkserver() -> None:
+    multiprocessing.set_forkserver_preload([])
+    child("forkserver", send_the_rest)
+
+
+def used_at_import_in_pool() -> None:
+    with multiprocessing.get_context("spawn").Pool(1) as workers:
+        workers.apply(linger_in_worker, (send_the_rest,))
+
+
+def linger_in_worker(work: Callable[[], None] = never_closed) -> None:
+    work()
     threading.Thread(target=threading.Event().wait, daemon=False).start()  # so it cannot end before the signal does
 
 
@@ -226,6 +260,16 @@ async def async_exit_in_with() -> None:
     async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
         await send_async(producer)
         sys.exit(0)
+
+
+def async_exit_of_click() -> None:
+    async def main() -> None:
+        async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+            await send_async(producer)
+            click.get_current_context().exit(0)
+
+    click = __import__("click")
+    click.Command("send", callback=lambda: asyncio.run(main())).main([])
 
 
 async def async_sigterm_handler() -> None:
@@ -282,6 +326,10 @@ def async_fork_with_records() -> None:
         asyncio.run(main())
     assert os.getpid() == parent
 
+
+if __name__ == "__mp_main__" and NAME.startswith("used_at_import"):  # before the process knows that it is a child
+    IMPORTED = opened()
+    send(IMPORTED, range(1))
 
 if __name__ == "__main__":
     if inspect.iscoroutine(result := globals()[NAME]()):
