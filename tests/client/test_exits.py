@@ -36,6 +36,8 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
             pytest.param(name, code, marks=LONG)
             for name, code in {
                 "sigterm_handler": 0,
+                "exit_of_typer": 3,
+                "async_exit_of_click": 0,
                 "never_closed": 0,
                 "uncaught": 1,
                 "late_thread": 0,
@@ -44,6 +46,9 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
                 "child_spawn": 0,
                 "child_forkserver": 0,
                 "pool": 0,
+                "pool_with_thread": 0,
+                "used_at_import_in_forkserver": 0,
+                "used_at_import_in_pool": 0,
                 "process_pool": 0,
                 "fork_with_records": 0,
                 "async_exit_in_with": 0,
