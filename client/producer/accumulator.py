@@ -105,6 +105,11 @@ class PendingBatch(BatchColumns):
         return self.full_bytes - self.room
 
     @property
+    def memory_bytes(self) -> int:
+        """What it takes of the buffer."""
+        return self.full_bytes - self.room + len(self.waiters) * RECORD_MEMORY
+
+    @property
     def stamps(self) -> list[int]:
         """The timestamps of the records, in order."""
         return unrolled(self.stamp_runs, len(self.waiters))
@@ -130,8 +135,6 @@ class RecordAccumulator(BufferMemory):
     def __init__(self, limits: AccumulatorLimits, monotonic_ms: Callable[[], int]) -> None:
         self.limits = limits
         self.used_bytes = 0
-        self.released_bytes = 0
-        """Of all batches so far."""
         self.lingering: dict[PartitionBatchQueue, None] = {}
         """Lanes whose open batch is not due yet, with the oldest batch first."""
         self.live: dict[PendingBatch, None] = {}
@@ -296,16 +299,11 @@ class RecordAccumulator(BufferMemory):
         """Release the memory of a batch that was acknowledged or has failed."""
         if batch in self.live:
             del self.live[batch]
-            size = batch.size + batch.record_count * RECORD_MEMORY
-            self.used_bytes -= size
-            self.released_bytes += size
+            self.used_bytes -= batch.memory_bytes
 
-    def has_room(self, window_bytes: int | None = None) -> bool:
-        """Return whether a quarter of the memory, or of this part of it, is free.
-
-        So a waiting producer does not stop again at each record.
-        """
-        return self.used_bytes <= (window_bytes or self.limits.buffer_bytes) * 3 // 4
+    def has_room(self) -> bool:
+        """Return whether a quarter of the memory is free. So a waiting producer does not stop again at each record."""
+        return self.used_bytes <= self.limits.buffer_bytes * 3 // 4
 
     def _roll(self, lane: PartitionBatchQueue, timestamp_ms: int) -> PendingBatch:
         self.close(lane)

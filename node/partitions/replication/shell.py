@@ -433,7 +433,7 @@ class ReplicaShell:
             return
         outputs = core.on_commits(len(outcomes), 0, end)
         self.perform(outputs)
-        if not outputs and core.leader is not None:  # else WatermarkAdvanced has told the owner
+        if not outputs or core.leader is None:  # else WatermarkAdvanced has told the owner
             self._owner.advanced()
 
     def on_outcome(self, outcome: Outcome) -> None:

@@ -29,7 +29,7 @@ class Owner:
         self.attempts += 1
         return self.attempts
 
-    def told_to_wait(self, wait_ms: int) -> None:
+    def told_to_wait(self, address: str, wait_ms: int) -> None:
         """The window has tests of its own."""
 
 

@@ -297,7 +297,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "25",
         "a leader takes every sequence",
         MANY,
-        ((ProducerStateManager, "check", lambda *_: producers.ACCEPT),),
+        ((ProducerStateManager, "check", lambda *_, **__: producers.ACCEPT),),
     ),
     Mutant(
         "any grant", "26", "leads again in a former registration's epoch", MANY, (_replica(cores.AnyGrant), ANY_VIEW)
