@@ -122,12 +122,14 @@ async def run(folder: Path, asked: argparse.Namespace) -> None:
             clients[leader_of(partition)].send(partition)
         await load.done.wait()
 
+    calls = 0
+
     def count_call(frame: FrameType, event: str, _: object) -> None:
         nonlocal calls
         calls += event == "call" and not frame.f_globals.get("__name__", "").startswith(("benchmarks.", "__main__"))
 
     await send(WARM_ROUNDS)
-    calls, commits, process_s, loop_s = 0, _commits(nodes), time.process_time(), time.thread_time()
+    commits, process_s, loop_s = _commits(nodes), time.process_time(), time.thread_time()
     sys.setprofile(count_call if asked.calls else None)
     await send(asked.rounds)
     sys.setprofile(None)
