@@ -22,6 +22,7 @@ from penstock.node.network.loop_grpc.calls import ClientCall, Codec
 from penstock.node.network.loop_grpc.dialing import Place, connect, look_up
 from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
 from penstock.node.network.loop_grpc.options import limits_of
+from penstock.node.network.tls.names import is_valid_for
 from penstock.protocol.address import Address
 from penstock.protocol.keepalive import ChannelOptions
 
@@ -214,9 +215,12 @@ class LoopChannel:
         connection = _ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
         tls: dict[str, Any] = {}
         if self._tls is not None:
-            tls = {"ssl": self._tls, "server_hostname": self._address.host, "ssl_handshake_timeout": GREETING_S}
+            name = self._address.host.removesuffix(".")  # RFC 6066, 3
+            tls = {"ssl": self._tls, "server_hostname": name, "ssl_handshake_timeout": GREETING_S}
         try:
-            await connection.loop.create_connection(lambda: connection, sock=connected, **tls)
+            transport, _ = await connection.loop.create_connection(lambda: connection, sock=connected, **tls)
+            if tls and not is_valid_for(transport.get_extra_info("peercert") or {}, self._address.host):
+                connection.abort(f"Peer name {self._address.host} is not in peer certificate")
             await connection.settled.wait()
         except OSError as error:
             raise _ConnectError(f"Tls handshake failed: {str(error) or type(error).__name__}") from error

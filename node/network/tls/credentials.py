@@ -176,8 +176,9 @@ def _context(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> ss
 
 
 def _channel_context(paths: CertificatePaths, key: bytes) -> ssl.SSLContext:
-    """It trusts only the CA, and checks the server's name."""
+    """It trusts only the CA. The channel checks the server's name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.set_alpn_protocols(["h2"])

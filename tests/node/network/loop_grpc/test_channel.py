@@ -5,15 +5,23 @@ import contextlib
 import socket
 import threading
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
+import trustme
+from cryptography import x509
 
+from penstock.client.local.ports import free_ports
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network.loop_grpc import channel as module
+from penstock.node.network.tls.credentials import InterNodeTls
+from penstock.node.services.rpc.server import GrpcListener, new_server
+from penstock.node.settings.tls import PeerTlsSettings
 from penstock.protocol.address import Address
 from penstock.protocol.connecting import plain_reason
+from tests.certificates import Authority
 from tests.nghttp2 import LIBRARIES, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, code_of, frame, serving
@@ -125,6 +133,49 @@ async def test_names_without_an_answer_hold_up_no_other(monkeypatch: pytest.Monk
         assert await last == b"here"
         assert not any(call.done() for call in stuck)
         assert len(asked) == len(set(asked))
+
+
+@pytest.mark.parametrize(
+    ("host", "name", "is_accepted"),
+    [
+        ("N1.nodes.example", "n1.nodes.example", True),
+        ("n1.nodes.example.", "n1.nodes.example", True),
+        ("n1.nodes.example", "n1.nodes.example.", True),
+        ("n1.nodes.example.", "*.nodes.example", True),
+        ("n_1.my_nodes.example", "*.my_nodes.example", True),
+        ("127.0.0.1", "127.0.0.1", True),
+        ("n2.nodes.example", "n1.nodes.example", False),
+        ("nodes.example", "*.nodes.example", False),
+        ("a.n1.nodes.example", "*.nodes.example", False),
+        ("n1.nodes.example", "n*.nodes.example", False),
+        ("common", "n1.nodes.example", False),
+    ],
+)
+async def test_a_certificate_is_valid_for_the_hosts_that_grpcio_accepts(
+    host: str, name: str, is_accepted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *more, **named: real("127.0.0.1", *more, **named))
+    monkeypatch.setattr(trustme, "_identity_string_to_x509", x509.DNSName)  # exactly as it is written here
+    authority, address = Authority(tmp_path), Address("127.0.0.1", *free_ports(1))
+    files, service = authority.issue("common", name), ends.Service()
+    tls = InterNodeTls(PeerTlsSettings(files.certificate, files.key, authority.path))
+    server = new_server(on_loop=True)
+    server.add_generic_rpc_handlers((service.handler(),))
+    listener = GrpcListener(server, address, "listen.peer", tls)
+    await listener.start()
+    try:
+        options: Any = (("grpc.ssl_target_name_override", host), *ends.options(min_reconnect_backoff_ms=60_000))
+        async with (
+            channel_to(address._replace(host=host), tls.channel(), on_loop=True) as own,
+            channel_to(address, tls.channel(), options) as reference,
+        ):
+            for channel in (reference, own):
+                call = channel.unary_unary("/t.T/Echo")(b"", timeout=ends.WAIT_S, wait_for_ready=is_accepted)
+                assert await code_of(call) is (Code.OK if is_accepted else Code.UNAVAILABLE)
+        assert service.began == 2 * is_accepted
+    finally:
+        await listener.stop(None)
 
 
 async def test_a_connection_without_further_numbers_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
