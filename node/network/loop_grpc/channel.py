@@ -30,6 +30,8 @@ State = grpc.ChannelConnectivity
 
 RESOLVE_S = 10.0
 """Longest wait for the addresses of a name."""
+RESOLVE_KNOWN_S = 0.25
+"""The same, as long as the addresses that it had before have not failed."""
 GREETING_S = 3.0
 """For TLS and the server's SETTINGS, once TCP has connected. They take several turns of a loop that may be busy."""
 BACKOFF_FACTOR = 1.6
@@ -195,15 +197,21 @@ class LoopChannel:
         raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last}")
 
     async def _resolve(self) -> list[Place]:
-        """Return where to connect. A name is looked up by a thread. Raises _ConnectError."""
+        """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
+
+        If that fails, its former addresses stay in use, as in grpcio: nodes outlast their name servers.
+        """
         loop, (host, port) = asyncio.get_running_loop(), self._address
         if "%" not in host and (literal := address_of(host)) is not None:
             return [Place(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
         if not self._places or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
+            is_known = self._places and self._state is not State.TRANSIENT_FAILURE
             try:
-                async with asyncio.timeout(RESOLVE_S):
+                async with asyncio.timeout(RESOLVE_KNOWN_S if is_known else RESOLVE_S):
                     self._places = await look_up(self._address)
             except (OSError, UnicodeError) as error:
+                if self._places:
+                    return self._places
                 raise _ConnectError(
                     f"DNS resolution failed for {self._address}: {str(error) or 'timed out'}"
                 ) from error

@@ -135,6 +135,30 @@ async def test_names_without_an_answer_hold_up_no_other(monkeypatch: pytest.Monk
         assert len(asked) == len(set(asked))
 
 
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_a_channel_connects_again_while_no_name_server_answers(
+    is_silent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer, real = threading.Event(), socket.getaddrinfo
+
+    def failing(*_: Any, **__: Any) -> Any:
+        answer.wait(ends.WAIT_S if is_silent else 0)
+        raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    monkeypatch.setattr(module, "RESOLVE_S", 2 * ends.WAIT_S)
+    async with serving() as served, contextlib.AsyncExitStack() as stack:
+        stack.callback(answer.set)
+        monkeypatch.setattr(socket, "getaddrinfo", lambda _, *more, **named: real("127.0.0.1", *more, **named))
+        channel = served.at("node..1").channel("nghttp2", dns_min_time_between_resolutions_ms=0)
+        echo = (await stack.enter_async_context(channel)).unary_unary("/t.T/Echo")
+        await echo(b"", wait_for_ready=True)
+        monkeypatch.setattr(socket, "getaddrinfo", failing)
+        for connection in list(served.server.connections):
+            connection.abort("it breaks")
+        await channel.wait_for_state_change(State.READY)
+        assert await echo(b"again") == b"again"
+
+
 @pytest.mark.parametrize(
     ("host", "name", "is_accepted"),
     [
