@@ -22,6 +22,7 @@ from penstock.node.network.loop_grpc.calls import ClientCall, Codec
 from penstock.node.network.loop_grpc.dialing import Place, connect, look_up
 from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
 from penstock.node.network.loop_grpc.options import limits_of
+from penstock.node.network.tls.names import is_valid_for
 from penstock.protocol.address import Address
 from penstock.protocol.keepalive import ChannelOptions
 
@@ -29,6 +30,8 @@ State = grpc.ChannelConnectivity
 
 RESOLVE_S = 10.0
 """Longest wait for the addresses of a name."""
+RESOLVE_KNOWN_S = 0.25
+"""The same, as long as the addresses that it had before have not failed."""
 GREETING_S = 3.0
 """For TLS and the server's SETTINGS, once TCP has connected. They take several turns of a loop that may be busy."""
 BACKOFF_FACTOR = 1.6
@@ -194,15 +197,21 @@ class LoopChannel:
         raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last}")
 
     async def _resolve(self) -> list[Place]:
-        """Return where to connect. A name is looked up by a thread. Raises _ConnectError."""
+        """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
+
+        If that fails, its former addresses stay in use, as in grpcio: nodes outlast their name servers.
+        """
         loop, (host, port) = asyncio.get_running_loop(), self._address
         if "%" not in host and (literal := address_of(host)) is not None:
             return [Place(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
         if not self._places or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
+            is_known = self._places and self._state is not State.TRANSIENT_FAILURE
             try:
-                async with asyncio.timeout(RESOLVE_S):
+                async with asyncio.timeout(RESOLVE_KNOWN_S if is_known else RESOLVE_S):
                     self._places = await look_up(self._address)
             except (OSError, UnicodeError) as error:
+                if self._places:
+                    return self._places
                 raise _ConnectError(
                     f"DNS resolution failed for {self._address}: {str(error) or 'timed out'}"
                 ) from error
@@ -214,9 +223,12 @@ class LoopChannel:
         connection = _ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
         tls: dict[str, Any] = {}
         if self._tls is not None:
-            tls = {"ssl": self._tls, "server_hostname": self._address.host, "ssl_handshake_timeout": GREETING_S}
+            name = self._address.host.removesuffix(".")  # RFC 6066, 3
+            tls = {"ssl": self._tls, "server_hostname": name, "ssl_handshake_timeout": GREETING_S}
         try:
-            await connection.loop.create_connection(lambda: connection, sock=connected, **tls)
+            transport, _ = await connection.loop.create_connection(lambda: connection, sock=connected, **tls)
+            if tls and not is_valid_for(transport.get_extra_info("peercert") or {}, self._address.host):
+                connection.abort(f"Peer name {self._address.host} is not in peer certificate")
             await connection.settled.wait()
         except OSError as error:
             raise _ConnectError(f"Tls handshake failed: {str(error) or type(error).__name__}") from error
