@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.aims import Judgement, judge, number
-from benchmarks.machine import interpreter_of
 from benchmarks.summary import CEILING, LATENCY_KINDS, ON_JVM, Spread, Summary
 from benchmarks.warmth import describe
 from benchmarks.workloads import ROUNDS
@@ -169,7 +168,7 @@ def machine_lines(summary: Summary) -> list[str]:
         f"{form}, {repeats} repeat{'s' if repeats != 1 else ''}, begun {results.began}{commit}",
         f"{machine['cpu']}, {machine['cores']} cores, {memory}, {machine['kernel']}",
         f"disk: {machine['disk']['filesystem']}; a bare 4 KiB append with fsync takes {syncs_text}",
-        f"{interpreter_of(machine)}, {packages}",
+        f"Python {machine['python']}, {packages}",
         *_warmth(summary),
     ]
 

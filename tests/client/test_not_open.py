@@ -45,7 +45,6 @@ WITHOUT = {
     "abandon",
     "refuse",
     "end_linger",
-    "must_wait",
     "raise_unobserved",
     "connect",
     "encode_with",

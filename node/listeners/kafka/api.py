@@ -50,7 +50,7 @@ class HandlerState:
     __slots__ = ("_values",)
 
     def __init__(self) -> None:
-        self._values: dict[object, Any] = {}
+        self._values: dict[object, object] = {}
 
     def get(self, key: StateKey[Value]) -> Value | None:
         """Return the value, if there is one."""
@@ -60,8 +60,7 @@ class HandlerState:
         """Return the value, which the first call creates."""
         if key not in self._values:
             self._values[key] = create()
-        value: Value = self._values[key]  # each Produce comes here, and `cast` is a call
-        return value
+        return cast("Value", self._values[key])
 
     def __setitem__(self, key: StateKey[Value], value: Value) -> None:
         """Keep a value."""

@@ -192,8 +192,12 @@ class CloseReplicaSession:
     at_once: bool = False
 
 
-BatchOffsetRange = tuple[int, int, int]
-"""Base offset, end offset and leader epoch of one received batch."""
+class BatchOffsetRange(NamedTuple):
+    """Offsets and leader epoch of one received batch."""
+
+    base_offset: int
+    end_offset: int
+    leader_epoch: int
 
 
 class WriteFetchedBatches(NamedTuple):  # not a dataclass: the hot path makes many

@@ -3,8 +3,6 @@
 Cores by subclasses, the fake disk and the shell's part of the world too; the metadata's functions by replacements.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -22,7 +20,7 @@ from penstock.node.partitions.replication.events import (
     SendLogStartState,
     WriteLogTruncation,
 )
-from penstock.node.partitions.replication.follower import FollowerCore
+from penstock.node.partitions.replication.follower import FollowerCore, FollowerState
 from penstock.node.partitions.replication.leader import NO_SESSION, FollowerProgress, LeaderCore
 from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.protocol.batch import BatchHeader
@@ -81,8 +79,8 @@ class AnyLeaderEpoch(LeaderCore):
     def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         return super().on_open(follower, session, position._replace(leader_epoch=self.leader_epoch))
 
-    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
-        return super().on_fetch(follower, session, position._replace(leader_epoch=self.leader_epoch))
+    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
+        return progress.session == session
 
 
 class AnyLastEpoch(LeaderCore):
@@ -105,8 +103,7 @@ class KeepProgress(ReplicaCore):
         assert self.leader is not None
         for node, progress in self.__dict__.get("kept", {}).items():
             self.leader._progress[node] = progress
-        self.leader._review()
-        return outputs + self.leader.advance_watermark()
+        return outputs + self.leader.on_durable()
 
 
 class PendingNotCounted(LeaderCore):
@@ -129,8 +126,7 @@ class ForgetPending(LeaderCore):
 
     def tick(self, now_ms: int) -> Outputs:
         self._change.pending = None
-        self._review()
-        return self.advance_watermark() + super().tick(now_ms)
+        return self._recalculate() + super().tick(now_ms)
 
 
 class JoinBeforeEpochStart(LeaderCore):
@@ -161,62 +157,25 @@ class FrozenByPending(LeaderCore):
         return len(self._counted()) < self._view.min_insync_replicas
 
 
-@contextmanager
-def _as_if_durable(log: LogBounds) -> Iterator[None]:
-    durable_end, log.durable_end = log.durable_end, log.log_end_offset
-    try:
-        yield
-    finally:
-        log.durable_end = durable_end
-
-
 class AckLogEnd(FollowerCore):
     """Rule 10: the follower acknowledges what is not durable."""
 
-    def _position(self) -> FollowerPosition:
-        with _as_if_durable(self._log):
-            return super()._position()
-
-    def on_appended(self, count: int) -> Outputs:
-        with _as_if_durable(self._log):
-            return super().on_appended(count)
+    def _ackable_end(self) -> int:
+        return self._log.log_end_offset
 
 
 class CountOwnLogEnd(LeaderCore):
     """Rule 10: the leader counts what it has not made durable."""
 
-    def advance_watermark(self) -> Outputs:
-        with _as_if_durable(self._log):
-            return super().advance_watermark()
+    def _local_end(self) -> int:
+        return self._log.log_end_offset
 
 
-class _Hearing(FollowerCore):
-    """Takes each of the leader's messages for one of the session that `heard_as` returns."""
-
-    def heard_as(self, session: ReplicaSessionKey) -> ReplicaSessionKey:
-        return session
-
-    def on_batches(self, session, *message):
-        return super().on_batches(self.heard_as(session), *message)
-
-    def on_progress(self, session, *message):
-        return super().on_progress(self.heard_as(session), *message)
-
-    def on_divergence(self, session, *message):
-        return super().on_divergence(self.heard_as(session), *message)
-
-    def on_seed(self, session, *message):
-        return super().on_seed(self.heard_as(session), *message)
-
-
-class HearOldSessions(_Hearing):
+class HearOldSessions(FollowerCore):
     """Rule 11: messages of earlier sessions are heard."""
 
-    def heard_as(self, session: ReplicaSessionKey) -> ReplicaSessionKey:
-        return self.session or session
-
-    def on_refused(self, session: ReplicaSessionKey) -> Outputs:
-        return super().on_refused(self.heard_as(session))
+    def _is_current(self, session: ReplicaSessionKey) -> bool:
+        return self.session is not None
 
 
 class EndAlwaysKnown(LeaderCore):
@@ -262,8 +221,8 @@ class CountBeforeAgreement(LeaderCore):
         outputs: Outputs = []
         if self._agreement(position) is not None:
             progress.align(position.fetch_offset)
-            progress.acked = position.fetch_offset
-            outputs = self.advance_watermark() + self._expand()
+            progress.count(position.fetch_offset)
+            outputs = self._recalculate() + self._expand()
         return outputs + super()._begin(follower, progress, position)
 
 
@@ -298,9 +257,8 @@ class JoinOnlyPastHighWatermark(LeaderCore):
 class CountLateFetches(LeaderCore):
     """Rule 11: fetches of earlier sessions are counted."""
 
-    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
-        progress = self._progress.get(follower)
-        return super().on_fetch(follower, session if progress is None else progress.session, position)
+    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
+        return position.leader_epoch == self.leader_epoch
 
 
 class LateOpensWin(LeaderCore):
@@ -339,19 +297,15 @@ class OpenUndrained(FollowerCore):
     def _open_if_drained(self) -> Outputs:
         if self.session is None:
             return []
-        self._fetching = self.session
+        self.state = FollowerState.FETCHING
         return [OpenReplicaSession(self.session, self._position())]
 
 
 class AnyBatches(FollowerCore):
     """Batches are taken that do not continue the log."""
 
-    def on_batches(self, session, spans):
-        if session != self._fetching:
-            return []
-        for base_offset, end_offset, leader_epoch in spans:
-            self._log.epochs.append_epoch(leader_epoch, base_offset, end_offset)
-        return super().on_batches(session, [])
+    def _continues(self, spans: object) -> bool:
+        return True
 
 
 class OpenUndrainedTakeAnyBatches(OpenUndrained, AnyBatches):
@@ -386,19 +340,18 @@ class SessionsGoOn(LeaderCore):
 
     def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         progress = self._progress.get(follower)
-        is_current = progress is not None and (progress.session, self.leader_epoch) == (session, position.leader_epoch)
-        if not is_current or progress.aligned:
+        if progress is None or progress.aligned or not self._is_current(progress, session, position):
             return super().on_fetch(follower, session, position)
         return self._begin(follower, progress, position)
 
 
-class ObeyAndStay(_Hearing):
+class ObeyAndStay(FollowerCore):
     """Rule 43: after an order the follower goes on in its session, and drops what arrives while it writes."""
 
     is_cutting = False
 
-    def heard_as(self, session: ReplicaSessionKey) -> ReplicaSessionKey:
-        return NO_SESSION if self.is_cutting else session
+    def _accepts(self, session: ReplicaSessionKey) -> bool:
+        return super()._accepts(session) and not self.is_cutting
 
     def _is_due(self) -> bool:
         return True
