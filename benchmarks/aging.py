@@ -29,6 +29,7 @@ from typing import NamedTuple
 from benchmarks.aging_client import KIB, MIB, Batch, Client
 from benchmarks.aging_nodes import KafkaNode, Node, PenstockNode
 from benchmarks.procfs import disk_io, usage
+from penstock.client.bench.machine import interpreter
 
 GIGABYTE = 10**9
 OLD_BATCH_BYTES = 16 * KIB
@@ -317,4 +318,6 @@ if __name__ == "__main__":
     parser.add_argument("--system", choices=("penstock", "kafka"), default="penstock")
     parser.add_argument("--gigabytes", type=float)
     parser.add_argument("--folder", default=tempfile.gettempdir())
-    main(parser.parse_args())
+    asked = parser.parse_args()
+    print(interpreter(), flush=True)
+    main(asked)

@@ -144,8 +144,8 @@ def load(path: Path) -> Results:
 def merge(parts: Sequence[Results]) -> Results:
     """Combine several results. Repeats get new numbers, since only runs of one repeat of one file are compared.
 
-    The machine's description is the first one's. Raises ArchiveError if the results are of different machines, or
-    define a workload differently.
+    The machine's description is the first one's. Raises ArchiveError if the results are of different machines or
+    interpreters, or define a workload differently.
     """
     if not parts:
         raise ArchiveError("no results")
@@ -153,6 +153,8 @@ def merge(parts: Sequence[Results]) -> Results:
     for part in parts[1:]:
         if any(part.machine.get(key) != first.machine.get(key) for key in ("cpu", "cores")):
             raise ArchiveError("the results are of different machines")
+        if any(part.machine.get(key) != first.machine.get(key) for key in ("python", "interpreter")):
+            raise ArchiveError("the results are of different interpreters")
     workloads = {workload.name: workload for workload in _all_workloads(parts)}
     for workload in _all_workloads(parts):
         if workloads[workload.name] != workload:

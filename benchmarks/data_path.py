@@ -4,26 +4,25 @@
 
 Each partition has one batch of one record in flight, as in the workload `parallel-1000`. Three nodes share one process
 (see `wired_nodes`), so there are no sessions that a busy machine could interrupt. Other programs still change the
-processor time. The number of function calls in the event loop (--calls) they hardly change.
+processor time. They do not change the number of calls of Python functions in the nodes' event loops (--calls).
 """
 
 import argparse
 import asyncio
-import cProfile
 import os
-import pstats
 import shutil
 import sys
 import tempfile
 import time
 from pathlib import Path
-from types import SimpleNamespace
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 import uvloop
 
 from benchmarks.drive import tune_process
 from benchmarks.wired_nodes import TOPIC, WiredNode, image_of, leader_of, start, wires
+from penstock.client.bench.machine import interpreter
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.in_flight_limit import InFlightLimit
@@ -112,7 +111,7 @@ class Client:
 async def run(folder: Path, asked: argparse.Namespace) -> None:
     """Start the nodes, measure, and print the result."""
     partitions, image = asked.partitions, image_of(asked.partitions)
-    nodes = await start(folder, image)
+    nodes = await start(folder, image, in_loop=asked.calls)
     load = Load(nodes, partitions, WARM_ROUNDS + asked.rounds, asked.bytes)
     clients = {node_id: Client(node, SimpleNamespace(image=image), load) for node_id, node in nodes.items()}
 
@@ -123,23 +122,22 @@ async def run(folder: Path, asked: argparse.Namespace) -> None:
             clients[leader_of(partition)].send(partition)
         await load.done.wait()
 
+    calls = 0
+
+    def count_call(frame: FrameType, event: str, _: object) -> None:
+        nonlocal calls
+        calls += event == "call" and not frame.f_globals.get("__name__", "").startswith(("benchmarks.", "__main__"))
+
     await send(WARM_ROUNDS)
-    profile = cProfile.Profile(time.thread_time) if asked.calls else None
     commits, process_s, loop_s = _commits(nodes), time.process_time(), time.thread_time()
-    if profile is not None:
-        profile.enable()
+    sys.setprofile(count_call if asked.calls else None)
     await send(asked.rounds)
-    if profile is not None:
-        profile.disable()
+    sys.setprofile(None)
     count, loop_s, process_s = asked.rounds * partitions, time.thread_time() - loop_s, time.process_time() - process_s
     in_a_commit = 3 * count / (_commits(nodes) - commits)
-    if profile is None:
-        times = (
-            f"{loop_s / count * 1e6:.0f} us in the event loop, {(process_s - loop_s) / count * 1e6:.0f} in the writers"
-        )
-    else:
-        times = f"{sum(row[1] for row in pstats.Stats(profile).stats.values()) / count:.0f} calls"  # type: ignore[attr-defined]  # it has them
-    sys.stdout.write(f"a batch: {times}; {in_a_commit:.0f} batches in a commit\n")
+    times = f"{loop_s / count * 1e6:.0f} us in the event loop, {(process_s - loop_s) / count * 1e6:.0f} in the writers"
+    cost = f"{calls / count:.0f} calls" if asked.calls else times
+    sys.stdout.write(f"a batch: {cost}; {in_a_commit:.0f} batches in a commit\n")
 
 
 def _commits(nodes: dict[int, WiredNode]) -> int:
@@ -153,8 +151,9 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=10, help="measured batches of each partition")
     parser.add_argument("--bytes", type=int, default=100, help="size of a record")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
-    parser.add_argument("--calls", action="store_true", help="count function calls instead of time")
+    parser.add_argument("--calls", action="store_true", help="count calls of Python functions instead of time")
     asked = parser.parse_args()
+    sys.stdout.write(f"{interpreter()}\n")
     tune_process()
     folder = Path(tempfile.mkdtemp(prefix="penstock-bench-", dir=asked.path))
     try:

@@ -24,6 +24,7 @@ from benchmarks.aging_nodes import disk_bytes
 from benchmarks.procfs import PROC, usage
 from penstock.client import Admin, BufferFullError, Producer
 from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -227,4 +228,6 @@ if __name__ == "__main__":
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--rate", type=int, default=500)
     parser.add_argument("--seconds", type=float, default=20)
-    main(parser.parse_args())
+    asked = parser.parse_args()
+    print(interpreter(), flush=True)
+    main(asked)

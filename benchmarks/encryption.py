@@ -16,7 +16,7 @@ from statistics import median
 
 from benchmarks.encryption_clients import CLIENTS, Client, Topic
 from benchmarks.encryption_side import Result, Side
-from penstock.client.bench.machine import patient_gc
+from penstock.client.bench.machine import interpreter, patient_gc
 
 PLAIN, TLS = "plain", "TLS"
 Results = dict[tuple[str, str], list[Result]]
@@ -59,6 +59,7 @@ def main() -> None:
     parser.add_argument("--record-bytes", type=int, default=1024)
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     clients = {name: CLIENTS[name] for name in arguments.clients.split(",")}
     topic = Topic("", arguments.megabytes * 1_000_000 // arguments.record_bytes, arguments.record_bytes)
     with tempfile.TemporaryDirectory(prefix="penstock-bench-", dir=arguments.path) as folder:

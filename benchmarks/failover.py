@@ -24,6 +24,7 @@ from benchmarks.failover_phases import SLOW_S, Try, moments_in, usual_phases
 from benchmarks.pace import SHORTEST_SLEEP_S
 from penstock.client import Admin, ClusterDescription, Delivery, PenstockError, Producer
 from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.network.catalog import NO_LEADER, LeaderAndEpoch
 from penstock.client.network.metadata import MetadataUpdater
@@ -226,6 +227,7 @@ def main() -> None:
     parser.add_argument("--record-bytes", type=int, default=1024)
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with new_cluster(3, arguments.path) as cluster:
         report(*asyncio.run(measure(arguments, cluster)))

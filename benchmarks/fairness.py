@@ -17,6 +17,7 @@ from pathlib import Path
 from benchmarks.cluster import new_cluster
 from penstock.client import Admin
 from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.machine import interpreter
 from penstock.client.bench.producers import LoadGenerator, SubprocessProducerPool
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.producer.options import ProducerOptions
@@ -90,6 +91,7 @@ def main() -> None:
     parser.add_argument("--quota", type=float, default=0, help="limit of the heavy producers, in bytes per second")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     with new_cluster(arguments.nodes, arguments.path) as cluster:
         trial = asyncio.run(measure(arguments, cluster.bootstrap))
     for name, found in (("alone", trial.alone), ("beside", trial.beside)):

@@ -21,6 +21,7 @@ import grpc
 
 from benchmarks.procfs import usage
 from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -325,5 +326,6 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=20)
     parser.add_argument("--unary", action="store_true")
     asked = parser.parse_args()
+    print(interpreter(), flush=True)
     asked.groups = asked.groups or {"commits": 50, "heartbeats": 1_000}[asked.what]
     main(asked)

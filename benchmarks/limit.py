@@ -20,6 +20,7 @@ from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
 from penstock.client.bench.histogram import LatencyHistogram
+from penstock.client.bench.machine import interpreter
 
 
 def run(name: str, workload: Workload, path: Path | None = None) -> Load:
@@ -52,6 +53,7 @@ def summary(name: str, workload: Workload, load: Load) -> dict[str, str | float]
     figures: dict[str, str | float] = {
         "system": name,
         "workload": workload.name,
+        "interpreter": interpreter(),
         "records_s": round(load.records / load.seconds),
         "mb_s": round(load.bytes / load.seconds / 1e6, 1),
         "client_cpu": round(load.client_cpu_s / load.seconds, 2),

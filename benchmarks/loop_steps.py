@@ -30,6 +30,7 @@ from kafka import KafkaAdminClient  # type: ignore[import-untyped]  # it has no 
 from benchmarks import watched_node
 from benchmarks.scale import several
 from penstock.client import Admin, TopicPartition
+from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import HOST, make_plan
 from penstock.client.local.ports import free_ports
@@ -294,6 +295,7 @@ def main() -> None:
     parser.add_argument("--topics", type=int, default=1_000)
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
     with _nodes(arguments.path) as cluster:
         longest_ms = asyncio.run(measure(cluster, Sizes(arguments.request_ids, arguments.groups, arguments.topics)))

@@ -10,6 +10,7 @@ from typing import Any
 
 from benchmarks.disks import check_disk, sync_latency
 from penstock import __version__
+from penstock.client.bench.machine import interpreter
 
 PACKAGES = ("grpcio", "protobuf", "lmdb", "uvloop", "confluent-kafka", "nats-py")
 _ROOT = Path(__file__).resolve().parents[1]
@@ -25,6 +26,7 @@ def describe(folder: Path) -> dict[str, Any]:
         "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "kernel": f"{platform.system()} {platform.release()}",
         "python": platform.python_version(),
+        "interpreter": interpreter(),
         "packages": {"penstock": __version__} | installed,  # a checkout may be newer than its installation
         "commit": commit(),
         "disk": {
@@ -32,6 +34,11 @@ def describe(folder: Path) -> dict[str, Any]:
             "fsync_4k_ms": {f"p{p}": syncs.percentile(p) for p in (50, 99)} | {"max": syncs.max_us / 1000},
         },
     }
+
+
+def interpreter_of(machine: dict[str, Any]) -> str:
+    """Return the Python of nodes and clients, by the result of `describe`. Older results have only its version."""
+    return str(machine.get("interpreter") or f"Python {machine['python']}")
 
 
 def commit() -> str | None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from benchmarks.cluster import new_cluster
 from benchmarks.procfs import usage
 from penstock.client import Admin
+from penstock.client.bench.machine import interpreter
 from penstock.client.bench.producers import SubprocessProducerPool
 from penstock.client.bench.report import BenchmarkCounters
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
@@ -91,6 +92,7 @@ def main() -> None:
     parser.add_argument("--stall", type=float, default=2.5, help="0: no node is stopped")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     with new_cluster(3, arguments.path) as cluster:
         tally = asyncio.run(measure(cluster, arguments))
     print(f"{tally.done} records acknowledged, {tally.failed} refused, {tally.unknown} unknown")

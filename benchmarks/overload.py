@@ -1,6 +1,6 @@
 """Measures a cluster under more load than it can carry: many producers at full speed, and a small one beside them.
 
-    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--buffers-mib 1024] [--kafka] [--path DIR]
+    python -m benchmarks.overload [--producers 50 200] [--seconds 300] [--buffers-mib M] [--kafka] [--path DIR]
 
 Three nodes, and each producer in a process of its own, with records of 1 KiB. First the best throughput is found, with
 few producers. Then, for each number: the throughput, the latency of a producer of 100 records a second, what has
@@ -20,6 +20,7 @@ from benchmarks.kafka_flood import RECORD_BYTES, Flooded, flood
 from benchmarks.memory import Peaks
 from benchmarks.procfs import usage
 from penstock.client import Admin
+from penstock.client.bench.machine import interpreter
 from penstock.client.bench.producers import SubprocessProducerPool
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
@@ -97,7 +98,7 @@ async def overload(cluster: DevCluster, admin: Admin, producers: int, asked: arg
     """Measure with so many producers. Return whether the log has all that was acknowledged."""
     before, peaks, cpu_s = await Marks.of(admin), Peaks(cluster), nodes_cpu_s(cluster)
     watching = asyncio.create_task(peaks.watch())
-    buffer_bytes = min(BUFFER_BYTES, (asked.buffers_mib << 20) // producers)
+    buffer_bytes = min(BUFFER_BYTES, (asked.buffers_mib << 20) // producers or BUFFER_BYTES)
     heavy, small = await load(cluster, producers, asked.seconds, buffer_bytes)
     watching.cancel()
     after, speed = await Marks.of(admin), heavy.bytes_s / 1e6
@@ -135,12 +136,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--producers", type=int, nargs="+", default=[50, 200])
     parser.add_argument("--seconds", type=float, default=300)
-    parser.add_argument(
-        "--buffers-mib", type=int, default=1024, help="of all producers together. Records expire if they wait too long"
-    )
+    parser.add_argument("--buffers-mib", type=int, default=0, help="of all producers together; default: 64 for each")
     parser.add_argument("--kafka", action="store_true", help="the many producers use Kafka's client and protocol")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     with new_cluster(3, arguments.path, kafka=arguments.kafka) as cluster:
         is_whole = asyncio.run(measure(cluster, arguments))
     raise SystemExit(not is_whole)

@@ -21,6 +21,7 @@ from benchmarks.summary import figures
 from benchmarks.system import UnavailableError
 from benchmarks.systems.penstock import PenstockSystem
 from benchmarks.workloads import ACKS_ALL, Workload
+from penstock.client.bench.machine import interpreter
 
 WARM_S = 1.5
 
@@ -46,6 +47,7 @@ def main() -> None:
     parser.add_argument("--kafka-port", action="store_true", help="call at the port for Kafka's clients")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     asked = parser.parse_args()
+    print(interpreter(), flush=True)
     workload = Workload("singles", "senders", asked.partitions, 3, ACKS_ALL, asked.record_bytes)
     workload = replace(workload, seconds=asked.seconds, warm_seconds=WARM_S)
     system = PenstockForKafka() if asked.kafka_port else PenstockSystem()

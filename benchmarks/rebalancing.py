@@ -28,6 +28,7 @@ from typing import Any
 from penstock.chaos.member.plan import MemberPlan
 from penstock.chaos.workload.lives import Life, Nursery, Told
 from penstock.client import Admin, Producer
+from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -223,6 +224,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=4.0)
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     with tempfile.TemporaryDirectory(prefix="penstock-rebalancing-") as folder:
         cluster = DevCluster.create(Path(folder) / "cluster", make_plan(free_ports(6)))
         try:

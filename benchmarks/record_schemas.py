@@ -6,6 +6,7 @@ Start it with `.venv/bin/python -m benchmarks.record_schemas`.
 import time
 from statistics import median
 
+from penstock.client.bench.machine import interpreter
 from penstock.node.requests.validation import admit, admit_kafka
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.kafka_batch import kafka_prefix
@@ -24,6 +25,7 @@ TOPICS = {
 
 def main() -> None:
     """Print the median time for each kind of batch."""
+    print(interpreter())
     for count in (1, 600):
         batch = build([NewRecord(b"key", b"\0\0\0\0\x07" + bytes(95), 1_700_000_000_000)] * count)
         payload = batch.SerializeToString()

@@ -28,6 +28,7 @@ from benchmarks.cluster import new_cluster
 from benchmarks.groups import OWN_CHANNEL, Cluster, all_assigned, beats, end, new_member
 from benchmarks.procfs import Usage, usages
 from penstock.client import Admin, PartitionDescription
+from penstock.client.bench.machine import interpreter
 from penstock.client.bench.producers import LoadGenerator
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
@@ -267,6 +268,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="how long the nodes are watched, for each line")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     for step in arguments.steps:
         for part in arguments.parts:
             print(f"step {step}, {part}", flush=True)

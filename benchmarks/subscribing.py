@@ -20,6 +20,7 @@ import grpc
 from benchmarks.cluster import new_cluster
 from benchmarks.procfs import usages
 from penstock.client import Admin, Consumer, Producer
+from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.v1 import consumer_service_pb2, consumer_service_pb2_grpc
 
@@ -107,6 +108,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()
+    print(interpreter(), flush=True)
     with new_cluster(arguments.nodes, arguments.path) as cluster:
         asyncio.run(run(cluster, arguments))
 

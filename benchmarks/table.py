@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.aims import Judgement, judge, number
+from benchmarks.machine import interpreter_of
 from benchmarks.summary import CEILING, LATENCY_KINDS, ON_JVM, Spread, Summary
 from benchmarks.warmth import describe
 from benchmarks.workloads import ROUNDS
@@ -168,7 +169,7 @@ def machine_lines(summary: Summary) -> list[str]:
         f"{form}, {repeats} repeat{'s' if repeats != 1 else ''}, begun {results.began}{commit}",
         f"{machine['cpu']}, {machine['cores']} cores, {memory}, {machine['kernel']}",
         f"disk: {machine['disk']['filesystem']}; a bare 4 KiB append with fsync takes {syncs_text}",
-        f"Python {machine['python']}, {packages}",
+        f"{interpreter_of(machine)}, {packages}",
         *_warmth(summary),
     ]
 

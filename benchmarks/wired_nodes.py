@@ -18,7 +18,7 @@ from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
 from penstock.node.process.clock import monotonic_ms
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.storage import Committer, Outcome, PartitionKey, RecordStart, Store, StoreOptions, Writer
+from penstock.storage import Committer, Outcome, PartitionKey, RecordStart, Store, StoreOptions, Write, Writer
 from penstock.v1 import common_pb2
 
 NODES = (1, 2, 3)
@@ -80,7 +80,8 @@ class Channel:
 class WiredNode:
     """Store, writer and replicas of one node."""
 
-    def __init__(self, node_id: int, folder: Path, nodes: "dict[int, WiredNode]") -> None:
+    def __init__(self, node_id: int, folder: Path, nodes: "dict[int, WiredNode]", *, in_loop: bool) -> None:
+        """`in_loop`: commit in a later turn of the loop, unseen by a profiler. Then each run has the same commits."""
         path = folder / str(node_id)
         Store.format(path, cluster_id="c", node_id=node_id)
         store, loop = Store.open(path, StoreOptions()), asyncio.get_running_loop()
@@ -94,8 +95,13 @@ class WiredNode:
             with contextlib.suppress(RuntimeError):  # the benchmark has ended
                 loop.call_soon_threadsafe(self._committed, outcomes)
 
-        self._writer = Writer(committer, hop, _fail)
-        self._writer.start()
+        self._committer = committer
+        self._queued: list[Write] = []
+        submit: Callable[[Write], None] = self._queue
+        if not in_loop:
+            writer = Writer(committer, hop, _fail)
+            writer.start()
+            submit = writer.submit
         channel: Any = lambda leader: Channel(nodes[leader].replicas)  # noqa: E731
         unused: Any = None
         dependencies = ReplicaManagerDependencies(
@@ -108,7 +114,19 @@ class WiredNode:
             _fail,
         )
         options = ReplicationOptions(replica_lag_max_ms=LAG_MAX_MS)
-        self.replicas = ReplicaManager(("c", node_id), store, self._writer.submit, options, dependencies)
+        self.replicas = ReplicaManager(("c", node_id), store, submit, options, dependencies)
+
+    def _queue(self, write: Write) -> None:
+        if not self._queued:
+            asyncio.get_running_loop().call_soon(self._commit)
+        self._queued.append(write)
+
+    def _commit(self) -> None:
+        writes, self._queued, profiler = self._queued, [], sys.getprofile()
+        sys.setprofile(None)
+        outcomes = self._committer.commit(writes)
+        sys.setprofile(profiler)
+        self._committed(outcomes)
 
     def _committed(self, outcomes: Sequence[Outcome]) -> None:
         self.commits += 1
@@ -140,11 +158,11 @@ def leader_of(partition: int) -> int:
     return NODES[partition % len(NODES)]
 
 
-async def start(folder: Path, image: MetadataImage) -> dict[int, WiredNode]:
+async def start(folder: Path, image: MetadataImage, *, in_loop: bool = False) -> dict[int, WiredNode]:
     """Start the nodes, and wait until all partitions have their leaders."""
     nodes: dict[int, WiredNode] = {}
     for node_id in NODES:
-        nodes[node_id] = WiredNode(node_id, folder, nodes)
+        nodes[node_id] = WiredNode(node_id, folder, nodes, in_loop=in_loop)
     for node in nodes.values():
         node.replicas.apply(image, node.node_id)
     keys = [PartitionKey(TOPIC, info.partition) for info in image.topics[TOPIC].partitions]

@@ -107,6 +107,7 @@ class Broker:
         """
         self._platform.catch_signals(self.stop)
         self._read_certificates()
+        self._platform.choose_grpc(self.config.grpc_library)
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(corrected_by(self.clock_trust.corrected))
             await self._open_store(stack)

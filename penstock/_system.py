@@ -163,6 +163,15 @@ def raise_open_files_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
+def shared_library_names(name: str, abi_version: int) -> tuple[str, ...]:
+    """Return what to ask the dynamic loader for, in turn. That of macOS does not look into Homebrew's folders."""
+    if sys.platform == "darwin":
+        return tuple(
+            f"{folder}lib{name}.{abi_version}.dylib" for folder in ("", "/opt/homebrew/lib/", "/usr/local/lib/")
+        )
+    return (f"lib{name}.so.{abi_version}",)
+
+
 # ---- memory
 
 
@@ -333,6 +342,12 @@ def _watch_parent(parent: int) -> None:
 
 
 # ---- sockets
+
+
+def limit_unacknowledged(connection: socket.socket, timeout_ms: int) -> None:
+    """Have a connection end when what it has sent is not acknowledged in time. Only Linux can. Raises OSError."""
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
 
 
 def established_by_port() -> Counter[int] | None:

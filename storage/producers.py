@@ -7,7 +7,7 @@ transaction (rule 13). This is Kafka's idempotent producer (KIP-98), which remem
 from enum import Enum
 from typing import NamedTuple
 
-from penstock.protocol.batch import NO_PRODUCER, BatchHeader, advance_sequence
+from penstock.protocol.batch import MAX_SEQUENCE, NO_PRODUCER, BatchHeader, advance_sequence
 from penstock.protocol.tuples import new
 
 REMEMBERED_BATCHES = 5
@@ -65,14 +65,14 @@ def check(state: ProducerState | None, header: BatchHeader) -> Verdict:
     if header.producer_epoch > state.producer_epoch:
         return ACCEPT if header.base_sequence == 0 else SequenceRefusal.OUT_OF_ORDER
     base_sequence = header.base_sequence
+    if not state.batches:
+        return ACCEPT if base_sequence == 0 else SequenceRefusal.UNKNOWN_PRODUCER
+    if base_sequence == (state.batches[-1].last_sequence + 1) & MAX_SEQUENCE:
+        return ACCEPT
     for batch in state.batches:
         if batch.base_sequence == base_sequence and batch.last_sequence == header.last_sequence:
             return DuplicateBatch(batch.base_offset, batch.last_offset)
-    if not state.batches:
-        return ACCEPT if header.base_sequence == 0 else SequenceRefusal.UNKNOWN_PRODUCER
-    return (
-        ACCEPT if header.base_sequence == next_sequence(state, header.producer_epoch) else SequenceRefusal.OUT_OF_ORDER
-    )
+    return SequenceRefusal.OUT_OF_ORDER
 
 
 def next_sequence(state: ProducerState | None, producer_epoch: int) -> int:
@@ -110,7 +110,7 @@ def advance(
     if last_offset is None:
         last_offset = base_offset + header.record_count - 1
     epoch, base_sequence = header.producer_epoch, header.base_sequence
-    last_sequence = advance_sequence(base_sequence, last_offset - base_offset)
+    last_sequence = (base_sequence + last_offset - base_offset) & MAX_SEQUENCE
     batch = new(ProducerBatch, (base_sequence, last_sequence, base_offset, last_offset))
     if state is None or state.producer_epoch != epoch or header.producer_id < NO_PRODUCER:
         return ProducerState(epoch, (batch,), timestamp_ms)

@@ -23,6 +23,9 @@ ROOM_INTERVAL_S = 1.0
 """How often the store's free space is measured, even if nothing is written."""
 REST_S = 0.02
 """How often deleting is tried again while it rests."""
+SWEEP_DELAY_S = 0.005
+"""How long after a commit the work between commits is looked for. At once, that would hold the interpreter just when
+the event loop wants to answer, and each small commit would pay for it."""
 SLOW_S = 0.25
 SEGMENT_THREADS = 4
 """They write the segments of a checkpoint. Each waits for its syncs most of the time."""
@@ -111,18 +114,17 @@ class Writer:
             self._committer.use_threads(None)
 
     def _write(self) -> None:
-        more = True
-        synced = updated = time.monotonic()
+        synced = updated = sweep_at = time.monotonic()
         self._committer.update_room()
-        while (writes := self._next(idle_wait=not more)) is not None:
+        while (writes := self._next(sweep_at - time.monotonic())) is not None:
             if writes:
                 began = self._begin()
                 outcomes = self._committer.commit(writes)
                 self.commits.add(self._ended(began))
                 self._on_commit(outcomes)
-            began = self._begin()
-            more = self._committer.sweep()
-            self._ended(began)
+                sweep_at = min(sweep_at, began + SWEEP_DELAY_S)
+            if not writes or time.monotonic() >= sweep_at:
+                sweep_at = self._sweep()
             if time.monotonic() - updated >= ROOM_INTERVAL_S:
                 self._committer.update_room()
                 updated = time.monotonic()
@@ -131,13 +133,18 @@ class Writer:
                 self._committer.sync()
                 synced = began + self._ended(began)
 
-    def _next(self, *, idle_wait: bool) -> list[Write] | None:
-        """Take what to commit next. With `idle_wait`, wait for a write first. None: stopped, and nothing is left."""
+    def _sweep(self) -> float:
+        """Do a step of the work between commits. Return when the next one is due, unless something happens before."""
+        began = self._begin()
+        more = self._committer.sweep()
+        now = began + self._ended(began)
+        pause_s = REST_S if self._committer.is_resting else ROOM_INTERVAL_S
+        return now if more else now + min(self._sync_interval_s or pause_s, pause_s)
+
+    def _next(self, wait_s: float) -> list[Write] | None:
+        """Take what to commit next, and wait at most so long for it. None: stopped, and nothing is left."""
         taken: list[Write] = []
-        waits = idle_wait and not self._backlog
-        wait_s = min(
-            self._sync_interval_s or ROOM_INTERVAL_S, REST_S if self._committer.is_resting else ROOM_INTERVAL_S
-        )
+        waits = wait_s > 0 and not self._backlog
         with contextlib.suppress(queue.Empty):
             while not self._stopping:
                 write = self._queue.get(waits, wait_s)

@@ -83,6 +83,8 @@ LONG = (
     "client/network/test_refused.py",
     "client/producer/test_closing.py",
     "client/security/test_refused_users.py",
+    "node/network/loop_grpc/test_contract.py",
+    "node/network/loop_grpc/test_server.py",
     "simulation/kernel/test_rpc_contract.py",
     # Many worlds, mutants, random or large inputs.
     "chaos/checker/test_random.py",

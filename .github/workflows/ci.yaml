@@ -20,6 +20,10 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-24.04, macos-15]
+        python: ["3.11"] # the oldest that is supported
+        include:
+          - os: ubuntu-24.04
+            python: "3.14" # that of the image
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     steps:
@@ -29,7 +33,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11" # the oldest that is supported
+          python-version: ${{ matrix.python }}
       - uses: actions/setup-go@v6 # builds Toxiproxy, and Kafka's clients in Go
         with:
           go-version: stable

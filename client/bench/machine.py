@@ -1,6 +1,8 @@
-"""Clock, resource use of this process, and garbage collection during a benchmark."""
+"""Clock, interpreter, resource use of this process, and garbage collection during a benchmark."""
 
 import gc
+import platform
+import sysconfig
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,6 +16,19 @@ GC_THRESHOLD = 50_000
 
 now_ns = time.monotonic_ns
 """The same clock in all processes of the machine."""
+
+
+def interpreter() -> str:
+    """Name this process's Python, and how it was built where that changes its speed: "CPython 3.14.0 (optimized)"."""
+    setting = sysconfig.get_config_var
+    builds = {
+        "optimized": "--enable-optimizations" in (setting("CONFIG_ARGS") or ""),
+        "free-threaded": setting("Py_GIL_DISABLED"),
+        "debug": setting("Py_DEBUG"),
+    }
+    name = f"{platform.python_implementation()} {platform.python_version()}"
+    build = ", ".join(word for word, holds in builds.items() if holds)
+    return f"{name} ({build})" if build else name
 
 
 @dataclass(frozen=True, slots=True)

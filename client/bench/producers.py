@@ -123,7 +123,7 @@ class LoadGenerator:
                 return
             until = tally.sent + count
             self._send(until, now)
-            await self._turn(whole=tally.sent == until)
+            await self._turn(whole=tally.sent == until and not self._producer.must_wait())
 
     def _send(self, until: int, now: int) -> None:
         """Send records up to number `until`, or until the producer's memory is full."""

@@ -7,7 +7,7 @@ from typing import Any, Literal, TypeAlias
 
 from penstock.client.admin.descriptions import BrokerUsage
 from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import ClientResourceUsage
+from penstock.client.bench.machine import ClientResourceUsage, interpreter
 from penstock.client.bench.workload import BenchmarkPlan
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
@@ -135,6 +135,8 @@ class BenchmarkReport:
     not_consumed: int = 0
     """Records that were acknowledged in the measured time, but did not reach the consumer."""
     interrupted: bool = False
+    interpreter: str = field(default_factory=interpreter)
+    """The Python of the client processes."""
 
     @property
     def is_complete(self) -> bool:
@@ -211,6 +213,7 @@ def document(report: BenchmarkReport) -> dict[str, Any]:
             "cpu_s": round(client.cpu_s, 3),
             "cpus": _rounded(report.client_cpus),
             "resident_bytes": client.resident_bytes,
+            "interpreter": report.interpreter,
         },
     }
 

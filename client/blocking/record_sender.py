@@ -104,11 +104,12 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
     ) -> "Future[Delivery]":
-        """Send a record. Waits only for memory. `result()` of the future returns the delivery, or raises its error.
+        """Send a record. `result()` of the future returns the delivery, or raises its error.
 
-        In a callback, which must not wait, it raises BufferFullError, and `result()` of a record without a result
-        raises RuntimeError.
+        Waits only while the buffer is full, or nodes ask the producer to slow down. In a callback, which must not wait,
+        a full buffer raises BufferFullError, and `result()` of a record without a result raises RuntimeError.
         """
+        self._slow_down()
         future = _DeliveryFuture()
         protect(future)
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
@@ -173,7 +174,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         return len(values)
 
     def wait_for_room(self) -> None:
-        """Wait until send_nowait has room again."""
+        """Wait until send_nowait has room again, and while nodes ask the producer to slow down."""
+        self._slow_down()
         with self._changed:
             if not self._has_room() and self._refusal is None:
                 EventLoopThread.check_here()
@@ -201,6 +203,10 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         super()._leave(pid)
         self._clear()
         self._refusal = self._not_open()
+
+    def _slow_down(self) -> None:
+        if self._thread is not None and self._inner.must_wait() and not self._thread.is_current():
+            self._run(self._inner._wait_as_send_does())  # noqa: SLF001  it is there for this class alone
 
     def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:
         topic, value, key, headers, _, partition, _ = record

@@ -113,7 +113,7 @@ class TopicCopier:
                 except BufferFullError:
                     await tx.wait_for_room()
             if number % RECORDS_A_TURN == 0:
-                await let_grpc_catch_up()
+                await (tx.wait_for_room() if tx.must_wait() else let_grpc_catch_up())
 
     def _pause_those_ahead(self) -> None:
         """Read on only where few records wait for their turn."""

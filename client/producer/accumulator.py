@@ -105,6 +105,11 @@ class PendingBatch(BatchColumns):
         return self.full_bytes - self.room
 
     @property
+    def memory_bytes(self) -> int:
+        """What it takes of the buffer."""
+        return self.full_bytes - self.room + len(self.waiters) * RECORD_MEMORY
+
+    @property
     def stamps(self) -> list[int]:
         """The timestamps of the records, in order."""
         return unrolled(self.stamp_runs, len(self.waiters))
@@ -294,7 +299,7 @@ class RecordAccumulator(BufferMemory):
         """Release the memory of a batch that was acknowledged or has failed."""
         if batch in self.live:
             del self.live[batch]
-            self.used_bytes -= batch.size + batch.record_count * RECORD_MEMORY
+            self.used_bytes -= batch.memory_bytes
 
     def has_room(self) -> bool:
         """Return whether a quarter of the memory is free. So a waiting producer does not stop again at each record."""

@@ -6,6 +6,7 @@ is no `await` between a check and the action that depends on it.
 
 import asyncio
 import math
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TypeAlias
@@ -30,9 +31,11 @@ from penstock.client.producer.held_records import Held, MetadataWaitQueue
 from penstock.client.producer.options import ACKS, ProducerConfig
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.produce_stream import UNANSWERED_GRACE_MS, LeaderProduceStream, PartitionSendQueue
+from penstock.client.producer.send_window import SendWindow
 from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWindow
 from penstock.client.producer.transaction_manager import OngoingTransaction
 from penstock.client.producer.transaction_outcomes import callback_failure
+from penstock.client.producer.waiting_sends import WaitingSends
 from penstock.client.tasks import end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
@@ -170,6 +173,11 @@ class BatchDispatcher:
         """A batch was filled, so the event loop should run. The producer clears the flag."""
         self.transaction: OngoingTransaction | None = None
         """With a transactional id: the transaction that records belong to now."""
+        self.waiting_sends = WaitingSends(self.is_window_full, session.clock.monotonic_ms)
+        self._windows: dict[str, SendWindow] = {}
+        """By address, as the streams."""
+        self._full_at_bytes = sys.maxsize
+        """With more than this in the buffer, a window is full. Estimated at each review."""
         self._config = config
         self._session = session
         self._clock = session.clock
@@ -249,6 +257,10 @@ class BatchDispatcher:
             self._flush_lanes([route.last_lane(partition)])
         else:
             self._flush_lanes([route.lane_of(key, None, None)])
+
+    def is_window_full(self) -> bool:
+        """Whether more waits for a node that asks the producer to slow down than it answers soon. For any thread."""
+        return self._accumulator.used_bytes > self._full_at_bytes
 
     async def wait_for_room(self) -> None:
         """Return when memory is free. Lets the event loop run in any case."""
@@ -364,6 +376,13 @@ class BatchDispatcher:
             if is_final:
                 self._abort_lane(lane, error)
 
+    def told_to_wait(self, address: str, wait_ms: int) -> None:
+        """See ProduceStreamListener."""
+        now_ms = self._clock.monotonic_ms()
+        self._windows[address].on_wait(now_ms, wait_ms)
+        if self._full_at_bytes == sys.maxsize:  # else the timer comes soon enough
+            self._review_windows(now_ms)
+
     def unreachable(self) -> None:
         """See ProduceStreamListener."""
         self._session.metadata.refresh_soon()
@@ -397,6 +416,9 @@ class BatchDispatcher:
     def _after(self, lane: PartitionSendQueue, settled: list[Done]) -> None:
         """Report the results, then send what the lane can send now."""
         if settled:
+            if lane.stream is not None:
+                for batch, _, error in settled:
+                    self._windows[lane.stream.address].answered_bytes += batch.memory_bytes if error is None else 0
             self._settle(settled, append_time=lane.append_time)
         window = lane.window
         if window.waits_to_retry and window.retry_at_ms > self._clock.monotonic_ms():
@@ -460,11 +482,14 @@ class BatchDispatcher:
         self._settle(lane.window.abort(error), append_time=False)
 
     def _has_room(self) -> bool:
-        return self._accumulator.has_room() and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
+        has_memory = self._accumulator.has_room() and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
+        return has_memory and not self.is_window_full()
 
     def memory_freed(self) -> None:
         """See MetadataWaitQueueOwner. Also called when a batch has a result."""
         self._waits_of_held.has_room()
+        if self.waiting_sends:
+            self.waiting_sends.resume()
         if self._waits.for_room and self._has_room():
             self._waits.has_room()
 
@@ -491,6 +516,7 @@ class BatchDispatcher:
         if now_ms >= self._next_expiry_ms:
             self._next_expiry_ms = now_ms + EXPIRY_INTERVAL_MS
             self._expire(now_ms)
+            self._review_windows(now_ms)
         if self._accumulator.live:
             self._arm(self._next_expiry_ms)
         due_ms = self._accumulator.next_due_ms()
@@ -498,6 +524,19 @@ class BatchDispatcher:
             self._arm(due_ms)
         for lane in self._retrying:
             self._arm(lane.window.retry_at_ms)
+
+    def _review_windows(self, now_ms: float) -> None:
+        """Let the buffer grow by what the fullest window has left. What waits for other nodes does not count."""
+        sizes = ((address, window.review(now_ms)) for address, window in self._windows.items())
+        left = {address: size for address, size in sizes if size is not None}
+        for batch in self._accumulator.live if left else ():
+            stream = batch.lane.stream if isinstance(batch.lane, PartitionSendQueue) else None
+            if stream is not None and stream.trouble is None and stream.address in left:
+                left[stream.address] -= batch.memory_bytes
+        was_limited = self._full_at_bytes != sys.maxsize
+        self._full_at_bytes = max(0, self._accumulator.used_bytes + min(left.values())) if left else sys.maxsize
+        if was_limited:
+            self.memory_freed()
 
     def _expire(self, now_ms: float) -> None:
         for lane in dict.fromkeys(batch.lane for batch in self._accumulator.live):
@@ -604,6 +643,7 @@ class BatchDispatcher:
             template.timeout.FromMilliseconds(self._config.request_timeout_ms)
             stream = LeaderProduceStream(address, self, self._accumulator, template, self._clock)
             self._streams[address] = stream
+            self._windows[address] = SendWindow(self._config.delivery_timeout_ms)
             self._run(stream)
         return stream
 

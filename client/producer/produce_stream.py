@@ -118,6 +118,9 @@ class ProduceStreamListener(Protocol):
     def lost(self, lanes: Iterable[PartitionSendQueue], error: PenstockError, last_read: int | None) -> None:
         """The attempts of these lanes on this stream will get no answer. `last_read`: see unread.last_read."""
 
+    def told_to_wait(self, address: str, wait_ms: int) -> None:
+        """The broker is overloaded, or throttles this client."""
+
     def unreachable(self) -> None:
         """The broker cannot be reached."""
 
@@ -290,8 +293,10 @@ class LeaderProduceStream:
     async def _read(self, call: Any) -> None:
         async for response in call:
             self._served, self._heard_ms = True, self._clock.monotonic_ms()
-            if not response.results:
+            if response.queue_time_ms or not response.results:
                 self._in_line_ms = self._heard_ms
+            if response.queue_time_ms or response.throttle_time_ms or not response.results:
+                self._owner.told_to_wait(self.address, max(response.queue_time_ms, response.throttle_time_ms))
             if response.throttle_time_ms:
                 self._quota = response.quota or _SOME_QUOTA
                 if self._reads_on_ms == -math.inf:  # once: a producer may stay at its limit for good

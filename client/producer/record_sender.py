@@ -56,28 +56,38 @@ class RecordSender(Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
     ) -> "asyncio.Future[Delivery]":
-        """Send a record. Waits only for memory. The future returns the delivery, or raises PenstockError.
+        """Send a record. The future returns the delivery, or raises PenstockError.
 
-        Fields of the wrong type raise TypeError here. Other errors of an invalid record come here or from the future.
+        Waits only while the buffer is full, or nodes ask the producer to slow down (`must_wait`). Fields of the wrong
+        type raise TypeError here. Other errors of an invalid record come here or from the future.
         """
         future: asyncio.Future[Delivery] = self._open_loop().create_future()
+        dispatcher = self._dispatcher
+
+        def take() -> None:
+            self.send_nowait(
+                topic,
+                value,
+                key=key,
+                headers=headers,
+                timestamp_ms=timestamp_ms,
+                partition=partition,
+                on_delivery=future,
+            )
+
         while True:
             try:
-                self.send_nowait(
-                    topic,
-                    value,
-                    key=key,
-                    headers=headers,
-                    timestamp_ms=timestamp_ms,
-                    partition=partition,
-                    on_delivery=future,
-                )
+                if dispatcher.waiting_sends or dispatcher.is_window_full():
+                    dispatcher.check_loop()
+                    await dispatcher.waiting_sends.add_send(take)
+                else:
+                    take()
             except BufferFullError:
                 await self.wait_for_room()
             else:
                 break
-        if self._dispatcher.wants_turn:
-            self._dispatcher.wants_turn = False
+        if dispatcher.wants_turn:
+            dispatcher.wants_turn = False
             await asyncio.sleep(0)  # a batch is ready: let the stream send it
         return future
 
@@ -161,8 +171,19 @@ class RecordSender(Generic[V, K]):
             pass
         return taken
 
+    def must_wait(self) -> bool:
+        """Return whether nodes ask the producer to slow down, and it holds more than it can deliver soon.
+
+        Then call `wait_for_room`. The methods that do not wait still take records, but those may expire.
+        """
+        return self._refusal is None and self._dispatcher.is_window_full()
+
+    async def _wait_as_send_does(self) -> None:
+        """Wait until `must_wait` is over, or has lasted too long. For the blocking producer."""
+        await self._dispatcher.waiting_sends.add_send(lambda: None)
+
     async def wait_for_room(self) -> None:
-        """Wait until a part of the memory is free. Lets the event loop run in any case."""
+        """Wait until a part of the memory is free, and `must_wait` is over. Lets the event loop run in any case."""
         self._open_loop()
         if self._writing is not None:
             await self._writing.wait()

@@ -1,6 +1,6 @@
 # docker build --tag penstock --file deploy/docker/Dockerfile .
 # This one has a C compiler.
-FROM python:3.13 AS build
+FROM python:3.14-trixie AS build
 WORKDIR /source
 COPY . .
 # Which versions fit is said in pyproject.toml.
@@ -8,7 +8,12 @@ COPY . .
 RUN python -m venv --without-pip /opt/penstock \
     && pip --python /opt/penstock install --no-cache-dir '.[node]'
 
-FROM python:3.13-slim
+FROM python:3.14-slim-trixie
+# Nodes load nghttp2 for HTTP/2. Debian keeps only the newest version of a package, so none is named.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends libnghttp2-14 \
+    && rm -rf /var/lib/apt/lists/*
 RUN useradd --uid 10001 --no-create-home --shell /usr/sbin/nologin penstock \
     && install --directory --owner penstock --group penstock /var/lib/penstock /run/penstock
 COPY --from=build /opt/penstock /opt/penstock

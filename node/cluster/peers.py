@@ -8,6 +8,8 @@ from typing import NamedTuple, cast
 
 import grpc
 
+from penstock.node.network.loop_grpc.channel import LoopChannel
+from penstock.node.network.tls.credentials import channel_context
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.address import canonical
@@ -57,10 +59,17 @@ OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Chan
 
 
 def channel_to(
-    endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None, overrides: ChannelOptions = ()
+    endpoint: Endpoint,
+    credentials: grpc.ChannelCredentials | None = None,
+    overrides: ChannelOptions = (),
+    *,
+    on_loop: bool = False,
 ) -> grpc.aio.Channel:
-    """Open a new channel, with TLS if there are credentials. The caller closes it."""
+    """Open a new channel, with TLS if there are credentials. The caller closes it. `on_loop`: not by grpcio."""
     options = overridden(CHANNEL_OPTIONS, overrides)
+    if on_loop:
+        tls = None if credentials is None else channel_context(credentials)
+        return cast("grpc.aio.Channel", LoopChannel(endpoint, tls, options))
     if credentials is None:
         return grpc.aio.insecure_channel(str(endpoint), options)
     return grpc.aio.secure_channel(canonical(str(endpoint)), credentials, options)

@@ -11,6 +11,7 @@ from penstock.node.listeners.grpc_servers import GrpcServers
 from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.server.listener import KafkaListener
 from penstock.node.listeners.kafka.startup_gate import startup_gate
+from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.parts.node_parts import BrokerComponents
 from penstock.node.requests.offset_lookup import LocalOffsetLookup
 from penstock.node.schemas.registrar import SchemaRegistrar
@@ -49,7 +50,7 @@ async def start_listeners(parts: BrokerComponents, stack: contextlib.AsyncExitSt
     await _start_grpc(parts, servers, stack)
     config = parts.config
     if config.kafka_listen is not None:
-        await _start(_kafka(parts, config.kafka_listen), config.kafka_listen, "listen.kafka", stack)
+        await _start(_kafka(parts, servers, config.kafka_listen), config.kafka_listen, "listen.kafka", stack)
     if config.schemas_listen is not None:
         schemas = _schemas(parts, config.schemas_listen, servers.schemas)
         await _start(schemas, config.schemas_listen, "listen.schemas", stack)
@@ -80,7 +81,7 @@ async def _start(listener: ClientListener, address: Endpoint, key: str, stack: c
     stack.push_async_callback(listener.stop, CLIENT_STOP_GRACE_S)
 
 
-def _kafka(parts: BrokerComponents, address: Endpoint) -> ClientListener:
+def _kafka(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> ClientListener:
     """Return the listener for Kafka's own clients."""
     services = HandlerDependencies(
         config=parts.config,
@@ -103,7 +104,9 @@ def _kafka(parts: BrokerComponents, address: Endpoint) -> ClientListener:
         first_served_s=parts.first_served_s,
     )
     startup_gate(services)
-    listener = KafkaListener(services, address, parts.tls)
+    listener = KafkaListener(
+        services, address, parts.tls, servers.client if isinstance(servers.client, LoopServer) else None
+    )
     parts.node_health.watch(listener.counts)
     return listener
 

@@ -41,12 +41,12 @@ class InFlightLimit:
         self.limit = limit
         self.used = 0
         self._now_s = now_s
-        self._has_room = asyncio.Event()
-        self._has_room.set()
         self._little: _AdmissionQueue = {}
         self._large: _AdmissionQueue = {}
         self._large_bytes = 0
         """Of `used`."""
+        self._queued_bytes = 0
+        """Of the requests that wait."""
         self._answered = 0
         """Bytes of large requests since `_since_s`."""
         self._since_s: float | None = None
@@ -59,8 +59,6 @@ class InFlightLimit:
         self.used += size
         if not is_little:
             self._large_bytes += size
-        if self.used > self.limit:
-            self._has_room.clear()
 
     def remove(self, size: int, *, is_little: bool = False) -> None:
         """Count what has been answered. `is_little`: as when it was counted."""
@@ -73,10 +71,7 @@ class InFlightLimit:
         self.used -= size
         if not is_little:
             self._large_bytes -= size
-        if self.used > self.limit:
-            return
-        self._has_room.set()
-        if not self._little and not self._large:
+        if self.used > self.limit or not (self._little or self._large):
             return
         is_due = self._large and self._is_short()  # asked first: the little ones may fill the node again
         while self._little and self.used <= self.limit:
@@ -84,10 +79,6 @@ class InFlightLimit:
         while is_due:
             self._admit(self._large)
             is_due = self._large and self._is_short()
-
-    async def room(self) -> None:
-        """Wait until no more than the limit is unanswered."""
-        await self._has_room.wait()
 
     def enter(self, size: int, *, is_little: bool) -> bool:
         """Count a request if it need not wait. Return whether it was counted."""
@@ -100,6 +91,7 @@ class InFlightLimit:
         """Wait until a request that could not enter is counted. `waits_on` is called each `every_s`, and may raise."""
         line, call = self._little if is_little else self._large, asyncio.get_running_loop().create_future()
         line[call] = size
+        self._queued_bytes += size
         try:
             while not call.done():
                 await asyncio.wait((call,), timeout=every_s)
@@ -110,6 +102,12 @@ class InFlightLimit:
             if line.pop(call, None) is None:
                 self.release(size, is_little=is_little)
             raise
+        finally:
+            self._queued_bytes -= size
+
+    def queue_time_s(self) -> float:
+        """Estimate how long a large request waits that arrives now: all that waits, at the latest pace."""
+        return QUEUE_S * self._queued_bytes / max(LEAST_BYTES, self._pace, self._answered)
 
     async def hold(self, size: int) -> None:
         """Count a single call, which is little up to LITTLE_BYTES. Raises OVERLOADED if it finds no room in time."""

@@ -1,7 +1,7 @@
 """Passes connections on, unchanged, to a port of the node's own gRPC server.
 
 So gRPC clients may come to the port for Kafka's clients. They learn the address for gRPC with the metadata, so only
-their first contact comes this way.
+their first contact comes this way. Only grpcio's server needs this: the one on the event loop takes connections over.
 """
 
 import asyncio

@@ -97,6 +97,8 @@ class PartitionTransactionManager:
         self._is_closed = False
         self.held = 0
         """Number of results that are held back."""
+        self.is_used = bool(self._transactions)
+        """Whether this leadership has met a transaction. Until then `advanced` and `tick` have nothing to do."""
         self.aborts = AbortedTransactionCache(leader.log_end_offset)
         self._ask_due()
 
@@ -137,6 +139,7 @@ class PartitionTransactionManager:
 
     def on_batch(self, header: BatchHeader, base_offset: int, *, is_named: bool) -> PartitionTransaction:
         """A transactional batch was appended. `is_named`: see AppendRequest."""
+        self.is_used = True
         local = self._transactions.on_batch(header, base_offset, self._leader.now_ms(), is_named=is_named)
         if local.standing is TransactionRegistrationStatus.UNKNOWN:
             self._ask(local)
@@ -187,6 +190,7 @@ class PartitionTransactionManager:
     def end(self, transaction: TransactionKey, done: Ended, *, committed: bool) -> None:
         """End a transaction as its coordinator has decided. `done` is called once, when the committed log shows it."""
         leader, transactions = self._leader, self._transactions
+        self.is_used = True
         if len(self._ends) >= WAITING_ENDS:
             text = f"partition {leader.name}: {WAITING_ENDS} ends of transactions are already waiting"
             done(PenstockError(Reason.OVERLOADED, text))

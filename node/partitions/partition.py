@@ -8,11 +8,12 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
+from time import perf_counter
 
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
 from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replication.events import NO_EPOCH, NO_LEADER, AppendRefusal
-from penstock.node.partitions.replication.replica import ReplicaRole
+from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.node.partitions.replication.shell import ReplicaDependencies, ReplicaShell
 from penstock.node.partitions.requests import (
     AppendRequest,
@@ -41,8 +42,9 @@ from penstock.storage import (
     StoreFullError,
     TransactionEnd,
 )
-from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRefusal, Verdict
+from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRefusal
 from penstock.v1 import common_pb2
+from penstock.v1.common_pb2 import ACKS_ALL
 
 WAITING_APPENDS = 100_000
 """Number of appends to one partition that may wait for an acknowledgement."""
@@ -113,7 +115,7 @@ class Partition:
     def is_leader(self) -> bool:
         """Whether this node leads the partition."""
         core = self.shell.core
-        return core is not None and core.role is ReplicaRole.LEADING
+        return core is not None and core.leader is not None
 
     @property
     def leader(self) -> int:
@@ -290,13 +292,14 @@ class Partition:
 
     # ---- checks
 
-    def _check_leading(self, leader_epoch: int | None) -> None:
+    def _check_leading(self, leader_epoch: int | None) -> ReplicaCore:
+        """Return the core, if this node leads in that epoch. None: in any."""
         core = self.shell.core
-        if core is None or core.role is not ReplicaRole.LEADING or core.view is None:
+        if core is None or core.leader is None:
             raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {self.name}")
-        known = core.view.leader_epoch
+        known = core.leader.leader_epoch
         if leader_epoch is None or leader_epoch == known:
-            return
+            return core
         if leader_epoch < known:  # rule 3: stale is fenced
             text = f"partition {self.name} is in leader epoch {known}, but the request names epoch {leader_epoch}"
             raise PenstockError(Reason.STALE_LEADER_EPOCH, text, {"leader_epoch": str(known)})
@@ -318,35 +321,36 @@ class Partition:
 
         `done` is called once, possibly before this returns: when its acks are met or it has failed.
         """
-        self._check_leading(request.leader_epoch)
-        header = request.header
-        if header.transactional and request.acks != common_pb2.ACKS_ALL:
+        header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, continues = request
+        core = self._check_leading(leader_epoch)
+        if header.transactional and acks != ACKS_ALL:
             text = f"partition {self.name}: transactional batches need acks ALL"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        verdict = self._producers.check(header, continues=request.continues_sequence)
-        if isinstance(verdict, DuplicateBatch):  # rule 14: before expected_offset
+        verdict = self._producers.check(header, continues=continues)
+        if type(verdict) is DuplicateBatch:  # rule 14: before expected_offset
             self._answer_duplicate(request, verdict, done)
             return
-        self._check_append(request, verdict)
-        batch = self._append(header, request.payload, request.now_ms, request.timestamp_type)
-        item = new(
-            PendingAppend, (batch.base_offset, batch.leader_epoch, request.now_ms, request.acks, False, done, None, 0)
-        )
-        if header.transactional:
-            local = self._participant.on_batch(header, batch.base_offset, is_named=request.is_named)
-            item = item._replace(transaction=local, deadline_ms=request.deadline_ms)
-        self._wait(request, batch.last_offset, item)
+        self._check_open(core)
+        if header.transactional or self._participant.is_used:
+            self._participant.check(header)
+        if type(verdict) is SequenceRefusal:
+            raise self._out_of_sequence(header, verdict)
+        self._check_place(expected_offset)
+        base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, kind)
+        local = self._participant.on_batch(header, base, is_named=is_named) if header.transactional else None
+        item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), local, deadline_ms))
+        # With acks NONE too: until `done`, the caller counts the batch's memory and slows its client down.
+        (self._in_sync if acks == ACKS_ALL else self._local).add_waiter(last + 1, deadline_ms, item)
 
-    def _append(self, header: BatchHeader, payload: bytes, now_ms: int, timestamp_type: int) -> LogBatch:
-        """Give a batch its offsets, and pass it to the writer and the followers."""
-        core = self.shell.leading()
-        base = core.append_records(header.record_count)
-        last = base + header.record_count - 1
-        batch = new(LogBatch, (base, last, core.acted_epoch, now_ms, header, payload, timestamp_type))
+    def _append(self, core: ReplicaCore, header: BatchHeader, payload: bytes, now_ms: int, kind: int) -> LogBatch:
+        """Give a batch its offsets, and pass it to the writer and the followers. `kind`: v1.TimestampType."""
+        count, traffic = header.record_count, self.traffic
+        base = core.append_records(count)
+        batch = new(LogBatch, (base, base + count - 1, core.acted_epoch, now_ms, header, payload, kind))
         self._producers.note(batch, core.log.durable_end)
-        self.traffic.received_batches += 1
-        self.traffic.received_records += header.record_count
-        self.traffic.received_bytes += len(payload)
+        traffic.received_batches += 1
+        traffic.received_records += count
+        traffic.received_bytes += len(payload)
         self.shell.append_batch(batch)
         return batch
 
@@ -355,40 +359,34 @@ class Partition:
 
         It must continue the log: raises EXPECTED_OFFSET_MISMATCH. `done` is called as by `append_batch` with acks ALL.
         """
-        self._check_leading(None)
-        self._check_open()
+        core = self._check_leading(None)
+        self._check_open(core)
         self._check_place(batch.base_offset)
-        core, now_ms = self.shell.leading(), wall_ms()
         core.append_records(batch.last_offset + 1 - batch.base_offset)
         self.shell.append_batch(batch._replace(leader_epoch=core.acted_epoch))
         item = PendingAppend(
-            batch.base_offset, core.acted_epoch, now_ms, common_pb2.ACKS_ALL, duplicate=False, done=done
+            batch.base_offset, core.acted_epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter()
         )
         self._in_sync.add_waiter(batch.last_offset + 1, deadline_ms, item)
 
-    def _check_open(self) -> None:
+    def _check_open(self, core: ReplicaCore) -> None:
         """Refuse every append while the store or the replicas do not take any."""
         # Refuse before the batch gets an offset. If it failed after being sent to followers, this leader would resign.
         if self._dependencies.store_is_full():
             raise PenstockError(Reason.STORE_FULL, f"partition {self.name}: {Reason.STORE_FULL.text}")
-        refusal = self.shell.leading().append_refusal()
+        refusal = core.append_refusal()
         if refusal is not None:
             raise PenstockError(_REFUSALS[refusal], f"partition {self.name}: {refusal.value}")
 
-    def _check_append(self, request: AppendRequest, verdict: Verdict) -> None:
-        self._check_open()
-        header = request.header
-        self._participant.check(header)
-        if isinstance(verdict, SequenceRefusal):
-            reason = _PRODUCER_REASONS[verdict]
-            if verdict is SequenceRefusal.FENCED and header.transactional:
-                reason = Reason.TRANSACTION_OVER
-            stamp = f"producer {header.producer_id} epoch {header.producer_epoch} sequence {header.base_sequence}"
-            known = {}
-            if verdict is SequenceRefusal.OUT_OF_ORDER:
-                known["next_sequence"] = str(self._producers.next_sequence(header))
-            raise PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", known)
-        self._check_place(request.expected_offset)
+    def _out_of_sequence(self, header: BatchHeader, refusal: SequenceRefusal) -> PenstockError:
+        reason = _PRODUCER_REASONS[refusal]
+        if refusal is SequenceRefusal.FENCED and header.transactional:
+            reason = Reason.TRANSACTION_OVER
+        stamp = f"producer {header.producer_id} epoch {header.producer_epoch} sequence {header.base_sequence}"
+        known = {}
+        if refusal is SequenceRefusal.OUT_OF_ORDER:
+            known["next_sequence"] = str(self._producers.next_sequence(header))
+        return PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", known)
 
     def _check_place(self, expected_offset: int | None) -> None:
         """Refuse an append that is to have another offset, or for which there is no room among those that wait."""
@@ -406,9 +404,10 @@ class Partition:
             original.base_offset,
             core.acted_epoch,
             request.now_ms,
-            common_pb2.ACKS_ALL,
+            ACKS_ALL,
             duplicate=True,
             done=done,
+            since_s=perf_counter(),
             transaction=self._participant.find(request.header),
             deadline_ms=request.deadline_ms,
         )
@@ -417,26 +416,19 @@ class Partition:
         else:
             self._in_sync.add_waiter(original.last_offset + 1, request.deadline_ms, item)
 
-    def _wait(self, request: AppendRequest, last_offset: int, item: PendingAppend) -> None:
-        if request.acks == common_pb2.ACKS_ALL:
-            self._in_sync.add_waiter(last_offset + 1, request.deadline_ms, item)
-        else:  # with acks NONE too: until `done`, the caller counts the batch's memory and slows its client down
-            self._local.add_waiter(last_offset + 1, request.deadline_ms, item)
-
     def _succeed(self, items: list[PendingAppend]) -> None:
         """Answer batches whose acks are met. Transactional ones also wait for their registration (rule 33)."""
-        if not items:
+        core, own = self.shell.core, self._own
+        if core is None:
             return
-        start = self.log_start_offset
-        core, dependencies, own = self.shell.core, self._dependencies, self._own
-        isr = core.leader.isr if core is not None and core.leader is not None else own
-        now_ms, acknowledging = wall_ms(), self._acknowledging
+        start, isr = core.log.log_start_offset, own if core.leader is None else core.leader.isr
+        now_s = perf_counter()
         for item in items:
-            base_offset, leader_epoch, append_time_ms, acks, duplicate, done, transaction, _ = item
+            base_offset, leader_epoch, append_time_ms, acks, duplicate, done, since_s, transaction, _ = item
             if transaction is not None and not self._participant.lets_pass(item, transaction):
                 continue
-            durability = dependencies.durability_of(isr if acks == common_pb2.ACKS_ALL else own)
-            acknowledging.add(max(0, now_ms - append_time_ms) / 1000)  # the clock may have been set back
+            durability = self._dependencies.durability_of(isr if acks == ACKS_ALL else own)
+            self._acknowledging.add(now_s - since_s)
             done(new(AppendResult, (base_offset, leader_epoch, append_time_ms, start, durability, duplicate)))
 
     # ---- transactions
@@ -479,11 +471,11 @@ class Partition:
 
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
         """See LeaderPartition."""
-        self._check_open()
-        now_ms = wall_ms()
+        core, now_ms = self.shell.leading(), wall_ms()
+        self._check_open(core)
         batch = marker(*transaction, committed=committed, now_ms=now_ms)
         created = common_pb2.TIMESTAMP_TYPE_CREATE
-        return self._append(header_of(batch), batch.SerializeToString(), now_ms, created).base_offset
+        return self._append(core, header_of(batch), batch.SerializeToString(), now_ms, created).base_offset
 
     def producer_epoch(self, producer_id: int) -> int | None:
         """See LeaderPartition."""
@@ -505,12 +497,17 @@ class Partition:
 
     def expire(self, now_ms: int) -> None:
         """Answer appends past their deadline with OUTCOME_UNKNOWN. `now_ms`: monotonic time."""
-        if late := self._in_sync.expired(now_ms) + self._local.expired(now_ms):
-            self._fail(late, Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the batch in time")
-        self._participant.tick(now_ms)
+        for waiting in (self._in_sync, self._local):
+            if waiting and (late := waiting.expired(now_ms)):
+                self._fail(late, Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the batch in time")
+        participant = self._participant
+        if participant.is_used:
+            participant.tick(now_ms)
         if self._trims:
             self._notify_watchers()
-        self.is_waiting = bool(self._in_sync or self._local or self._trims) or self._participant.is_waiting
+        self.is_waiting = bool(
+            self._in_sync or self._local or self._trims or (participant.is_used and participant.is_waiting)
+        )
 
     # ---- removal of old records
 
@@ -585,7 +582,8 @@ class Partition:
                 self._succeed(reached)
             if self._local and (reached := self._local.reached(durable_end)):
                 self._succeed(reached)
-            self._participant.advanced(mark)
+            if self._participant.is_used:
+                self._participant.advanced(mark)
         if self._watchers:
             self._notify_watchers()
 

@@ -69,7 +69,8 @@ class ProducerStateManager:
         """Decide whether to append a batch. `continues`: see AppendRequest.continues_sequence."""
         if header.producer_id == NO_PRODUCER:
             return ACCEPT
-        state = self._state(header.producer_id)
+        known = self._states.get(header.producer_id)
+        state = self._state(header.producer_id) if known is None else known[0]
         verdict = check(state, header)
         if (
             continues
@@ -97,15 +98,15 @@ class ProducerStateManager:
 
     def note(self, batch: LogBatch, durable_end: int) -> None:
         """Record a batch that was appended."""
-        producer_id = batch.header.producer_id
+        base_offset, last_offset, _, time_ms, header, _, _ = batch
+        producer_id = header.producer_id
         if producer_id == NO_PRODUCER:
             return
-        known = self._states.get(producer_id)
+        known = self._states.pop(producer_id, None)
         before = self._state(producer_id) if known is None else known[0]
-        if batch.header.control:
-            self._ends[producer_id] = ended_by(batch.header, before)
-        state = advance(before, batch.header, batch.base_offset, batch.append_time_ms, batch.last_offset)
-        self._states[producer_id] = (state, batch.last_offset + 1)
+        if header.control:
+            self._ends[producer_id] = ended_by(header, before)
+        self._states[producer_id] = (advance(before, header, base_offset, time_ms, last_offset), last_offset + 1)
         self.durable_end = durable_end
         if len(self._states) > PRODUCERS_IN_MEMORY:
             self._shorten()

@@ -22,7 +22,7 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.replication.events import IsrProposal, LeaderAndIsr, ReplicaSessionKey
 from penstock.node.partitions.replication.fetcher import ReplicaFetcherManager
 from penstock.node.partitions.replication.proposals import Alter, AlterPartitionManager
-from penstock.node.partitions.replication.shell import ReplicaShell
+from penstock.node.partitions.replication.shell import AppendOutcome, ReplicaShell
 from penstock.node.partitions.replication.source import ReassignmentThrottle, ReplicationServer
 from penstock.node.partitions.replication.tail import TailCacheBudget
 from penstock.node.partitions.transaction_ports import NoOpTransactionRegistrar, TransactionRegistrar
@@ -333,14 +333,13 @@ class ReplicaManager:
 
     def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """Pass on the outcomes of one commit. Called on the loop."""
-        touched: dict[ReplicaShell, None] = {}
+        appended: dict[Partition, list[AppendOutcome]] = {}
         led, partitions = 0, self._partitions
         for outcome in outcomes:
-            write = outcome.write
+            write, log, error = outcome
             if type(write) is Append:  # nearly all
                 if (partition := partitions.get(write.log.key)) is not None:
-                    touched[partition.shell] = None
-                    partition.shell.on_append(write, outcome.error)
+                    appended.setdefault(partition, []).append((write, log, error))
                 continue
             if isinstance(write, DropLog):
                 self._going.discard(write.key)
@@ -349,14 +348,15 @@ class ReplicaManager:
             partition = None if key is None else partitions.get(key)
             if partition is None:
                 continue
+            if partition in appended:
+                partition.shell.on_appends(appended.pop(partition))
             if isinstance(write, CreateLog):
                 self._created(partition, outcome)
                 continue
-            touched[partition.shell] = None
             partition.shell.on_outcome(outcome)
             led += type(write) is ActIn and partition.is_leader
-        for shell in touched:
-            shell.settle()
+        for partition, appends in appended.items():
+            partition.shell.on_appends(appends)
         if led:
             LOG.info("this node leads %d more partition%s", led, "s" * (led != 1))
 

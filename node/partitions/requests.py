@@ -57,9 +57,11 @@ class PendingAppend(NamedTuple):
     acks: int
     duplicate: bool
     done: Done
+    since_s: float
+    """When it arrived, by `perf_counter`. For metrics."""
     transaction: PartitionTransaction | None = None
     deadline_ms: int = 0
-    """Given with a transaction only."""
+    """Needed with a transaction only."""
 
 
 class PartitionReadRequest(NamedTuple):
@@ -94,9 +96,10 @@ class OffsetWaitQueue(deque[tuple[int, int, int, T]]):
 
     def add_waiter(self, end_offset: int, deadline_ms: int, item: T) -> None:
         """Wait until the offset reaches `end_offset`, behind the items that are already waiting."""
-        threshold = max(end_offset, self[-1][_THRESHOLD]) if self else end_offset
+        threshold = self[-1][_THRESHOLD] if self and self[-1][_THRESHOLD] > end_offset else end_offset
         self.append((threshold, end_offset, deadline_ms, item))
-        self._earliest_ms = min(self._earliest_ms, deadline_ms)
+        if deadline_ms < self._earliest_ms:
+            self._earliest_ms = deadline_ms
 
     def reached(self, offset: int) -> list[T]:
         """Remove and return all items whose threshold has been reached."""

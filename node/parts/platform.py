@@ -19,6 +19,7 @@ import grpc
 
 from penstock._build import commit
 from penstock.node.cluster.peers import channel_to, refuses
+from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
 from penstock.node.process.clean_stop import CleanShutdownFile
 from penstock.node.process.usage import open_files
@@ -29,6 +30,8 @@ from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Writer
 from penstock.storage.durations import DurationHistogram, SlowCommitStats
+
+_log = logging.getLogger("penstock.node.network.grpc")
 
 FATAL_EXIT_CODE = 70
 Result = TypeVar("Result")
@@ -61,6 +64,8 @@ class StoreWriterInterface(Protocol):
 
 class HostPlatform:
     """The real machine."""
+
+    _is_grpc_on_loop = False
 
     def __init__(self) -> None:
         self.rng = random.Random()  # noqa: S311  jitter, not secrets
@@ -122,17 +127,30 @@ class HostPlatform:
 
     # ---- network
 
+    def choose_grpc(self, library: str) -> None:
+        """Decide what `server` and `channel` return from now on, by the setting `grpc_library`, and log it."""
+        self._is_grpc_on_loop = False
+        if library == "grpcio":
+            _log.info("gRPC runs on grpcio %s, as grpc_library says", grpc.__version__)
+            return
+        try:
+            _log.info("gRPC runs on the event loop, with nghttp2 %s", load_nghttp2())
+        except MissingLibraryError as error:
+            _log.info("gRPC runs on grpcio %s, which is slower, for lack of nghttp2: %s", grpc.__version__, error)
+        else:
+            self._is_grpc_on_loop = True
+
     def server(
         self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = ()
     ) -> grpc.aio.Server:
         """Return a gRPC server that does not listen yet. `overrides`: options in which it differs from others."""
-        return new_server(interceptors, overrides)
+        return new_server(interceptors, overrides, on_loop=self._is_grpc_on_loop)
 
     def channel(
         self, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None = None, overrides: ChannelOptions = ()
     ) -> grpc.aio.Channel:
         """Open a channel to another node's peer listener, with TLS if there are credentials. The caller closes it."""
-        return channel_to(endpoint, credentials, overrides)
+        return channel_to(endpoint, credentials, overrides, on_loop=self._is_grpc_on_loop)
 
     async def refuses(self, endpoint: Endpoint | None) -> bool:
         """Whether the address refuses connections right now."""

@@ -121,7 +121,7 @@ class PartitionLocator:
 
     def check_serving(self) -> None:
         """Raise NOT_SERVING if this node may not serve requests now."""
-        if not self.is_serving():
+        if not self._serving():
             raise PenstockError(
                 Reason.NOT_SERVING, "this node is starting, stopping, or cut off from the controller; try another node"
             )
@@ -135,7 +135,7 @@ class PartitionLocator:
         """Return the topic with this id. Raises UNKNOWN_TOPIC."""
         if len(topic_id) != TOPIC_ID_BYTES:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"topic_id has {len(topic_id)} bytes, not {TOPIC_ID_BYTES}")
-        topic = self.image.topics.get(topic_id)
+        topic = self._view.image.topics.get(topic_id)
         if topic is None:
             self.check_serving()  # outdated metadata must not report a topic as unknown
             text = f"no topic has the id {topic_id.hex()}; it may have been deleted and created again"
@@ -144,11 +144,12 @@ class PartitionLocator:
 
     def topic_named(self, name: str) -> TopicInfo:
         """Return the topic with this name. Raises UNKNOWN_TOPIC."""
-        topic_id = self.image.topic_ids.get(name)
+        image = self._view.image
+        topic_id = image.topic_ids.get(name)
         if topic_id is None:
             self.check_serving()
             raise PenstockError(Reason.UNKNOWN_TOPIC, f"no topic is named {name!r}", {"topic": name})
-        return self.image.topics[topic_id]
+        return image.topics[topic_id]
 
     def explain(self, error: PenstockError, topic_id: bytes, index: int) -> PenstockError:
         """Add the leader's address to a NOT_LEADER error, if this node knows it. See also UnknownSchemaBarrier."""

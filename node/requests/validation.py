@@ -277,20 +277,36 @@ def _check_past(topic: TopicInfo, limit: int, first_ms: int, now_ms: int) -> Non
 def check_records(
     topic: TopicInfo,
     records: Sequence[producer_service_pb2.PublishRecord],
-    now_ms: int,
+    clock_ms: Callable[[], int],
     schemas: Schemas = no_schemas,
 ) -> None:
-    """Check the records of a Publish as `admit` checks a batch: each timestamp, the keys, and the schemas."""
+    """Check the records of a Publish as `admit` checks a batch: each timestamp, the keys, and the schemas.
+
+    `clock_ms` is called if a record has a timestamp.
+    """
     refuse_producers(topic)
+    if topic.config.reads_records:
+        _check_published_content(topic, records, schemas)
+    for record in records:
+        if record.HasField("timestamp_ms"):
+            _check_published_times(topic, records, clock_ms())
+            return
+
+
+def _check_published_content(
+    topic: TopicInfo, records: Sequence[producer_service_pb2.PublishRecord], schemas: Schemas
+) -> None:
     if topic.config.compacts:
         for index, record in enumerate(records):
             if not record.HasField("key"):
                 raise _keyless(topic, index)
-    if topic.config.reads_records:
-        check_published_schemas(topic, records, schemas())
+    check_published_schemas(topic, records, schemas())
+
+
+def _check_published_times(
+    topic: TopicInfo, records: Sequence[producer_service_pb2.PublishRecord], now_ms: int
+) -> None:
     stamps = [record.timestamp_ms for record in records if record.HasField("timestamp_ms")]
-    if not stamps:
-        return
     given = [stamp for stamp in stamps if stamp != NO_TIMESTAMP]
     if given:
         check_times(topic, min(given), max(given), now_ms)

@@ -173,6 +173,7 @@ class NodeConfig:
     """TLS between nodes. None: they use none."""
     machine: str = ""
     """Empty: the node counts as a machine of its own."""
+    grpc_library: str = "nghttp2"
 
     @property
     def store_dir(self) -> Path:
@@ -189,6 +190,7 @@ SHORTEST_ELECTION_TIMEOUT_MS = 150
 """Three heartbeats of consensus."""
 _MACHINE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,254}")
 DURABILITIES = ("commit", "interval", "os")
+GRPC_LIBRARIES = ("nghttp2", "grpcio")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("logfmt", "json")
 
@@ -328,6 +330,7 @@ def _build(reader: _ConfigFileReader) -> NodeConfig:
         durability=reader.choice("durability", DURABILITIES),
         log_level=str(reader.table.get("log_level", "info")),
         log_format=reader.choice("log_format", LOG_FORMATS),
+        grpc_library=reader.choice("grpc_library", GRPC_LIBRARIES),
         limits=reader.limits(),
         kafka_listen=listen.get("kafka"),
         kafka_advertise=advertise.get("kafka"),

@@ -70,6 +70,13 @@ KEYS = (
         "When an append [counts as durable](docs/operations/configuration.md#durability): `commit`, `interval` or "
         "`os`.",
     ),
+    ConfigKey(
+        "grpc_library",
+        str,
+        "`nghttp2`",
+        "[What serves gRPC](docs/operations/configuration.md#grpc) and calls other nodes: `nghttp2` or `grpcio`. "
+        "A node that lacks the first uses the second.",
+    ),
     ConfigKey("log_level", str, "`info`", "`debug`, `info`, `warning`, `error`."),
     ConfigKey(
         "log_format",

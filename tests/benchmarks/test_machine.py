@@ -1,13 +1,14 @@
 """What is read of processes and disks, and when servers are at rest."""
 
 import os
+import platform
 from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 
 from benchmarks.disks import NoDiskError, check_disk, filesystem, sync_latency
-from benchmarks.machine import describe
+from benchmarks.machine import describe, interpreter_of
 from benchmarks.procfs import Usage, usage
 from benchmarks.quiet import STEP_S, TIMEOUT_S, wait_quiet
 
@@ -51,6 +52,7 @@ def test_the_machine_is_described(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr("benchmarks.machine.check_disk", lambda _: "ext4")
     found = describe(tmp_path)
     assert found["cores"] >= 1
+    assert interpreter_of(found).startswith(f"CPython {platform.python_version()}")
     assert found["packages"]["grpcio"]
     assert found["disk"]["filesystem"] == "ext4"
 

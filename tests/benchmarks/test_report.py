@@ -242,6 +242,9 @@ def test_what_cannot_be_one_is_refused() -> None:
     other.machine = {**other.machine, "cores": 64}
     with pytest.raises(ArchiveError, match="machines"):
         archive.merge([results([], []), other])
+    other.machine = {**results([], []).machine, "interpreter": "CPython 3.14.0 (optimized)"}
+    with pytest.raises(ArchiveError, match="interpreters"):
+        archive.merge([results([], []), other])
 
 
 def test_the_program_reports_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

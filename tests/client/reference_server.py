@@ -120,6 +120,8 @@ class Cluster:
         self.produce_requests = 0
         self.produce_batches = 0
         self.hold_answers = False
+        self.says_while_holding: Any = None
+        """A ProduceResponse that comes before the answer to each request."""
         self.answer_gate = asyncio.Event()
         self.corrupt_reads = 0
         self.nodes = nodes
@@ -568,6 +570,8 @@ class ProducerApi(Api, producer_service_pb2_grpc.ProducerServiceServicer):
                 if request is None:
                     return
                 reading = asyncio.create_task(_drain(request_iterator))
+                if self.cluster.says_while_holding is not None:
+                    yield self.cluster.says_while_holding
                 answer = self._answer(request, cut)
                 if self.cluster.hold_answers:
                     await asyncio.wait(

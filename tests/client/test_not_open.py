@@ -45,6 +45,7 @@ WITHOUT = {
     "abandon",
     "refuse",
     "end_linger",
+    "must_wait",
     "raise_unobserved",
     "connect",
     "encode_with",

@@ -13,13 +13,15 @@ from tests import pythons
 
 ROOT = Path(__file__).parents[2]
 PARTS = ROOT / "proto/penstock/protocol"
-SOURCES = sorted(file for folder in (PARTS, ROOT / "client", ROOT / "storage") for file in folder.rglob("*.[ch]"))
+FOLDERS = (PARTS, ROOT / "client", ROOT / "storage", ROOT / "node")
+SOURCES = sorted(file for folder in FOLDERS for file in folder.rglob("*.[ch]"))
 READ = """
     PyArg_ParseTuple PyBUF_READ PyBytes_Check PyBytes_CheckExact PyDict_Check PyDict_CheckExact PyList_Check
     PyList_CheckExact PyLong_Check PyLong_CheckExact PyMODINIT_FUNC PyModuleDef_HEAD_INIT PyModule_Create PyObject_HEAD
     PyObject_TypeCheck PyTuple_Check PyType_Check Py_CLEAR Py_DECREF Py_False Py_LIMITED_API Py_NewRef Py_None
     Py_TPFLAGS_BASETYPE Py_TPFLAGS_DEFAULT Py_TPFLAGS_HAVE_GC Py_TYPE Py_True Py_UNUSED Py_VISIT Py_XDECREF Py_XNewRef
     Py_mod_exec Py_tp_clear Py_tp_dealloc Py_tp_free Py_tp_members Py_tp_methods Py_tp_new Py_tp_traverse
+    PyBUF_SIMPLE Py_BuildValue
 """
 """Macros whose code is right for 3.11 in the headers of later versions too. Read those before you add one."""
 USE = """

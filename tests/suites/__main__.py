@@ -1,4 +1,5 @@
-"""Run the test suites of other projects' Kafka clients and tools, and applications, against a real cluster.
+"""Run the test suites of other projects' Kafka clients and tools, and applications, against a real cluster;
+and the judges of HTTP/2 and gRPC against a node's server.
 
     python -m tests.suites [SUITE ...]
 
@@ -19,6 +20,7 @@ from tests.suites import (
     aiokafka_suite,
     confluent_kafka_suite,
     franz_go,
+    grpc_judges,
     kafka_go,
     kafka_python,
     kafka_tools,
@@ -44,6 +46,8 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "flink": flink.run,
     "quix-streams": quix.run,
     "mirror-maker": mirror_maker.run,
+    "h2spec": grpc_judges.run_h2spec,
+    "grpc-interop": grpc_judges.run_interop,
 }
 SHOWN_LINES = 15
 """How much is shown of what a failed test said. The logs have everything."""

@@ -184,7 +184,7 @@ class ConsoleProducer:
                     await producer.wait_for_room()
                 self.tally.sent += 1
                 self.tally.last_line = entry.line
-            await let_grpc_catch_up()
+            await (producer.wait_for_room() if producer.must_wait() else let_grpc_catch_up())
             if self._size is not None and self.tally.failed_in_a_row >= MAX_FAILURES:
                 text = f"stopped reading after {MAX_FAILURES:,} records failed in a row"
                 raise InputStoppedError(text, self.tally.first_failed)

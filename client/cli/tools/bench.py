@@ -120,7 +120,7 @@ def _usage_rows(report: BenchmarkReport) -> list[tuple[Cell, ...]]:
         cpu_s = None if use.cpu_s is None else f"{use.cpu_s:,.2f}"
         rows.append((f"node {use.node_id}", cpu_s, None if use.cpus is None else f"{use.cpus:.2f}", memory, use.note))
     client, memory = report.client, f"{report.client.resident_bytes / MIB:,.0f}"
-    return [*rows, ("client", f"{client.cpu_s:,.2f}", f"{report.client_cpus:.2f}", memory, "")]
+    return [*rows, ("client", f"{client.cpu_s:,.2f}", f"{report.client_cpus:.2f}", memory, report.interpreter)]
 
 
 def _bars(histogram: LatencyHistogram) -> list[tuple[Cell, ...]]:

@@ -6,7 +6,7 @@ Invariant: an answer is never older than the table that the metadata has now.
 import logging
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from typing import Protocol
+from typing import Final, Protocol
 
 from penstock.node.guard.access.decisions import (
     RequiredPermission,
@@ -145,18 +145,15 @@ class Authorizer:
 class CallerPermissions:
     """The permissions of one caller, by the ACLs of this moment."""
 
-    __slots__ = ("_authorizer", "call", "identity")
+    __slots__ = ("_authorizer", "call", "identity", "is_open")
 
     def __init__(self, authorizer: Authorizer | None, identity: CallerIdentity, call: str = "") -> None:
         """`authorizer`: None if everybody may do everything. `call`: the name of what is called, for the audit log."""
         self._authorizer = authorizer
         self.identity = identity
         self.call = call
-
-    @property
-    def is_open(self) -> bool:
+        self.is_open: Final = authorizer is None
         """Whether nobody needs to ask: everything is allowed, and nothing is written down."""
-        return self._authorizer is None
 
     @property
     def is_enforced(self) -> bool:

@@ -50,7 +50,7 @@ class HandlerState:
     __slots__ = ("_values",)
 
     def __init__(self) -> None:
-        self._values: dict[object, object] = {}
+        self._values: dict[object, Any] = {}
 
     def get(self, key: StateKey[Value]) -> Value | None:
         """Return the value, if there is one."""
@@ -60,7 +60,8 @@ class HandlerState:
         """Return the value, which the first call creates."""
         if key not in self._values:
             self._values[key] = create()
-        return cast("Value", self._values[key])
+        value: Value = self._values[key]  # each Produce comes here, and `cast` is a call
+        return value
 
     def __setitem__(self, key: StateKey[Value], value: Value) -> None:
         """Keep a value."""

@@ -102,38 +102,36 @@ OPERATIONS: dict[int, tuple[int, ...]] = {
 class RequestPermissions:
     """A caller's permissions for one API, whose rule says which operation each resource needs. Loop thread only."""
 
-    __slots__ = ("_audit", "_permissions", "_rule")
+    __slots__ = ("_audit", "_rule", "caller")
 
     def __init__(self, permissions: CallerPermissions, rule: Rule, audit: AuditLog | NoAuditLog) -> None:
-        self._permissions = permissions
+        self.caller = permissions
+        """What the caller may do, whatever the request is."""
         self._rule = rule
         self._audit = audit
 
     @property
     def asker(self) -> CallerIdentity | None:
         """Who asks, if answers depend on it."""
-        return self._permissions.identity if self._permissions.is_enforced else None
-
-    @property
-    def caller(self) -> CallerPermissions:
-        """What the caller may do, whatever the request is."""
-        return self._permissions
+        return self.caller.identity if self.caller.is_enforced else None
 
     def check(self, resource_type: int, name: str) -> None:
         """Raise ACCESS_DENIED if the caller may not use the resource with this API."""
-        self._permissions.check(self._rule[resource_type], resource_type, name)
+        operation = self._rule[resource_type]
+        if not self.caller.is_open:
+            self.caller.check(operation, resource_type, name)
 
     def permits(self, resource_type: int, name: str) -> bool:
         """Whether the caller may use the resource with this API. If not, it is written down."""
-        return self._permissions.permits(self._rule[resource_type], resource_type, name)
+        return self.caller.permits(self._rule[resource_type], resource_type, name)
 
     def may(self, resource_type: int, name: str) -> bool:
         """Whether the caller may use it. For what is left out of answers."""
-        return self._permissions.may(self._rule[resource_type], resource_type, name)
+        return self.caller.may(self._rule[resource_type], resource_type, name)
 
     def may_some(self, resource_type: int) -> bool:
         """Whether there may be a resource of this type that the caller may use."""
-        return self._permissions.may_some(self._rule[resource_type], resource_type)
+        return self.caller.may_some(self._rule[resource_type], resource_type)
 
     def check_cluster(self) -> None:
         """Raise ACCESS_DENIED if the caller may not use the cluster with this API."""
@@ -142,15 +140,15 @@ class RequestPermissions:
     @property
     def has_cluster(self) -> bool:
         """Whether the caller may use the cluster, where that is enough for all of its topics or groups."""
-        return self._permissions.has(self._rule[CLUSTER], CLUSTER, CLUSTER_NAME)
+        return self.caller.has(self._rule[CLUSTER], CLUSTER, CLUSTER_NAME)
 
     def to(self, api: str) -> "RequestPermissions":
         """Return what the same caller may do with another API."""
-        return RequestPermissions(self._permissions, RULES[api], self._audit)
+        return RequestPermissions(self.caller, RULES[api], self._audit)
 
     def operations(self, resource_type: int, name: str) -> int:
         """Return what the caller may do with a resource, as a bit for each operation."""
-        may = self._permissions.may
+        may = self.caller.may
         return sum(1 << operation for operation in OPERATIONS[resource_type] if may(operation, resource_type, name))
 
     @contextmanager
@@ -172,7 +170,7 @@ class RequestPermissions:
         finally:
             if outcome != Reason.ACCESS_DENIED.name:
                 need = RequiredPermission(self._rule[resource_type], resource_type, name)
-                self._audit.changed(self._permissions.identity, self._permissions.call, (need,), outcome)
+                self._audit.changed(self.caller.identity, self.caller.call, (need,), outcome)
 
 
 def open_permissions(api: str) -> RequestPermissions:

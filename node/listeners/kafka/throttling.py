@@ -115,6 +115,11 @@ class QuotaThrottle:
         return self._waiting is not None
 
     @property
+    def is_active(self) -> bool:
+        """Whether it `is_waiting` or `is_paying`."""
+        return self._waiting is not None or self._paying is not None
+
+    @property
     def is_paying(self) -> bool:
         """Whether a request has begun before its turn and is not paid yet. Nothing more may be read meanwhile."""
         return self._paying is not None
@@ -149,9 +154,10 @@ class QuotaThrottle:
         self._granted = True
         return True
 
-    def begin(self) -> None:
-        """The request has begun."""
-        self._granted = False
+    def begin(self) -> bool:
+        """The request has begun. Return whether what it uses must be noted."""
+        is_noted, self._granted = self._granted, False
+        return is_noted
 
     def close(self) -> None:
         """The connection has ended, and its next request will not begin."""

@@ -97,29 +97,34 @@ def put_varint(out: bytearray, value: int) -> None:
     out.append(value)
 
 
-def _fits(size: int, frame: memoryview, at: int) -> int:
-    """Return `size`, of something that must be there. Raises KafkaDecodeError."""
-    if 0 <= size <= len(frame) - at:
-        return size
-    raise KafkaDecodeError(
+def _misfit(size: int, frame: memoryview, at: int) -> KafkaDecodeError:
+    """Return the error for something of this size that must be there, and is not."""
+    return KafkaDecodeError(
         "null, where a value must be" if size == -1 else f"a size of {size}, and {len(frame) - at} left"
     )
 
 
-def _size16(frame: memoryview, at: int) -> tuple[int, int]:
-    return _INT16.unpack_from(frame, at)[0], at + 2
+def _fits(size: int, frame: memoryview, at: int) -> int:
+    """Return `size`, of something that must be there. Raises KafkaDecodeError."""
+    if 0 <= size <= len(frame) - at:
+        return size
+    raise _misfit(size, frame, at)
 
 
-def _size32(frame: memoryview, at: int) -> tuple[int, int]:
-    return _INT32.unpack_from(frame, at)[0], at + 4
+def get_count(frame: memoryview, at: int) -> tuple[int, int]:
+    """Read a size of 32 bits, of bytes or of an array; -1 is null. Each item takes a byte at least."""
+    size, at = _INT32.unpack_from(frame, at)[0], at + 4
+    if -1 <= size <= len(frame) - at:
+        return size, at
+    raise _misfit(size, frame, at)
 
 
-def _compact(frame: memoryview, at: int) -> tuple[int, int]:
-    size = frame[at]
-    if size < 128:
-        return size - 1, at + 1
-    size, at = get_varint(frame, at)
-    return size - 1, at
+def get_ccount(frame: memoryview, at: int) -> tuple[int, int]:
+    """Read a compact size, as `get_count` does."""
+    size, at = (frame[at], at + 1) if frame[at] < 128 else get_varint(frame, at)
+    if size - 1 <= len(frame) - at:
+        return size - 1, at
+    raise _misfit(size - 1, frame, at)
 
 
 # Strings and bytes. "c" is for compact, "n" for nullable.
@@ -127,21 +132,27 @@ def _compact(frame: memoryview, at: int) -> tuple[int, int]:
 
 def get_string(frame: memoryview, at: int) -> tuple[str, int]:
     """Read a string with a size of 16 bits."""
-    size, at = _size16(frame, at)
-    end = at + _fits(size, frame, at)
-    return str(frame[at:end], "utf-8"), end
+    value, at = get_nstring(frame, at)
+    if value is None:
+        raise _misfit(-1, frame, at)
+    return value, at
 
 
 def get_nstring(frame: memoryview, at: int) -> tuple[str | None, int]:
     """Read a string with a size of 16 bits, or null."""
-    return (None, at + 2) if _size16(frame, at)[0] == -1 else get_string(frame, at)
+    size, at = _INT16.unpack_from(frame, at)[0], at + 2
+    if size == -1:
+        return None, at
+    end = at + _fits(size, frame, at)
+    return str(frame[at:end], "utf-8"), end
 
 
 def get_cstring(frame: memoryview, at: int) -> tuple[str, int]:
     """Read a compact string."""
-    size, at = _compact(frame, at)
-    end = at + _fits(size, frame, at)
-    return str(frame[at:end], "utf-8"), end
+    size, at = get_ccount(frame, at)
+    if size < 0:
+        raise _misfit(size, frame, at)
+    return str(frame[at : at + size], "utf-8"), at + size
 
 
 def get_cnstring(frame: memoryview, at: int) -> tuple[str | None, int]:
@@ -151,26 +162,30 @@ def get_cnstring(frame: memoryview, at: int) -> tuple[str | None, int]:
 
 def get_records(frame: memoryview, at: int) -> tuple[memoryview, int]:
     """Read bytes with a size of 32 bits, without copying them."""
-    size, at = _size32(frame, at)
-    end = at + _fits(size, frame, at)
-    return frame[at:end], end
+    view, at = get_nrecords(frame, at)
+    if view is None:
+        raise _misfit(-1, frame, at)
+    return view, at
 
 
 def get_nrecords(frame: memoryview, at: int) -> tuple[memoryview | None, int]:
     """Read bytes with a size of 32 bits, or null, without copying them."""
-    return (None, at + 4) if _size32(frame, at)[0] == -1 else get_records(frame, at)
+    size, at = get_count(frame, at)
+    return (None, at) if size < 0 else (frame[at : at + size], at + size)
 
 
 def get_crecords(frame: memoryview, at: int) -> tuple[memoryview, int]:
     """Read compact bytes, without copying them."""
-    size, at = _compact(frame, at)
-    end = at + _fits(size, frame, at)
-    return frame[at:end], end
+    view, at = get_cnrecords(frame, at)
+    if view is None:
+        raise _misfit(-1, frame, at)
+    return view, at
 
 
 def get_cnrecords(frame: memoryview, at: int) -> tuple[memoryview | None, int]:
     """Read compact bytes, or null, without copying them."""
-    return get_crecords(frame, at) if frame[at] else (None, at + 1)
+    size, at = get_ccount(frame, at)
+    return (None, at) if size < 0 else (frame[at : at + size], at + size)
 
 
 def get_data(frame: memoryview, at: int) -> tuple[bytes, int]:
@@ -181,7 +196,8 @@ def get_data(frame: memoryview, at: int) -> tuple[bytes, int]:
 
 def get_ndata(frame: memoryview, at: int) -> tuple[bytes | None, int]:
     """Read bytes with a size of 32 bits, or null."""
-    return (None, at + 4) if _size32(frame, at)[0] == -1 else get_data(frame, at)
+    view, at = get_nrecords(frame, at)
+    return None if view is None else bytes(view), at
 
 
 def get_cdata(frame: memoryview, at: int) -> tuple[bytes, int]:
@@ -276,18 +292,6 @@ def put_cnrecords(out: WriteBuffer, value: Sequence[Buffer] | None) -> None:
 # Arrays. A null one has the count -1.
 
 
-def get_count(frame: memoryview, at: int) -> tuple[int, int]:
-    """Read the count of an array, or -1. Each item takes a byte at least."""
-    size, at = _size32(frame, at)
-    return size if size == -1 else _fits(size, frame, at), at
-
-
-def get_ccount(frame: memoryview, at: int) -> tuple[int, int]:
-    """Read the count of a compact array, or -1."""
-    size, at = _compact(frame, at)
-    return size if size == -1 else _fits(size, frame, at), at
-
-
 def put_count(out: bytearray, size: int) -> None:
     """Write the count of an array."""
     out += _INT32.pack(size)
@@ -295,7 +299,10 @@ def put_count(out: bytearray, size: int) -> None:
 
 def put_ccount(out: bytearray, size: int) -> None:
     """Write the count of a compact array."""
-    put_varint(out, size + 1)
+    if size < 127:
+        out.append(size + 1)
+    else:
+        put_varint(out, size + 1)
 
 
 def get_items(frame: memoryview, at: int, size: int, read: Reader[Item]) -> tuple[list[Item], int]:
@@ -348,6 +355,9 @@ def get_tags(frame: memoryview, at: int) -> tuple[dict[int, memoryview], int]:
 
 def put_tags(out: bytearray, fields: Sequence[tuple[int, bytearray]]) -> None:
     """Write tagged fields, which are in the order of their tags."""
+    if not fields:
+        out.append(0)
+        return
     put_varint(out, len(fields))
     for tag, value in fields:
         put_varint(out, tag)

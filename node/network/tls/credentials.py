@@ -6,6 +6,7 @@ import datetime as dt
 import logging
 import ssl
 import threading
+import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -68,6 +69,10 @@ class LoadedCertificates:
     """For listeners of asyncio."""
     optional: ssl.SSLContext
     """For those of them where clients without a certificate are let in, too."""
+    for_grpc: ssl.SSLContext
+    """For gRPC's server on the event loop. A client must show a certificate if it is asked for one."""
+    for_channels: ssl.SSLContext
+    """For gRPC's channels on the event loop."""
     validities: Mapping[Path, CertificateValidity]
 
 
@@ -78,11 +83,15 @@ _Signature = tuple[tuple[int, int, int], ...]
 class CertificateFiles:
     """A listener's certificate files, and their latest usable contents."""
 
-    def __init__(self, paths: CertificatePaths, showing: ssl.VerifyMode = ssl.CERT_REQUIRED) -> None:
-        """Read the files. `showing`: whether clients of asyncio's listeners show a certificate; without a CA none does.
+    def __init__(
+        self, paths: CertificatePaths, showing: ssl.VerifyMode = ssl.CERT_REQUIRED, *, asks_grpc: bool = True
+    ) -> None:
+        """Read the files. `showing`: whether clients of asyncio's listeners show a certificate; `asks_grpc`: whether
+        those of gRPC must. Without a CA none does.
 
         Raises CertificateFileError.
         """
+        self._grpc_showing = ssl.CERT_REQUIRED if asks_grpc and paths.ca is not None else ssl.CERT_NONE
         self._paths = paths
         self._showing = showing if paths.ca is not None else ssl.CERT_NONE
         self._lock = threading.Lock()
@@ -144,11 +153,13 @@ class CertificateFiles:
         validities = {paths.certificate: min(chain, key=_end)}  # all of a chain must hold
         try:
             context, optional = (_context(paths, key, showing) for showing in (self._showing, _optional(self._showing)))
+            for_grpc, for_channels = _context(paths, key, self._grpc_showing), _channel_context(paths, key)
+            for_grpc.set_alpn_protocols(["h2"])
         except (OSError, FileError) as error:  # they are read once more, and may be gone by now
             raise CertificateFileError(f"{paths.certificate} or its key or CA cannot be read: {error}") from error
         if paths.ca is not None and (authorities := _validities(ca or b"")):
             validities.setdefault(paths.ca, max(authorities, key=_end))  # while a CA is replaced, the file has both
-        return LoadedCertificates(certificate, key, ca, context, optional, validities)
+        return LoadedCertificates(certificate, key, ca, context, optional, for_grpc, for_channels, validities)
 
 
 def _optional(showing: ssl.VerifyMode) -> ssl.VerifyMode:
@@ -161,6 +172,17 @@ def _context(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> ss
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as for gRPC, a CA that is trusted need not be a root
     _load(context, paths, key)
     context.verify_mode = showing
+    return context
+
+
+def _channel_context(paths: CertificatePaths, key: bytes) -> ssl.SSLContext:
+    """It trusts only the CA. The channel checks the server's name."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_alpn_protocols(["h2"])
+    _load(context, paths, key)
     return context
 
 
@@ -215,10 +237,11 @@ class ClientListenerTls:
         self.admits_all = False
         """Whether they let in clients without one nevertheless, and check `must_show` themselves."""
         showing = ssl.CERT_REQUIRED if self.must_show else ssl.CERT_OPTIONAL
-        self.files = CertificateFiles(CertificatePaths(settings.certificate, settings.key, settings.client_ca), showing)
+        self._is_required = settings.client_ca is not None and settings.client_certificates != "none"
+        paths = CertificatePaths(settings.certificate, settings.key, settings.client_ca)
+        self.files = CertificateFiles(paths, showing, asks_grpc=self._is_required)
         self.plaintext = settings.plaintext
         """Whether clients without TLS are served too."""
-        self._is_required = settings.client_ca is not None and settings.client_certificates != "none"
 
     def admitting_all(self) -> Self:
         """Return the same for a listener where only some requests need a certificate."""
@@ -263,7 +286,17 @@ class InterNodeTls:
         if identity is not self._made_of:
             self._made = grpc.ssl_channel_credentials(identity.ca, identity.key, identity.certificate)
             self._made_of = identity
+            _channel_contexts[self._made] = identity.for_channels
         return self._made
+
+
+_channel_contexts: weakref.WeakKeyDictionary[grpc.ChannelCredentials, ssl.SSLContext] = weakref.WeakKeyDictionary()
+"""Only grpcio can look into its credentials."""
+
+
+def channel_context(credentials: grpc.ChannelCredentials) -> ssl.SSLContext:
+    """Return the same as a context, for credentials that `InterNodeTls.channel` has made."""
+    return _channel_contexts[credentials]
 
 
 def _server_credentials(files: CertificateFiles, *, is_required: bool) -> grpc.ServerCredentials:

@@ -1,6 +1,9 @@
-"""Which names a peer's certificate may have, where its CA signs the certificates of others too."""
+"""The names in a peer's certificate: for which hosts it is valid, and whether it is a node's. Pure."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from penstock.node.network.addresses import address_of
 
 WILDCARD = "*."
 
@@ -9,3 +12,17 @@ def is_named(names: Iterable[str], patterns: Iterable[str]) -> bool:
     """Whether one of the names is allowed. `*.nodes.example` stands for one label before the rest, as in RFC 6125."""
     allowed = {pattern.lower() for pattern in patterns}
     return any(name in allowed or WILDCARD + name.partition(".")[2] in allowed for name in map(str.lower, names))
+
+
+def is_valid_for(certificate: Mapping[str, Any], host: str) -> bool:
+    """Whether a certificate, as `getpeercert` returns it, names a host, by the rules of grpcio.
+
+    Nodes call each other with both libraries, so one certificate must do for both. OpenSSL's rules are narrower: they
+    refuse a dot at the end, underscores in the reach of a wildcard, `*.example`, and an address written as a name.
+    """
+    alternatives = certificate.get("subjectAltName", ())
+    if (address := address_of(host)) is not None:
+        return any(kind in {"DNS", "IP Address"} and address_of(name.strip()) == address for kind, name in alternatives)
+    common = [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]
+    names = [name for kind, name in alternatives if kind == "DNS"] if alternatives else common[:1]
+    return is_named([host.removesuffix(".")], [name.removesuffix(".") for name in names])

@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import logging
+import select
 import socket
 from collections.abc import Awaitable, Callable
-from typing import Protocol
+from typing import Any, Protocol, cast
 
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.protocol_detection import DetectedProtocol, opening_of
+from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.address import Address, unmapped
@@ -55,12 +57,15 @@ def _has_ipv6() -> bool:
 #
 # Connections that have not begun, or whose handshake is not done, are limited in number and time. Above the number,
 # others wait, and the oldest is closed for them when it has had its time. So silent clients keep nobody out for long.
-# Of many clients that come at once, one begins in each turn of the loop, because a handshake takes milliseconds of
-# it.
+# Of many clients that come at once, only some begin in each turn of the loop, because a handshake takes milliseconds of
+# it. The newest begin first, and those that have given up get no handshake. Clients come again when their time is over:
+# in a long line, the oldest would always be about to leave, and nobody would ever get in.
 
 _log = logging.getLogger("penstock.node.network.tls.acceptor")
 
 MAX_BEGINNING = 500
+BEGUN_PER_TURN = 16
+"""A busy node has some ten turns in a second, and clients wait for 2 s."""
 OPENING_S = 10.0
 """Longest time until the client's first message is there."""
 LEAST_OPENING_S = 3.0
@@ -89,8 +94,8 @@ class ConnectionAcceptor:
         self._beginning: dict[asyncio.Task[None], float] = {}  # and since when
         self._has_room = asyncio.Event()
         self._complaints = RateLimitedLogger(_log)
-        self._turn = asyncio.Lock()
-        """Whoever has it begins, and passes it on in the loop's next turn."""
+        self._begun = 0  # in this turn of the loop
+        self._waiting: dict[asyncio.Task[None], tuple[asyncio.Future[None], socket.socket]] = {}  # for a later one
 
     def start(self) -> None:
         """Begin to accept connections."""
@@ -107,11 +112,11 @@ class ConnectionAcceptor:
             port.close()
 
     async def _accept(self, port: socket.socket) -> None:
+        """Take all that there is room for at once: the system's queue serves the oldest first."""
         loop = asyncio.get_running_loop()
         while True:
-            await self._next_turn()  # behind those who wait to begin, so that they are never many
             try:
-                connection, address = await loop.sock_accept(port)
+                connection, address = await _next_connection(port)
             except OSError as error:
                 self._complaints.say(f"cannot accept a connection: {error.strerror}")
                 await asyncio.sleep(ACCEPT_AGAIN_S)
@@ -126,11 +131,11 @@ class ConnectionAcceptor:
             task.add_done_callback(self._end)
 
     async def _make_room(self) -> None:
-        """Wait until another connection may begin."""
+        """Wait until another connection may begin. Who waits for its turn is not closed for it."""
         while len(self._beginning) >= MAX_BEGINNING:
-            oldest, since_s = next(iter(self._beginning.items()))
-            left_s = since_s + LEAST_OPENING_S - asyncio.get_running_loop().time()
-            if left_s <= 0:
+            oldest = next((task for task in self._beginning if task not in self._waiting), None)
+            left_s = LEAST_OPENING_S
+            if oldest is not None and (left_s := left_s + self._beginning[oldest] - loop_s()) <= 0:
                 oldest.cancel()
             self._has_room.clear()
             with contextlib.suppress(TimeoutError):
@@ -149,23 +154,73 @@ class ConnectionAcceptor:
                 async with asyncio.timeout(OPENING_S):
                     opening = await _opening(connection)
                 if opening is not None:
-                    await self._next_turn()
+                    await self._wait_for_turn(connection)
+                    if opening is not DetectedProtocol.PLAIN and _has_left(connection):
+                        raise ConnectionAbortedError("it has not waited for the handshake")
                     await self._serve(connection, opening)
                     unserved.pop_all()
             except OSError as error:
                 self._complaints.say(f"no connection with a client at {host}: {str(error) or type(error).__name__}")
 
-    async def _next_turn(self) -> None:
-        """Wait until it is this task's turn."""
-        async with self._turn:
-            await asyncio.sleep(0)
+    async def _wait_for_turn(self, connection: socket.socket) -> None:
+        """Wait for a turn of the loop in which another connection may begin, or until the client has left."""
+        if self._begun < BEGUN_PER_TURN:
+            if not _has_left(connection):
+                self._count_begun()
+            return
+        task, turn = cast("asyncio.Task[None]", asyncio.current_task()), asyncio.get_running_loop().create_future()
+        self._waiting[task] = turn, connection
+        try:
+            await turn
+        finally:
+            self._waiting.pop(task, None)
+        del self._beginning[task]  # the wait was not the client's fault
+        self._beginning[task] = loop_s()
+
+    def _count_begun(self) -> None:
+        if not self._begun:
+            asyncio.get_running_loop().call_soon(self._on_next_turn)
+        self._begun += 1
+
+    def _on_next_turn(self) -> None:
+        self._begun = 0
+        for turn, connection in reversed(self._waiting.values()):
+            if turn.done():
+                continue
+            if _has_left(connection):
+                turn.set_result(None)
+            elif self._begun < BEGUN_PER_TURN:
+                turn.set_result(None)
+                self._count_begun()
+
+
+async def _next_connection(port: socket.socket) -> tuple[socket.socket, Any]:
+    """Accept a connection, which does not block. uvloop would take turns also for one that is there."""
+    try:
+        connection, address = port.accept()
+    except BlockingIOError:
+        return await asyncio.get_running_loop().sock_accept(port)
+    connection.settimeout(0)
+    return connection, address
+
+
+def _has_left(connection: socket.socket) -> bool:
+    """Whether the client has closed a connection that has unread data. Only Linux tells."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    ends = select.poll()
+    ends.register(connection, select.POLLRDHUP)
+    return bool(ends.poll(0))
 
 
 async def _opening(connection: socket.socket) -> DetectedProtocol | None:
     """Wait until it is known how a connection begins. None: it has ended."""
     while True:
-        await _readable(connection)
-        data = connection.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
+        try:
+            data = connection.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
+        except BlockingIOError:
+            await _readable(connection)
+            continue
         if not data or (opening := opening_of(data)) is not None:
             return opening if data else None
         await asyncio.sleep(LOOK_AGAIN_S)

@@ -22,18 +22,16 @@ class LeaderEpochEnd(NamedTuple):
 class LeaderEpochCache:
     """The log's epochs with their start offsets, and the log end."""
 
-    __slots__ = ("_epochs", "_starts", "log_end_offset")
+    __slots__ = ("_epochs", "_starts", "last_epoch", "log_end_offset")
 
     def __init__(self, starts: Iterable[tuple[int, int]], log_end_offset: int) -> None:
         pairs = sorted(starts)
         self._epochs = [epoch for epoch, _ in pairs]
         self._starts = [start for _, start in pairs]
         self.log_end_offset = log_end_offset
-
-    @property
-    def last_epoch(self) -> int:
+        """A batch of the last epoch only moves this. Any other needs `append_epoch`."""
+        self.last_epoch = self._epochs[-1] if self._epochs else NO_EPOCH
         """The leader epoch of the last record, or -1."""
-        return self._epochs[-1] if self._epochs else NO_EPOCH
 
     def end_of(self, asked: int) -> LeaderEpochEnd | None:
         """Return the largest epoch that is not above `asked`, and where it ends (rule 2).
@@ -62,6 +60,7 @@ class LeaderEpochCache:
         if not self._epochs or leader_epoch > self._epochs[-1]:
             self._epochs.append(leader_epoch)
             self._starts.append(base_offset)
+            self.last_epoch = leader_epoch
         elif leader_epoch < self._epochs[-1]:
             raise InvariantViolationError(
                 f"a batch of leader epoch {leader_epoch} follows one of epoch {self._epochs[-1]}"
@@ -73,6 +72,7 @@ class LeaderEpochCache:
         while self._starts and self._starts[-1] >= end_offset:
             self._starts.pop()
             self._epochs.pop()
+        self.last_epoch = self._epochs[-1] if self._epochs else NO_EPOCH
         self.log_end_offset = min(self.log_end_offset, end_offset)
 
 
@@ -135,7 +135,7 @@ def agrees(log: LogBounds, position: FollowerPosition) -> bool:
     if position.fetch_offset <= log.first_offset:
         return True
     if position.last_epoch == log.epochs.last_epoch:  # nearly always
-        return position.fetch_offset <= log.log_end_offset
+        return position.fetch_offset <= log.epochs.log_end_offset
     found = log.epochs.end_of(position.last_epoch)
     return found is not None and _is_within(found, position)
 

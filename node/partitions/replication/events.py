@@ -192,12 +192,8 @@ class CloseReplicaSession:
     at_once: bool = False
 
 
-class BatchOffsetRange(NamedTuple):
-    """Offsets and leader epoch of one received batch."""
-
-    base_offset: int
-    end_offset: int
-    leader_epoch: int
+BatchOffsetRange = tuple[int, int, int]
+"""Base offset, end offset and leader epoch of one received batch."""
 
 
 class WriteFetchedBatches(NamedTuple):  # not a dataclass: the hot path makes many

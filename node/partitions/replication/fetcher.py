@@ -29,6 +29,7 @@ from penstock.node.partitions.replication.wire import (
     seed_of,
     size_of,
 )
+from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.storage import PartitionKey
 
@@ -93,7 +94,7 @@ class ReplicaFetcher:
         self._stream_number = 0
         self._last_slot = 0
         self._connected = False
-        self._changed = asyncio.Event()
+        self._changed = Wakeup()
         self._outage = Outage()
         self._wanted = asyncio.Event()
         self._call: Call = None
@@ -205,11 +206,13 @@ class ReplicaFetcher:
 
     def send_fetch(self, session: ReplicaSessionKey, position: FollowerPosition) -> None:
         """Send a fetch. If the opening or an earlier fetch of the session has not been sent yet, this replaces it."""
-        if session.slot in self._opens:
-            self._opens[session.slot] = (self._opens[session.slot][0], position)
-        elif session.slot in self._slots:
-            self._fetches[session.slot] = position
-            self._changed.set()
+        number = session.slot
+        if number in self._opens:
+            self._opens[number] = (self._opens[number][0], position)
+        elif number in self._slots:
+            self._fetches[number] = position
+            if not self._changed.is_set:
+                self._changed.set()
 
     def return_credit(self, size: int, *, cold: bool) -> None:
         """Return credit for received bytes that have been processed, so that the leader may send as many more."""
@@ -310,7 +313,6 @@ class ReplicaFetcher:
     async def _write(self, call: Call) -> None:
         while True:
             await self._changed.wait()
-            self._changed.clear()
             await call.write(self._message())
 
     def _message(self) -> bytes:
@@ -351,9 +353,13 @@ class ReplicaFetcher:
                 known[0].on_batches(self, known[1], batches, cold=cold)
             else:  # the replica has left the session
                 self.return_credit(size_of(batches), cold=cold)
-        for number, high_watermark, log_start_offset, passed_offset, announced_start in pushed.progress:
-            if (known := slots.get(number)) is not None:
-                known[0].on_progress(known[1], high_watermark, log_start_offset, passed_offset, announced_start)
+        for number, mark, start, passed, announced in pushed.progress:
+            if (known := slots.get(number)) is None:
+                continue
+            replica, session = known
+            follower = None if replica.core is None else replica.core.follower
+            if follower is not None and (outputs := follower.on_progress(session, mark, start, passed, announced)):
+                replica.perform(outputs)
         if whole is not None:
             self._take_orders(whole)
 

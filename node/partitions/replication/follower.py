@@ -10,6 +10,9 @@ are dropped only by an order that answers the opening of a session, and the next
     OPENING    no                  the last write of the previous session has finished -> FETCHING
     FETCHING   yes                 an order, a refusal, invalid batches or a failed append -> IDLE
 Every state changes to IDLE when the session breaks.
+
+Each batch passes `on_batches`, `on_appended` and `on_progress`. So these call little, and compare where others would
+use `min` and `max` (ADR 57).
 """
 
 from collections.abc import Sequence
@@ -49,8 +52,9 @@ class FollowerCore:
     def __init__(self, leader: int, leader_epoch: int, log: LogBounds) -> None:
         self.leader = leader
         self.leader_epoch = leader_epoch
-        self.state = FollowerState.IDLE
         self.session: ReplicaSessionKey | None = None
+        self._fetching: ReplicaSessionKey | None = None
+        """The session, once it is open. Only its messages are heard (rule 11)."""
         self._log = log
         self._writes = 0
         self._sent_end = -1
@@ -70,29 +74,34 @@ class FollowerCore:
 
     # ---- the session
 
+    @property
+    def state(self) -> FollowerState:
+        """The state of the session."""
+        if self.session is None:
+            return FollowerState.IDLE
+        return FollowerState.OPENING if self._fetching is None else FollowerState.FETCHING
+
     def connect(self, session: ReplicaSessionKey) -> Outputs:
         """The stream to the leader is up, and `session` is this partition's new session in it."""
-        self.session = session
-        self.state = FollowerState.OPENING
+        self.session, self._fetching = session, None
         self._leader_mark = self._leader_start = -1
         self.passed_offset = self._accepted_start = 0
         return self._open_if_drained()
 
     def disconnect(self) -> Outputs:
         """The stream broke or is being closed."""
-        self.session = None
-        self.state = FollowerState.IDLE
+        self.session = self._fetching = None
         self.passed_offset = 0
         return []
 
     def on_refused(self, session: ReplicaSessionKey) -> Outputs:
         """The leader refused to open the session. Its metadata or ours is out of date."""
-        return self._leave() if self._is_current(session) else []
+        return self._leave() if session == self.session else []
 
     def _open_if_drained(self) -> Outputs:
         if self._writes or self.session is None:
             return []
-        self.state = FollowerState.FETCHING
+        self._fetching = self.session
         self._has_fetched = False
         return [OpenReplicaSession(self.session, self._position())]
 
@@ -103,58 +112,46 @@ class FollowerCore:
         self.disconnect()
         return [CloseReplicaSession(session, retry=True, at_once=at_once)]
 
-    def _is_current(self, session: ReplicaSessionKey) -> bool:
-        """Whether this is the current session (rule 11)."""
-        return session == self.session
-
-    def _accepts(self, session: ReplicaSessionKey) -> bool:
-        return self._is_current(session) and self.state is FollowerState.FETCHING
-
     # ---- fetching
 
     def _position(self) -> FollowerPosition:
-        self._sent_end = end = self._ackable_end()
         log = self._log
+        self._sent_end = end = log.durable_end  # rule 10: only what is durable is acknowledged
         last_epoch = log.epochs.epoch_below(end)
         fields = (self.leader_epoch, end, last_epoch, log.log_start_offset, log.tombstones_below, self._accepted_start)
         return new(FollowerPosition, fields)
 
     def _fetch(self) -> Outputs:
-        if self.session is None or self.state is not FollowerState.FETCHING:
+        if self._fetching is None:
             return []
         self._has_fetched = True
-        return [new(SendFetch, (self.session, self._position()))]
-
-    def _ackable_end(self) -> int:
-        """The offset that may be acknowledged: only what is durable (rule 10)."""
-        return self._log.durable_end
-
-    def _acknowledge(self) -> Outputs:
-        return [] if self._ackable_end() == self._sent_end else self._fetch()
+        return [new(SendFetch, (self._fetching, self._position()))]
 
     # ---- messages from the leader
 
     def on_batches(self, session: ReplicaSessionKey, spans: Sequence[BatchOffsetRange]) -> Outputs:
-        """Batches arrived. The output WriteFetchedBatches means that all of them must be written."""
-        if not self._accepts(session):
-            return []
-        if not self._continues(spans):
-            return self._leave()
-        for base_offset, end_offset, leader_epoch in spans:
-            self._log.epochs.append_epoch(leader_epoch, base_offset, end_offset)
-        self._writes += 1
-        self._follow_mark()
-        return [new(WriteFetchedBatches, (self.leader_epoch,)), *self._follow_start()]
+        """Batches arrived. If the first output is WriteFetchedBatches, all of them must be written.
 
-    def _continues(self, spans: Sequence[BatchOffsetRange]) -> bool:
-        """Whether the batches continue the log without gaps, in epochs that neither fall nor exceed the leader's."""
-        epochs = self._log.epochs
+        They must continue the log without gaps, in epochs that neither fall nor exceed the leader's.
+        """
+        if session != self._fetching:
+            return []
+        log = self._log
+        epochs = log.epochs
         end, epoch = epochs.log_end_offset, epochs.last_epoch
         for base_offset, end_offset, leader_epoch in spans:
             if base_offset != end or end_offset <= end or not epoch <= leader_epoch <= self.leader_epoch:
-                return False
+                return self._leave()
             end, epoch = end_offset, leader_epoch
-        return True
+        if epoch == epochs.last_epoch:
+            epochs.log_end_offset = end
+        else:
+            for base_offset, end_offset, leader_epoch in spans:
+                epochs.append_epoch(leader_epoch, base_offset, end_offset)
+        self._writes += 1
+        write = new(WriteFetchedBatches, (self.leader_epoch,))
+        is_behind = self._leader_mark > log.high_watermark or self._leader_start > log.log_start_offset
+        return [write, *self._follow_offsets()] if is_behind else [write]
 
     def on_progress(
         self,
@@ -168,23 +165,31 @@ class FollowerCore:
 
         `announced_start`: the next log start. Answering shows that this replica still follows the leader.
         """
-        if not self._accepts(session):
+        if session != self._fetching:
             return []
-        self._leader_mark = max(self._leader_mark, high_watermark)
-        self._leader_start = max(self._leader_start, log_start_offset)
-        self._follow_mark()
+        if high_watermark > self._leader_mark:
+            self._leader_mark = high_watermark
+        if log_start_offset > self._leader_start:
+            self._leader_start = log_start_offset
         self.passed_offset = passed_offset
-        outputs = self._follow_start()
+        outputs = self._follow_offsets()
         if announced_start > self._accepted_start and announced_start > self._log.log_start_offset:
             self._accepted_start = announced_start
             outputs += self._fetch()
         return outputs
 
+    def _follow_offsets(self) -> Outputs:
+        """Move the high watermark to the leader's, but not past our log end. Then the log start may follow."""
+        log = self._log
+        end = log.epochs.log_end_offset
+        mark = self._leader_mark if self._leader_mark < end else end
+        if mark > log.high_watermark:
+            log.high_watermark = mark
+        return self._follow_start() if self._leader_start > log.log_start_offset else []
+
     def _follow_start(self) -> Outputs:
         """Move the log start to the leader's, but not past our high watermark (rule 22)."""
         log = self._log
-        if self._leader_start <= log.log_start_offset:
-            return []
         start = min(self._leader_start, log.high_watermark)
         if start <= max(log.log_start_offset, self._asked_start):
             return []
@@ -196,14 +201,9 @@ class FollowerCore:
         self._asked_start = -1
         return self._fetch()
 
-    def _follow_mark(self) -> None:
-        log = self._log
-        if self._leader_mark > log.high_watermark:
-            log.high_watermark = max(log.high_watermark, min(self._leader_mark, log.log_end_offset))
-
     def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> Outputs:
         """The logs diverge before our fetch offset. Truncate and open again, until they agree (rules 1, 2)."""
-        if not self._accepts(session):
+        if session != self._fetching:
             return []
         if not self._is_due():
             return self._leave()
@@ -237,7 +237,7 @@ class FollowerCore:
 
         Drop it and start at the leader's log start (rules 14, 28).
         """
-        if not self._accepts(session):
+        if session != self._fetching:
             return []
         if not self._is_due():
             return self._leave()
@@ -250,14 +250,14 @@ class FollowerCore:
     def on_appended(self, count: int) -> Outputs:
         """`count` appends are durable, and the log's durable end has moved."""
         self._writes -= count
-        return self._after_write() or self._acknowledge()
+        if self._fetching is None:
+            return self._after_write()
+        return [] if self._log.durable_end == self._sent_end else self._fetch()
 
     def on_append_failed(self, count: int) -> Outputs:
         """`count` appends failed, and the log bounds were cut to what is durable."""
         self._writes -= count
-        if self.state in {FollowerState.IDLE, FollowerState.OPENING}:
-            return self._after_write()
-        return self._leave()
+        return self._after_write() if self._fetching is None else self._leave()
 
     def on_cut(self, *, succeeded: bool, end_offset: int | None = None) -> Outputs:
         """The truncation or reset is durable, or it failed and left the log unchanged.

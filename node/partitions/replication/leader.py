@@ -6,6 +6,9 @@ Invariants: the high watermark never goes back. It never passes the durable end 
 a member of the ISR or pending ISR. Within one epoch, an offset that was sent to a follower is never assigned again. An
 order to drop records answers the opening of a session, and ends the session (rule 43). An instance lives for one leader
 epoch, so no progress survives it (rules 4, 11). The core never sees a payload, a clock or a socket.
+
+Each batch passes `append_records`, `on_pushed`, `on_fetch`, `advance_watermark` and `report`. So these call little,
+compare where others would use `min` and `max`, and rely on what `_review` has derived from the metadata (ADR 57).
 """
 
 from collections.abc import Iterable
@@ -53,7 +56,7 @@ class FollowerProgress:
     """The session was opened with a log that is a prefix of the leader's, and has not been ended. Otherwise the leader
     counts and sends nothing (rule 43)."""
     acked: int = -1
-    """Durable log end of the follower. Valid only while `aligned`."""
+    """Durable log end of the follower. -1 unless `aligned`."""
     next_offset: int = 0
     """First offset that has not been handed to the follower's stream."""
     log_start_offset: int = -1
@@ -77,11 +80,6 @@ class FollowerProgress:
         self.aligned = True
         self.next_offset = fetch_offset
 
-    def count(self, fetch_offset: int) -> None:
-        """Count a fetch offset as acknowledged."""
-        self.acked = fetch_offset
-        self.next_offset = max(self.next_offset, fetch_offset)
-
     def cut(self, log_end: int) -> None:
         """The leader's log has become shorter. Nothing beyond its end is sent, or waited for (rule 29)."""
         self.next_offset = min(self.next_offset, log_end)
@@ -91,10 +89,6 @@ class FollowerProgress:
         """Nothing more of this session counts. A later one must open."""
         self.aligned = False
         self.acked = -1
-
-    def is_at(self, log_end: int) -> bool:
-        """Whether the follower has the whole log, and had it when the lag window began."""
-        return self.aligned and not self.unreachable and self.acked >= log_end == self.window_end
 
     def lags(self, now_ms: int, log_end: int, lag_max_ms: int) -> bool:
         """Whether the follower has failed for `lag_max_ms` to reach the log end of the window's start (rule 29)."""
@@ -192,6 +186,19 @@ class LeaderCore:
         self._change = _PendingIsrChange()
         self._progress: dict[int, FollowerProgress] = {}
         self._meet_replicas(now_ms)
+        self._review()
+
+    def _review(self) -> None:
+        """Derive what each batch needs from the metadata and the ISR change in progress, after either has changed."""
+        self.isr = self._view.isr
+        """The committed ISR, as this node knows it."""
+        self._is_frozen = self._below_min_insync()
+        """Nothing is appended, and the high watermark stands still (rule 8)."""
+        self._is_isr_full = len(self._view.isr) == len(self._view.replicas)
+        self._awaited = [
+            self._progress.get(node) or FollowerProgress(0, 0) for node in self._counted() if node != self.node_id
+        ]
+        """The followers for which the high watermark waits. One that is no replica never acknowledges."""
 
     # ---- questions
 
@@ -204,11 +211,6 @@ class LeaderCore:
         return self._log.high_watermark >= self.start_offset
 
     @property
-    def isr(self) -> frozenset[int]:
-        """The committed ISR, as this node knows it."""
-        return self._view.isr
-
-    @property
     def pending(self) -> IsrProposal | None:
         """The ISR change in progress."""
         return self._change.pending
@@ -216,16 +218,6 @@ class LeaderCore:
     def may_answer_duplicate(self, last_offset: int) -> bool:
         """A duplicate is acknowledged only when the original is below the high watermark (rule 14)."""
         return last_offset < self._log.high_watermark
-
-    @property
-    def announced_start(self) -> int:
-        """The log start to which the followers are asked to agree (rule 22)."""
-        return self._start.announced
-
-    @property
-    def agreed_start(self) -> int:
-        """Where all replicas' logs begin from now on."""
-        return self._start.agreed
 
     @property
     def passed_offset(self) -> int:
@@ -237,7 +229,8 @@ class LeaderCore:
         for progress in self._progress.values():
             if not progress.aligned:
                 return 0
-            passed = min(passed, progress.acked)
+            if progress.acked < passed:
+                passed = progress.acked
         return passed
 
     def has_trimmed(self, offset: int) -> bool:
@@ -259,7 +252,7 @@ class LeaderCore:
         """Return why nothing may be appended at the moment, or None."""
         if self.resigned:  # rule 26
             return AppendRefusal.RESIGNED
-        if self._below_min_insync():  # rule 8
+        if self._is_frozen:
             return AppendRefusal.NOT_ENOUGH_REPLICAS
         return None
 
@@ -270,27 +263,37 @@ class LeaderCore:
             return None
         return progress.next_offset
 
+    def report(self, follower: int, session: ReplicaSessionKey) -> tuple[int, int, int, int, int] | None:
+        """Return what to tell a follower: its slot, high watermark, log start, passed offset and announced start.
+
+        None: as for `next_push`. The high watermark means nothing to a log that may diverge (rule 2).
+        """
+        progress, start = self._progress.get(follower), self._start
+        if progress is None or progress.session != session or not progress.aligned:
+            return None
+        return session.slot, self._log.high_watermark, start.agreed, self.passed_offset, start.announced
+
     # ---- the log
 
     def append_records(self, record_count: int) -> int:
         """Assign offsets to a batch and return its base offset. The shell must call `append_refusal` first."""
-        if self.append_refusal() is not None:
+        if self.resigned or self._is_frozen:
             raise InvariantViolationError("append_records was called while appends are refused")
         epochs = self._log.epochs
         base = epochs.log_end_offset
-        epochs.append_epoch(self.leader_epoch, base, base + record_count)
+        if epochs.last_epoch == self.leader_epoch and record_count > 0:
+            epochs.log_end_offset = base + record_count
+        else:
+            epochs.append_epoch(self.leader_epoch, base, base + record_count)
         return base
 
     def on_pushed(self, follower: int, session: ReplicaSessionKey, end_offset: int) -> None:
         """Batches up to `end_offset` were handed to a stream, so a follower may have them (rule 26)."""
         progress = self._progress[follower]
-        if progress.session == session:
-            progress.next_offset = max(progress.next_offset, end_offset)
-        self._pushed_end = max(self._pushed_end, end_offset)
-
-    def on_durable(self) -> Outputs:
-        """The durable end of the log has moved."""
-        return self._recalculate()
+        if end_offset > progress.next_offset and progress.session == session:
+            progress.next_offset = end_offset
+        if end_offset > self._pushed_end:
+            self._pushed_end = end_offset
 
     def on_append_failed(self) -> Outputs:
         """A local write failed, and the log bounds were cut to what is durable."""
@@ -378,8 +381,8 @@ class LeaderCore:
     def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         """A later fetch of a session, which is an acknowledgement."""
         progress = self._progress.get(follower)
-        if progress is None or not self._is_current(progress, session, position):
-            return []
+        if progress is None or progress.session != session or position.leader_epoch != self.leader_epoch:
+            return []  # rules 3, 11: it belongs to another leadership or session
         if not progress.aligned:  # rule 43: it is from before an order, or from before a refusal
             return []
         if not agrees(self._log, position):
@@ -393,10 +396,6 @@ class LeaderCore:
             return []
         progress.unreachable = True
         return self._shrink({follower})
-
-    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
-        """Whether a message belongs to this leadership and the current session (rules 3, 11)."""
-        return progress.session == session and position.leader_epoch == self.leader_epoch
 
     def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         """A session opens. If the logs do not agree, answer with an order, and end the session (rules 2, 43)."""
@@ -443,34 +442,34 @@ class LeaderCore:
 
     def _count(self, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         """The follower's log is a prefix of this one, up to its fetch offset, which is an acknowledgement."""
-        start = position.log_start_offset
+        _, fetch_offset, _, start, _, accepted_start = position
         progress.log_start_offset = start
-        progress.accepted_start = max(position.accepted_start, start)
-        progress.count(position.fetch_offset)
-        outputs = self._recalculate()
+        progress.accepted_start = accepted_start if accepted_start > start else start
+        progress.acked = fetch_offset
+        if fetch_offset > progress.next_offset:
+            progress.next_offset = fetch_offset
+        outputs = self.advance_watermark()
         if start > self._start.announced:
             outputs += self._take_over_start()
-        if self._start.is_settled and len(self._view.isr) == len(self._view.replicas):  # nearly always
+        if self._is_isr_full and self._log.log_start_offset >= self._start.announced:  # nearly always
             return outputs
         return outputs + self._settle_start() + self._expand()
 
     # ---- high watermark
 
-    def _recalculate(self) -> Outputs:
-        """Move the high watermark to what every member of the ISR and pending ISR holds durably (rules 4, 5, 8, 10)."""
-        if self._below_min_insync():  # rule 8: the high watermark stands still
+    def advance_watermark(self) -> Outputs:
+        """Move the high watermark to what every member of the ISR and pending ISR holds durably (rules 4, 5, 8, 10).
+
+        To be called when the durable end of this log has moved.
+        """
+        log = self._log
+        mark = log.durable_end  # rule 10: this node, too, counts only what is durable
+        for progress in self._awaited:
+            if progress.acked < mark:
+                mark = progress.acked
+        if mark <= log.high_watermark or self._is_frozen:
             return []
-        mark, former = self._local_end(), self._log.high_watermark
-        if mark <= former:
-            return []
-        for node in self._counted():
-            if node == self.node_id:
-                continue
-            progress = self._progress.get(node)
-            if progress is None or not progress.aligned or progress.acked <= former:
-                return []
-            mark = min(mark, progress.acked)
-        self._log.high_watermark = mark
+        log.high_watermark = mark
         return [new(WatermarkAdvanced, (mark,))]
 
     def _counted(self) -> frozenset[int]:
@@ -484,10 +483,6 @@ class LeaderCore:
     def _members(self) -> frozenset[int]:
         """The replicas that may have to lead next: they hold every committed record."""
         return self._counted() | self._view.elr
-
-    def _local_end(self) -> int:
-        """How much of its own log this node may count: only what is durable (rule 10)."""
-        return self._log.durable_end
 
     def _below_min_insync(self) -> bool:
         """Rule 8. Counts the members of the committed ISR, never those of the pending one."""
@@ -510,7 +505,8 @@ class LeaderCore:
             self._change.pending = None  # rule 5: the metadata shows a higher partition_epoch, so the change is decided
         self._lost &= view.isr
         refusals = self._meet_replicas(now_ms)
-        return refusals + self._recalculate() + self._settle_start() + (self._shrink(set()) or self._expand())
+        self._review()
+        return refusals + self.advance_watermark() + self._settle_start() + (self._shrink(set()) or self._expand())
 
     def _meet_replicas(self, now_ms: int) -> Outputs:
         """Track the current replicas, and refuse nodes that are no longer replicas.
@@ -538,7 +534,8 @@ class LeaderCore:
         refused = {(node, node_epoch, proposal.partition_epoch) for node, node_epoch in proposal.node_epochs}
         self._change.refused |= refused
         self._change.pending = None
-        return self._recalculate()
+        self._review()
+        return self.advance_watermark()
 
     def tick(self, now_ms: int) -> Outputs:
         """Remove lagging replicas from the ISR, add those that caught up, and repeat what had no effect.
@@ -547,7 +544,7 @@ class LeaderCore:
         """
         if self.resigned:
             return [ResignLeadership(self.leader_epoch)]
-        end = self._log.log_end_offset
+        end = self._log.epochs.log_end_offset
         lagging = set()
         for node, progress in self._progress.items():
             if progress.lags(now_ms, end, self._lag_max_ms) and node in self._view.isr:
@@ -569,15 +566,15 @@ class LeaderCore:
     @property
     def is_quiescent(self) -> bool:
         """Whether `tick` has nothing to do until something else happens: all replicas have the whole log."""
-        end = self._log.log_end_offset
+        end = self._log.epochs.log_end_offset
         for progress in self._progress.values():
-            if not progress.is_at(end):
+            if progress.unreachable or progress.acked < end or progress.window_end != end:
                 return False
         return not self.resigned and self._change.pending is None and self._is_complete()
 
     def _is_complete(self) -> bool:
         """Whether all replicas are in the ISR, and all logs begin where they are to begin."""
-        if self._lost or len(self._view.isr) != len(self._view.replicas) or not self._start.is_settled:
+        if self._lost or not self._is_isr_full or not self._start.is_settled:
             return False
         start = self._start.agreed
         for progress in self._progress.values():  # noqa: SIM110  `all` takes three times as long
@@ -593,7 +590,7 @@ class LeaderCore:
         return self._propose(self._view.isr - out, (), lost)
 
     def _expand(self) -> Outputs:
-        if len(self._view.isr) == len(self._view.replicas) or self._change.pending is not None:
+        if self._is_isr_full or self._change.pending is not None:
             return []
         for node, progress in self._progress.items():
             if node not in self._view.isr and self._may_join(progress):
@@ -622,6 +619,7 @@ class LeaderCore:
         members = tuple(sorted(isr))
         proposal = IsrProposal(self.node_id, self.leader_epoch, epoch, members, node_epochs, lost)
         self._change.pending = proposal
+        self._review()
         return [ProposeIsrChange(proposal)]
 
 

@@ -12,14 +12,12 @@ an epoch that was granted to its current node_epoch.
     any         IDLE            there is no leader, or it is this node in an epoch granted to another registration
 """
 
-from collections.abc import Sequence
 from enum import Enum
 
 from penstock.node.partitions.replication.epochs import LogBounds
 from penstock.node.partitions.replication.events import (
     NO_LEADER,
     AppendRefusal,
-    BatchOffsetRange,
     BecomeFollower,
     BecomeLeader,
     CloseReplicaSession,
@@ -49,7 +47,8 @@ class ReplicaRole(Enum):
 class ReplicaCore:
     """The state machine of one replica's role, around the core of a leader or a follower.
 
-    Takes events and returns outputs. The shell performs these in order and reports the outcome of every Write*.
+    Takes events and returns outputs. The shell performs these in order and reports the outcome of every Write*. Fetches
+    go straight to `leader`, batches and progress to `follower`; without that role they are dropped.
     """
 
     leader_type: type[LeaderCore] = LeaderCore
@@ -110,7 +109,7 @@ class ReplicaCore:
     def _lead(self, view: LeaderAndIsr, now_ms: int) -> Outputs:
         self.role = ReplicaRole.LEADING
         self.leader = self.leader_type(self.node_id, view, self.log, self._lag_max_ms, now_ms)
-        return [BecomeLeader(view.leader_epoch), *self.leader.on_durable(), *self._review_early_opens()]
+        return [BecomeLeader(view.leader_epoch), *self.leader.advance_watermark(), *self._review_early_opens()]
 
     def _follow(self, view: LeaderAndIsr) -> Outputs:
         self.role = ReplicaRole.FOLLOWING
@@ -147,9 +146,8 @@ class ReplicaCore:
             outputs.append(WriteLeaderEpoch(self.view.leader_epoch))
         if self.leader is not None:
             outputs += self.leader.tick(now_ms)
-        mark = min(self.log.high_watermark, self.log.durable_end)
-        if checkpoint and mark != self._checkpointed and self.role is not ReplicaRole.ENTERING:
-            self._checkpointed = mark
+        if checkpoint and self.has_checkpoint and self.role is not ReplicaRole.ENTERING:
+            self._checkpointed = mark = min(self.log.high_watermark, self.log.durable_end)
             outputs.append(WriteHighWatermark(mark))
         return outputs
 
@@ -188,34 +186,29 @@ class ReplicaCore:
 
     def on_commits(self, done: int, failed: int, durable_end: int) -> Outputs:
         """Appends have finished; called once for each commit with their number and the log's durable end after it."""
-        self._appends = max(0, self._appends - done - failed)
-        if self.leader is not None:
-            return self._on_leader_commits(self.leader, failed, durable_end)
-        if self.follower is not None:
-            return self._on_follower_commits(self.follower, done, failed, durable_end)
-        return []
-
-    def _on_leader_commits(self, leader: LeaderCore, failed: int, durable_end: int) -> Outputs:
+        self._appends = self._appends - done - failed if self._appends > done + failed else 0
+        log, leader, follower = self.log, self.leader, self.follower
+        if leader is None and follower is None:
+            return []
+        if self._recovering:
+            self._recovering = self._appends > 0
+            return []
+        if durable_end > log.durable_end:
+            log.durable_end = durable_end
         outputs: Outputs = []
-        if not self._recovering:
-            self.log.durable_end = max(self.log.durable_end, durable_end)
-            outputs = leader.on_durable()
-        if failed and not self._recovering:
-            # Appends that are already queued will fail too. Until they have, nothing new is accepted.
-            self.log.cut(durable_end)
-            outputs += leader.on_append_failed()
-            self._recovering = True
-        if self._appends == 0:
-            self._recovering = False
-        return outputs
+        if leader is not None:
+            outputs = leader.advance_watermark()
+        elif follower is not None and done:
+            outputs = follower.on_appended(done)
+        return outputs + self._on_failures(failed, durable_end) if failed else outputs
 
-    def _on_follower_commits(self, follower: FollowerCore, done: int, failed: int, durable_end: int) -> Outputs:
-        self.log.durable_end = max(self.log.durable_end, durable_end)
-        outputs = follower.on_appended(done) if done else []
-        if failed:
-            self.log.cut(durable_end)
-            outputs += follower.on_append_failed(failed)
-        return outputs
+    def _on_failures(self, failed: int, durable_end: int) -> Outputs:
+        self.log.cut(durable_end)
+        if self.leader is not None:
+            # Appends that are already queued will fail too. Until they have, nothing new is accepted.
+            self._recovering = self._appends > 0
+            return self.leader.on_append_failed()
+        return self.follower.on_append_failed(failed) if self.follower is not None else []
 
     # ---- followers of this replica
 
@@ -226,10 +219,6 @@ class ReplicaCore:
         if follower not in self._early_opens or self._early_opens[follower][0] < session:
             self._early_opens[follower] = (session, position)
         return self._review_early_opens()
-
-    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
-        """A follower fetches in a session."""
-        return self.leader.on_fetch(follower, session, position) if self.leader is not None else []
 
     def _review_early_opens(self) -> Outputs:
         outputs: Outputs = []
@@ -261,23 +250,6 @@ class ReplicaCore:
     def disconnect(self) -> Outputs:
         """The stream to the leader broke."""
         return self.follower.disconnect() if self.follower is not None else []
-
-    def on_batches(self, session: ReplicaSessionKey, spans: Sequence[BatchOffsetRange]) -> Outputs:
-        """See FollowerCore."""
-        return self.follower.on_batches(session, spans) if self.follower is not None else []
-
-    def on_progress(
-        self,
-        session: ReplicaSessionKey,
-        high_watermark: int,
-        log_start_offset: int,
-        passed_offset: int = 0,
-        announced_start: int = 0,
-    ) -> Outputs:
-        """See FollowerCore."""
-        if self.follower is None:
-            return []
-        return self.follower.on_progress(session, high_watermark, log_start_offset, passed_offset, announced_start)
 
     def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> Outputs:
         """See FollowerCore."""

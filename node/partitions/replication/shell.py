@@ -72,6 +72,8 @@ LOG = logging.getLogger("penstock.node.partitions.replication.shell")
 ReplicaT_contra = TypeVar("ReplicaT_contra", contravariant=True)
 """The type of the shell, which passes itself to its dependencies."""
 MAX_RETENTION_PAUSE_MS = 600_000
+AppendOutcome = tuple[Append, Log | None, StorageError | None]
+"""The Outcome of an Append."""
 
 
 class FollowerSessionSender(Protocol):
@@ -138,7 +140,7 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
     registrar: TransactionRegistrar
 
     def submit(self, write: Write) -> None:
-        """Queue a write. Its outcome is reported to `on_outcome`."""
+        """Queue a write. Its outcome is reported to `on_appends` or `on_outcome`."""
         ...
 
     def now_ms(self) -> int:
@@ -266,7 +268,6 @@ class ReplicaShell:
         self._slots: dict[int, tuple[FollowerSessionSender, int]] = {}
         """For each follower its newest slot, and the leader epoch for which that was opened."""
         self._link: FetchSender | None = None
-        self._received: tuple[LogBatch, ...] = ()
         self._credits: deque[tuple[FetchSender, int, bool]] = deque()
         self._seed: tuple[ReplicaSeed, ReplicaSessionKey, int] | None = None
         """The seed that the core is being asked about, its session, and the number of its portions."""
@@ -274,17 +275,11 @@ class ReplicaShell:
         """Of a seed, in the present session."""
         self._staging: list[FetchSender] = []
         """For each portion that is being written: who gets its credit back."""
-        self._done = 0
-        self._failures = 0
-        self._durable_end = 0
-        self._error: StorageError | None = None
         self._passed = 0
         """The offset that every replica has passed, as last reported to the followers."""
         self._logged_failure: type[StorageError] | None = None
         """The kind of error that was logged last, so that repeated failures are logged once. Reset by a successful
         append."""
-        self._owner_notified = False
-        """Whether the owner was already notified of the latest progress."""
         self.is_quiescent = False
         """Time changes nothing here, so `tick` only writes checkpoints."""
         self.on_wake: Callable[[], None] = lambda: None
@@ -311,15 +306,32 @@ class ReplicaShell:
         if core is None or self.failed:
             return
         try:
-            for output in step(core):
-                self._HANDLERS[type(output)](self, output)
-            if self.is_quiescent and core.is_timed:
-                self._wake()
+            outputs = step(core)
         except InvariantViolationError:
-            LOG.exception(
-                "partition %s: a rule of replication was broken; this replica stops until the node restarts", self.name
-            )
-            self.stop()
+            self._stop_broken()
+            return
+        self.perform(outputs)
+        if self.is_quiescent and core.is_timed:
+            self._wake()
+
+    def perform(self, outputs: Outputs) -> None:
+        """Perform the outputs of an event. The streams pass a message's events to the core themselves, in one loop.
+
+        They need not call this without outputs, unless the replica leads and is quiescent.
+        """
+        try:
+            for output in outputs:
+                self._HANDLERS[type(output)](self, output)
+        except InvariantViolationError:
+            self._stop_broken()
+        if self.is_quiescent and self.core is not None and self.core.leader is not None:
+            self._wake()
+
+    def _stop_broken(self) -> None:
+        LOG.exception(
+            "partition %s: a rule of replication was broken; this replica stops until the node restarts", self.name
+        )
+        self.stop()
 
     def _wake(self) -> None:
         self.is_quiescent = False
@@ -370,15 +382,17 @@ class ReplicaShell:
 
     def tick(self, now_ms: int, *, checkpoint: bool = True) -> None:
         """Called every few hundred ms. With `checkpoint`, write the high watermark if it has moved."""
-        if self.is_quiescent and not (checkpoint and self.core is not None and self.core.has_checkpoint):
+        core = self.core
+        if core is None or (self.is_quiescent and not (checkpoint and core.has_checkpoint)):
             return
-        self.run(lambda core: core.tick(now_ms, checkpoint=checkpoint))
-        passed = 0 if self.core is None or self.core.leader is None else self.core.passed_offset
+        if not self.failed and (outputs := core.tick(now_ms, checkpoint=checkpoint)):
+            self.perform(outputs)
+        passed = 0 if core.leader is None else core.leader.passed_offset
         if passed != self._passed:
             self._passed = passed
             for slot, _ in self._slots.values():
                 slot.passed(passed)
-        self.is_quiescent = self.core is not None and self.core.is_quiescent
+        self.is_quiescent = core.is_quiescent
 
     def move_start(self, log_start_offset: int) -> None:
         """As leader, move the log start, at most to the high watermark."""
@@ -391,19 +405,40 @@ class ReplicaShell:
         if self.is_quiescent:
             self._wake()
         self.tail.add_batch(batch)
-        self._dependencies.submit(new(Append, (self._log(), batch.leader_epoch, (batch,))))
+        self._dependencies.submit(new(Append, (self.log or self._log(), batch.leader_epoch, (batch,))))
         for slot, _ in self._slots.values():
             slot.wake()
 
     # ---- outcomes of writes
 
-    def on_outcome(self, outcome: Outcome) -> None:
-        """Take one outcome, in order. `settle` is called after the last one of a commit."""
-        write = outcome.write
-        if isinstance(write, Append):
-            self.on_append(write, outcome.error)
+    def on_appends(self, outcomes: Sequence[AppendOutcome]) -> None:
+        """Take the outcomes of appends that follow each other in a commit. The core hears of them together."""
+        core, errors = self.core, []
+        end = 0 if core is None else core.log.durable_end
+        for write, _, error in outcomes:
+            if self._credits:
+                link, size, cold = self._credits.popleft()
+                link.return_credit(size, cold=cold)
+            if error is not None:
+                errors.append(error)
+                continue
+            self._logged_failure = None
+            if (written_end := write.batches[-1].last_offset + 1) > end:
+                end = written_end
+        if core is None or self.failed:
             return
-        self.settle()
+        self.tail.durable_end = end
+        if errors:
+            self._on_failures(core, len(outcomes) - len(errors), errors, end)
+            return
+        outputs = core.on_commits(len(outcomes), 0, end)
+        self.perform(outputs)
+        if not outputs or core.leader is None:  # else WatermarkAdvanced has told the owner
+            self._owner.advanced()
+
+    def on_outcome(self, outcome: Outcome) -> None:
+        """Take the outcome of any other write. All outcomes must arrive in the order of the writes."""
+        write = outcome.write
         if isinstance(write, ActIn):
             self._on_acted(write, outcome)
         elif isinstance(write, Truncate | ResetLog):
@@ -417,48 +452,17 @@ class ReplicaShell:
             if write.rows:
                 self.tail.drop_below(write.end)
 
-    def on_append(self, write: Append, error: StorageError | None) -> None:
-        """Take the outcome of an append, as `on_outcome` does."""
-        if self._credits:
-            link, size, cold = self._credits.popleft()
-            link.return_credit(size, cold=cold)
-        if error is None:
-            self._done += 1
-            self._logged_failure = None
-            self._durable_end = write.batches[-1].last_offset + 1
-        else:
-            self._failures += 1
-            self._error = self._error or error  # the first error has the cause; the later ones only follow from it
-
-    def settle(self) -> None:
-        """Report the collected outcomes of appends to the core, once for each commit."""
-        done, failed, error = self._done, self._failures, self._error
-        if self.core is None or not (done or failed):
-            return
-        self._done = self._failures = 0
-        end = self.core.log.durable_end
-        if done and self._durable_end > end:
-            end = self._durable_end
-        self.tail.on_durable(end)
-        self._owner_notified = False
-        self.run(lambda core: core.on_commits(done, failed, end))
-        if error is not None and failed:
-            self._error = None
-            self._on_failure(error)
-        if not self._owner_notified:
-            self._owner.advanced()
-
-    def _on_failure(self, error: StorageError) -> None:
-        if self.core is None:
-            return
+    def _on_failures(self, core: ReplicaCore, done: int, errors: list[StorageError], durable_end: int) -> None:
+        self.run(lambda core: core.on_commits(done, len(errors), durable_end))
+        error = errors[0]  # it has the cause; the later ones only follow from it
         only_follows = isinstance(error, AppendFailedError) and self._logged_failure is not None
         if type(error) is not self._logged_failure and not only_follows:
             self._logged_failure = type(error)
             LOG.warning("partition %s: append failed: %s", self.name, error)
-        self.tail.truncate(self.core.log.log_end_offset)
-        leader = self.core.leader
-        if leader is not None:
-            self._owner.append_failed(error, pushed=leader.resigned)
+        self.tail.truncate(core.log.log_end_offset)
+        if core.leader is not None:
+            self._owner.append_failed(error, pushed=core.leader.resigned)
+            self._owner.advanced()
 
     def _on_acted(self, write: ActIn, outcome: Outcome) -> None:
         bounds = None
@@ -506,10 +510,6 @@ class ReplicaShell:
             self._slots[slot.follower] = (slot, position.leader_epoch)
         self.run(lambda core: core.on_open(slot.follower, slot.session, position))
 
-    def on_fetch(self, slot: FollowerSessionSender, position: FollowerPosition) -> None:
-        """A follower fetches, which also acknowledges."""
-        self.run(lambda core: core.on_fetch(slot.follower, slot.session, position))
-
     def on_closed(self, slot: FollowerSessionSender) -> None:
         """The slot was closed and nothing more is sent to it. What the follower acknowledged remains valid."""
         known = self._slots.get(slot.follower)
@@ -534,7 +534,6 @@ class ReplicaShell:
             act(known[0])
 
     def _advance(self, _: WatermarkAdvanced) -> None:
-        self._owner_notified = True
         for known in self._slots.values():
             known[0].advanced()
         self._owner.advanced()
@@ -553,19 +552,6 @@ class ReplicaShell:
         self._discard_portions()
         self.run(lambda core: core.disconnect())
 
-    def on_progress(
-        self,
-        session: ReplicaSessionKey,
-        high_watermark: int,
-        log_start_offset: int,
-        passed_offset: int,
-        announced_start: int,
-    ) -> None:
-        """See FollowerCore.on_progress."""
-        self.run(
-            lambda core: core.on_progress(session, high_watermark, log_start_offset, passed_offset, announced_start)
-        )
-
     def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> None:
         """The leader reported where the logs diverge."""
         self.run(lambda core: core.on_divergence(session, leader_epoch, end_offset))
@@ -581,20 +567,22 @@ class ReplicaShell:
         if not stored:
             return
         try:
-            self._received, spans, size = batches_of(stored)
+            batches, spans, size = batches_of(stored)
         except InvalidBatchError as error:
             LOG.warning("partition %s: the leader sent a damaged batch, fetching again: %s", self.name, error)
             link.return_credit(size_of(stored), cold=cold)
-            self.run(lambda core: core.on_refused(session))
+            self.on_refused(session)
             return
-        waiting = len(self._credits)
-        self._credits.append((link, size, cold))
-        self.run(lambda core: core.on_batches(session, spans))
-        if self._received:  # the core did not take them
-            self._received = ()
-            if len(self._credits) > waiting:
-                self._credits.pop()
-                link.return_credit(size, cold=cold)
+        follower = None if self.core is None else self.core.follower
+        outputs = [] if follower is None else follower.on_batches(session, spans)
+        if outputs and type(write := outputs[0]) is WriteFetchedBatches:
+            del outputs[0]
+            self._credits.append((link, size, cold))
+            self._dependencies.submit(new(Append, (self.log or self._log(), write.leader_epoch, batches)))
+        else:
+            link.return_credit(size, cold=cold)
+        if outputs:
+            self.perform(outputs)
 
     def on_seed_portion(self, link: FetchSender, session: ReplicaSessionKey, producers: SeedProducers) -> None:
         """Producers of a seed arrived. They wait in the store, and the core hears only of the seed itself."""
@@ -634,10 +622,6 @@ class ReplicaShell:
     def _send_fetch(self, out: SendFetch) -> None:
         if self._link is not None:
             self._link.send_fetch(out.session, out.position)
-
-    def _write_append(self, out: WriteFetchedBatches) -> None:
-        batches, self._received = self._received, ()
-        self._dependencies.submit(new(Append, (self._log(), out.leader_epoch, batches)))
 
     def _write_reset(self, out: WriteLogReset) -> None:
         if self._seed is None:
@@ -679,7 +663,6 @@ class ReplicaShell:
         OpenReplicaSession: _send_open,
         SendFetch: _send_fetch,
         CloseReplicaSession: _leave,
-        WriteFetchedBatches: _write_append,
         WriteLogTruncation: lambda self, out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
         WriteLogReset: _write_reset,
         WriteLogStart: lambda self, out: self._submit(MoveStart(self._log(), out.leader_epoch, out.log_start_offset)),

@@ -8,14 +8,13 @@ streams and their slots. The replica cores implement the protocol.
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import Sequence
 from typing import Any, Protocol
 
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import ReplicaSessionKey, ReplicaSessionRefusal
+from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey, ReplicaSessionRefusal
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.tail import LogTailCache
@@ -35,6 +34,8 @@ from penstock.node.partitions.replication.wire import (
     seed_message,
     size_of,
 )
+from penstock.node.process.wakeup import Wakeup
+from penstock.protocol.tuples import new
 from penstock.storage import Log, LogBatch, PartitionKey, SeedPortion, StorageError
 from penstock.storage.compaction import begin_at
 from penstock.storage.types import LOWEST_PRODUCER_ID
@@ -194,7 +195,7 @@ class FollowerSession:
         self.follower = stream.node_id
         self.session = session
         self.replica = replica
-        self.queued = False
+        self.core = replica.leading()
         self.reading = False
         self.cold: list[LogBatch] = []
         self.reported: Reported | None = None
@@ -205,16 +206,22 @@ class FollowerSession:
 
     def wake(self) -> None:
         """Check whether there is something to send."""
-        self._stream.queue(self)
+        stream = self._stream
+        stream.ready[self] = None
+        if not stream.changed.is_set:
+            stream.changed.set()
 
     def advanced(self) -> None:
-        """Tell the follower that the high watermark or the log start has moved."""
-        self._stream.note_advance(self)
+        """Tell the follower that the high watermark or the log start has moved, at the latest after a short delay."""
+        stream = self._stream
+        stream.advanced[self] = None
+        if stream.progress_timer is None:
+            stream.start_progress_timer()
 
     def passed(self, offset: int) -> None:
         """Tell the follower what every replica has passed, unless it was told with a high watermark."""
         if self.reported is None or self.reported[_PASSED] != offset:
-            self._stream.note_advance(self)
+            self.advanced()
 
     def diverge(self, leader_epoch: int, end_offset: int) -> None:
         """Tell the follower where the logs diverge."""
@@ -223,14 +230,14 @@ class FollowerSession:
 
     def seed(self) -> None:
         """Send the state at the log start, so that the follower can start there. That ends the session."""
-        leader, log = self.replica.leading().leader, self.replica.log
+        leader, log = self.core.leader, self.replica.log
         if leader is not None and log is not None:
             self.seeding = asyncio.create_task(self._stream.send_seed(self, leader, log))
 
     def remind(self) -> None:
         """Tell the log start again."""
         self.reported = None
-        self._stream.note_advance(self)
+        self.advanced()
 
     def refuse(self, reason: ReplicaSessionRefusal) -> None:
         """Send a refusal and close the slot. The end of a session waits for its seed."""
@@ -252,15 +259,16 @@ class FollowerStream:
         self._dependencies = dependencies
         self._context = context
         self._slots: dict[int, FollowerSession] = {}
-        self._ready: deque[FollowerSession] = deque()
-        self._advanced: dict[FollowerSession, None] = {}
+        self.ready: dict[FollowerSession, None] = {}
+        """Slots that may have something to send, in the order of their turns."""
+        self.advanced: dict[FollowerSession, None] = {}
         """Slots whose follower has not been told the newest high watermark or log start."""
-        self._progress_timer: asyncio.TimerHandle | None = None
+        self.progress_timer: asyncio.TimerHandle | None = None
         self._progress_is_due = False
         self._credit = {False: 0, True: 0}
         self._debt_bytes = 0
         """How far the hot credit may be exceeded."""
-        self._changed = asyncio.Event()
+        self.changed = Wakeup()
         self._closing = asyncio.Event()
         self._reads: dict[asyncio.Task[None], None] = {}
         self._seeding: LogStartStateSender | None = None
@@ -286,8 +294,8 @@ class FollowerStream:
         finally:
             for task in (*parts, *self._reads):
                 task.cancel()
-            if self._progress_timer is not None:
-                self._progress_timer.cancel()
+            if self.progress_timer is not None:
+                self.progress_timer.cancel()
             for number in list(self._slots):
                 self.close_slot(number)
 
@@ -325,7 +333,7 @@ class FollowerStream:
         self.outbox.welcome.cluster_id = self._dependencies.cluster_id
         self.outbox.welcome.node_id = self._dependencies.node_id
         self._take(first, whole)
-        self._changed.set()
+        self.changed.set()
         return True
 
     @property
@@ -353,14 +361,19 @@ class FollowerStream:
                 self.close_slot(number)
             for message in whole.opens:  # before the fetches, which may be of the same sessions
                 self._open(message)
-        slots = self._slots
-        for number, position in request.fetches:
-            if (slot := slots.get(number)) is not None:
-                slot.replica.on_fetch(slot, position)
+        self._count(request.fetches)
         if request.hot_credit_bytes or request.cold_credit_bytes:
             self._credit[False] += request.hot_credit_bytes
             self._credit[True] += request.cold_credit_bytes
             self.wake()
+
+    def _count(self, fetches: list[tuple[int, FollowerPosition]]) -> None:
+        slots, follower = self._slots, self.node_id
+        for number, position in fetches:
+            if (slot := slots.get(number)) is not None and (leader := slot.core.leader) is not None:
+                outputs = leader.on_fetch(follower, slot.session, position)
+                if outputs or slot.replica.is_quiescent:
+                    slot.replica.perform(outputs)
 
     def _open(self, message: pb.OpenPartition) -> None:
         replica = self._dependencies.replica(PartitionKey(message.topic_id, message.partition))
@@ -389,111 +402,85 @@ class FollowerStream:
 
     def wake(self) -> None:
         """There is something to send, or new credit."""
-        self._changed.set()
+        self.changed.set()
 
-    def queue(self, slot: FollowerSession) -> None:
-        """Check the slot when the next message is built."""
-        if not slot.queued:
-            slot.queued = True
-            self._ready.append(slot)
-        self._changed.set()
-
-    def note_advance(self, slot: FollowerSession) -> None:
-        """Tell the follower with the next message, or after PROGRESS_DELAY_MS in a message of its own."""
-        self._advanced[slot] = None
-        if self._progress_timer is None:
-            loop = asyncio.get_running_loop()
-            self._progress_timer = loop.call_later(PROGRESS_DELAY_MS / 1000, self._on_progress_due)
+    def start_progress_timer(self) -> None:
+        """Send progress in a message of its own, unless batches take it along within PROGRESS_DELAY_MS."""
+        self.progress_timer = asyncio.get_running_loop().call_later(PROGRESS_DELAY_MS / 1000, self._on_progress_due)
 
     def _on_progress_due(self) -> None:
-        self._progress_timer = None
-        if self._advanced:
+        self.progress_timer = None
+        if self.advanced:
             self._progress_is_due = True
-            self._changed.set()
+            self.changed.set()
 
     async def _write(self) -> None:
         while True:
-            await self._changed.wait()
-            self._changed.clear()
+            await self.changed.wait()
             message = self._message()
             if message:
                 await self._context.write(message)
 
     def _message(self) -> bytes:
         """Build one message with everything that may be sent now. b"": nothing."""
-        appends: list[Appended] = []
-        room = MESSAGE_BYTES
-        waiting: list[FollowerSession] = []
-        served: list[FollowerSession] = []
-        for _ in range(len(self._ready)):
-            slot = self._ready.popleft()
-            slot.queued = False
-            if slot.session.slot not in self._slots:
-                continue
-            size, has_more = self._fill(slot, appends, room)
-            room -= size
-            if has_more:
-                (served if size else waiting).append(slot)
-            if slot.reported is None:
-                self._advanced[slot] = None
-                self._progress_is_due = True
+        appends = self._appends() if self.ready else []
         outbox, self._outbox = self._outbox, None
-        waiting += served  # first those that got nothing, or one with much to send would take all credit for ever
-        for slot in waiting:
-            slot.queued = True
-            self._ready.append(slot)
-        if waiting and room <= 0:
-            self._changed.set()
-        is_due = self._advanced and (self._progress_is_due or appends or outbox is not None)
-        message = RESPONSES.write(ReplicateResponseFields(appends, self._progress() if is_due else []))
+        is_due = self.advanced and (self._progress_is_due or appends or outbox is not None)
+        message = RESPONSES.write(new(ReplicateResponseFields, (appends, self._progress() if is_due else [])))
         return message if outbox is None else message + outbox.SerializeToString()
+
+    def _appends(self) -> list[Appended]:
+        """Take the next batches of the slots that are ready, as far as size limit and credit allow."""
+        appends: list[Appended] = []
+        waiting: dict[FollowerSession, None] = {}
+        served: dict[FollowerSession, None] = {}
+        slots, credit, follower, room = self._slots, self._credit, self.node_id, MESSAGE_BYTES
+        for slot in self.ready:
+            session, leader = slot.session, slot.core.leader
+            if session.slot not in slots:
+                continue
+            if slot.reported is None:
+                self.advanced[slot] = None
+                self._progress_is_due = True
+            start = None if leader is None else leader.next_push(follower, session)
+            if leader is None or start is None or start >= (log_end := slot.core.log.epochs.log_end_offset):
+                continue
+            allowed, cold = room if room < credit[False] else credit[False], False
+            batches = slot.replica.tail.read(start, log_end, allowed) if allowed > 0 else None
+            if not batches and room > 0:
+                batches, cold = self._other_batches(slot, start, log_end)
+            if batches:
+                size = size_of(batches)
+                room -= size
+                credit[cold] -= size
+                appends.append((session.slot, cold, batches))
+                start = batches[-1].last_offset + 1
+                leader.on_pushed(follower, session, start)
+            if start < log_end and not slot.reading:
+                (served if batches else waiting)[slot] = None
+        # First those that got nothing, or one with much to send would take all credit for ever.
+        self.ready = waiting | served
+        if self.ready and room <= 0:
+            self.changed.set()
+        return appends
 
     def _progress(self) -> list[Reported]:
         """Return the high watermarks and log starts that the follower does not know yet."""
         self._progress_is_due = False
-        advanced, self._advanced = self._advanced, {}
-        progress = []
+        advanced, self.advanced = self.advanced, {}
+        progress, slots, follower = [], self._slots, self.node_id
         for slot in advanced:
-            core, session = slot.replica.core, slot.session
-            if core is None or (leader := core.leader) is None or session.slot not in self._slots:
-                continue
-            if leader.next_push(self.node_id, session) is None:
-                continue
-            mark = core.log.high_watermark
-            reported = (session.slot, mark, leader.agreed_start, core.passed_offset, leader.announced_start)
-            if reported != slot.reported:
-                slot.reported = reported
-                progress.append(reported)
+            if (leader := slot.core.leader) is not None and slot.session.slot in slots:
+                reported = leader.report(follower, slot.session)
+                if reported is not None and reported != slot.reported:
+                    slot.reported = reported
+                    progress.append(reported)
         return progress
 
-    def _fill(self, slot: FollowerSession, appends: list[Appended], room: int) -> tuple[int, bool]:
-        """Add the slot's next batches, as far as size limit and credit allow.
-
-        Return their size in bytes, and whether the slot has more to send as soon as there is room or credit.
-        """
-        core = slot.replica.core
-        leader = None if core is None else core.leader
-        start = None if leader is None else leader.next_push(self.node_id, slot.session)
-        if core is None or leader is None or start is None:
-            return 0, False
-        log_end = core.log.log_end_offset
-        if start >= log_end or room <= 0:
-            return 0, start < log_end and not slot.reading
-        batches, cold = self._next_batches(slot, start, log_end, room)
-        if not batches:
-            return 0, not slot.reading
-        size = size_of(batches)
-        self._credit[cold] -= size
-        appends.append((slot.session.slot, cold, batches))
-        end = batches[-1].last_offset + 1
-        leader.on_pushed(self.node_id, slot.session, end)
-        return size, end < log_end and not slot.reading
-
-    def _next_batches(self, slot: FollowerSession, start: int, end: int, room: int) -> tuple[Sequence[LogBatch], bool]:
+    def _other_batches(self, slot: FollowerSession, start: int, end: int) -> tuple[Sequence[LogBatch], bool]:
+        """Return what a slot may send without hot credit or from the store, and whether it uses cold credit."""
         tail = slot.replica.tail
         if start >= tail.start_offset:
-            if (credit := self._credit[False]) > 0:
-                return tail.read(start, end, min(room, credit)) or (), False
             return self._little(tail, start, end), False
         if slot.cold and slot.cold[0].base_offset == start:
             batches, slot.cold = slot.cold, []
@@ -548,7 +535,7 @@ class FollowerStream:
             await asyncio.sleep(READ_PAUSE_MS / 1000)
         finally:
             slot.reading = False
-        self.queue(slot)
+        slot.wake()
 
 
 class ReplicationServer:

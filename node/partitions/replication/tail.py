@@ -40,9 +40,9 @@ class TailCacheBudget:
             self._order.popleft()
             self._used -= PLACE_BYTES
 
-    def removed(self, size: int) -> None:
+    def removed(self, batch: LogBatch) -> None:
         """Account for a batch that left its tail."""
-        self._used -= size - PLACE_BYTES
+        self._used -= len(batch.payload) + BATCH_OVERHEAD_BYTES - PLACE_BYTES
 
 
 class LogTailCache:
@@ -53,7 +53,8 @@ class LogTailCache:
         self._batches: list[LogBatch] = []
         self._head = 0
         self.end_offset = end_offset
-        self._durable_end = end_offset
+        self.durable_end = end_offset
+        """Everything below it is in the store, and may be evicted. The shell moves it."""
 
     @property
     def start_offset(self) -> int:
@@ -66,21 +67,18 @@ class LogTailCache:
         self.end_offset = batch.last_offset + 1
         self._budget.added(self, batch.base_offset, len(batch.payload) + BATCH_OVERHEAD_BYTES)
 
-    def on_durable(self, end_offset: int) -> None:
-        """Everything below `end_offset` is in the store."""
-        self._durable_end = max(self._durable_end, end_offset)
-
     def evict(self, base_offset: int) -> bool:
         """Drop the oldest batch if it starts at `base_offset`. False: it is not durable yet and must stay."""
-        if self._head == len(self._batches) or self._batches[self._head].base_offset != base_offset:
+        batches, head = self._batches, self._head
+        if head == len(batches) or (oldest := batches[head]).base_offset != base_offset:
             return True  # already removed
-        if self._batches[self._head].last_offset >= self._durable_end:
+        if oldest.last_offset >= self.durable_end:
             return False
-        self._budget.removed(_size(self._batches[self._head]))
-        self._batches[self._head] = _EVICTED
-        self._head += 1
-        if self._head >= COMPACT_AT and self._head * 2 >= len(self._batches):
-            del self._batches[: self._head]
+        self._budget.removed(oldest)
+        batches[head] = _EVICTED
+        self._head = head = head + 1
+        if head >= COMPACT_AT and head * 2 >= len(batches):
+            del batches[:head]
             self._head = 0
         return True
 
@@ -93,16 +91,16 @@ class LogTailCache:
     def reset(self, end_offset: int) -> None:
         """Drop all batches. The log ends at `end_offset`."""
         for batch in self._batches[self._head :]:
-            self._budget.removed(_size(batch))
+            self._budget.removed(batch)
         self._batches, self._head = [], 0
-        self.end_offset = self._durable_end = end_offset
+        self.end_offset = self.durable_end = end_offset
 
     def truncate(self, end_offset: int) -> None:
         """Drop everything at or after `end_offset`, because the log was truncated."""
         while len(self._batches) > self._head and self._batches[-1].base_offset >= end_offset:
-            self._budget.removed(_size(self._batches.pop()))
+            self._budget.removed(self._batches.pop())
         self.end_offset = min(self.end_offset, end_offset)
-        self._durable_end = min(self._durable_end, end_offset)
+        self.durable_end = min(self.durable_end, end_offset)
 
     def read(self, start: int, end: int, max_bytes: int) -> Sequence[LogBatch] | None:
         """Return at least one batch, from the one that contains `start` on, below `end`.
@@ -129,7 +127,3 @@ class LogTailCache:
 
 def _base(batch: LogBatch) -> int:
     return batch.base_offset
-
-
-def _size(batch: LogBatch) -> int:
-    return len(batch.payload) + BATCH_OVERHEAD_BYTES

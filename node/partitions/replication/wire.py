@@ -86,7 +86,7 @@ def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[B
             raise CorruptBatchError(f"replicated batch at offset {base_offset} is damaged: {error}") from error
         fields = (base_offset, last_offset, epoch, time_ms, header, payload, kind or TIMESTAMP_TYPE_CREATE)
         batches.append(new(LogBatch, fields))
-        spans.append(new(BatchOffsetRange, (base_offset, last_offset + 1, epoch)))
+        spans.append((base_offset, last_offset + 1, epoch))
         size += len(payload)
     return tuple(batches), spans, size
 

@@ -29,6 +29,7 @@ from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
+from penstock.node.process.wakeup import Wakeup
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import admit, check_transactions
 from penstock.node.services.records.publish import PublishHandler
@@ -90,12 +91,14 @@ def read_request(data: bytes) -> ProduceStreamRequest:
     return _REQUESTS.read(data)[0]
 
 
-def write_response(results: Iterable[Result], pause_ms: int, quota: str) -> bytes:
+def write_response(results: Iterable[Result], pause_ms: int, quota: str, queue_ms: int) -> bytes:
     """Return a serialized ProduceResponse, with the results in their order.
 
     Serialized messages that are joined are one message with the fields of all.
     """
     parts = [pb.ProduceResponse(throttle_time_ms=pause_ms, quota=quota).SerializeToString()] if pause_ms else []
+    if queue_ms:
+        parts.append(pb.ProduceResponse(queue_time_ms=queue_ms).SerializeToString())
     appended: list[tuple[int, AppendResult]] = []
     for batch_number, outcome in results:
         if isinstance(outcome, PenstockError):
@@ -112,7 +115,8 @@ def write_response(results: Iterable[Result], pause_ms: int, quota: str) -> byte
 SERVICE = "penstock.v1.ProducerService"
 RESULTS_PER_RESPONSE = 10_000
 ALIVE_S = 1.0
-"""While a request waits for room, an empty response this often tells the client that the node is not dead."""
+"""While a request waits for room, a response this often tells the client that the node is not dead, and how long the
+queue is. A request that is expected to wait longer than this gets the first one at once."""
 
 
 _ACKS = frozenset({common_pb2.ACKS_NONE, common_pb2.ACKS_LEADER, common_pb2.ACKS_ALL})
@@ -124,6 +128,7 @@ class _ProduceRequestOptions(NamedTuple):
     acks: int
     now_ms: int
     deadline_ms: int
+    is_named: bool
 
 
 class ProducerService:
@@ -189,21 +194,25 @@ class ProduceStreamHandler:
         self._locator = locator
         self._schemas = locator.schemas
         self._permissions = PERMISSIONS.get()
+        self._is_guarded = not self._permissions.is_open
         self._lease = LEASE.get()
         if self._lease is not None:
             self._lease.told["last_batch"] = "none"
-        self._of_stream, self._of_node = InFlightLimit(limits.produce_stream_bytes), unanswered
+        self._of_node = unanswered
+        self._unanswered_bytes = 0
+        self._has_room = Wakeup()
+        """Set when they fall from above the stream's limit."""
         self._reserved = 0
         """Counted for the node: of the present request's batches, those that are not begun."""
         self._is_little = False
         """How the present request is counted for the node."""
-        self._shows_life = False
+        self._queue_ms = 0  # which the client has yet to be told
         self._limits = limits
         self._meter = meter
         self._pause_ms = 0  # which the client has yet to be told
         self._quota = ""  # the limit that has caused it
         self._results: list[Result] = []
-        self._changed = asyncio.Event()
+        self._changed = Wakeup()
         self._in_flight = 0  # batches
         self._ended = False
 
@@ -233,20 +242,23 @@ class ProduceStreamHandler:
             await self._take(request)
             if self._meter.is_noted:
                 await self._note(perf_counter() - began_s)
-            await self._of_stream.room()
+            while self._unanswered_bytes > self._limits.produce_stream_bytes:
+                await self._has_room.wait()
 
     async def _reserve(self, request: ProduceStreamRequest) -> None:
         """Wait until the client's limits allow the request, and the node has room for it."""
         size = sum([len(item.batch) for item in request.batches])
         if self._meter.is_noted:
             await turn_to_write(self._meter, size, self._tell)
-        is_little = size + self._of_stream.used <= LITTLE_BYTES
+        is_little = size + self._unanswered_bytes <= LITTLE_BYTES
         if not self._of_node.enter(size, is_little=is_little):
-            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._show_life)
+            if not is_little and self._of_node.queue_time_s() >= ALIVE_S:
+                self._tell_queue_time()
+            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._tell_queue_time)
         self._reserved, self._is_little = size, is_little
 
-    def _show_life(self) -> None:
-        self._shows_life = True
+    def _tell_queue_time(self) -> None:
+        self._queue_ms = ceil(1000 * min(max(self._of_node.queue_time_s(), ALIVE_S), LONGEST_PAUSE_S))
         self._changed.set()
 
     async def _note(self, busy_s: float) -> None:
@@ -261,33 +273,27 @@ class ProduceStreamHandler:
 
     async def _take(self, request: ProduceStreamRequest) -> None:
         """Append the batches of a request. What they share is checked once."""
-        acks, is_named = request.acks, request.names_partitions
-        is_answered = acks != common_pb2.ACKS_NONE
+        is_answered = request.acks != common_pb2.ACKS_NONE
+        shared: _ProduceRequestOptions | PenstockError
         try:
-            timeout_ms = self._check(request)
+            shared = self._check(request)
         except PenstockError as error:
-            for item in request.batches:
-                done = partial(self._done, item.batch_number, self._count(item.batch), self._is_little, is_answered)
-                done(self._locator.explain(error, item.topic_id, item.partition))
-            return
-        shared = _ProduceRequestOptions(acks, wall_ms(), monotonic_ms() + timeout_ms)
+            shared = error
         for item in request.batches:
-            done = partial(self._done, item.batch_number, self._count(item.batch), self._is_little, is_answered)
+            size = len(item.batch)
+            self._in_flight += 1
+            self._reserved -= size
+            self._unanswered_bytes += size
+            done = partial(self._done, item.batch_number, size, self._is_little, is_answered)
+            if isinstance(shared, PenstockError):
+                done(self._locator.explain(shared, item.topic_id, item.partition))
+                continue
             try:
-                self._append(shared, item, done, is_named=is_named)
+                self._append(shared, item, done)
             except UnknownProducerIdOwnerError as error:
-                append = partial(self._append, shared, item, done, is_named=is_named)
-                await self._append_later(append, error.header, item, done)
+                await self._append_later(partial(self._append, shared, item, done), error.header, item, done)
             except PenstockError as error:
                 done(self._locator.explain(error, item.topic_id, item.partition))
-
-    def _count(self, payload: bytes) -> int:
-        """Count a batch as unanswered. Return its size."""
-        self._in_flight += 1
-        size = len(payload)
-        self._reserved -= size
-        self._of_stream.add(size)
-        return size
 
     async def _append_later(
         self, append: Callable[[], None], header: BatchHeader, item: ProduceRequestBatch, done: Done
@@ -304,35 +310,33 @@ class ProduceStreamHandler:
             done(PenstockError(Reason.NOT_SERVING, "the stream has ended"))
             raise
 
-    def _check(self, request: ProduceStreamRequest) -> int:
-        """Return the timeout of the request's batches in ms. Raises an error that refuses all of them."""
+    def _check(self, request: ProduceStreamRequest) -> _ProduceRequestOptions:
+        """Return what the request's batches share. Raises an error that refuses all of them."""
         if request.acks not in _ACKS:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"acks is {request.acks}, not one of NONE, LEADER, ALL")
         self._locator.check_serving()
-        limit = self._limits.produce_timeout_max_ms
-        if request.timeout is None:
-            return limit
-        seconds, nanos = request.timeout
-        asked = 1000 * seconds + int(nanos / 1_000_000)
-        if asked <= 0:
-            raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {asked} ms; it must be above 0")
-        return min(limit, asked)
+        timeout_ms = self._limits.produce_timeout_max_ms
+        if request.timeout is not None:
+            seconds, nanos = request.timeout
+            asked = 1000 * seconds + int(nanos / 1_000_000)
+            if asked <= 0:
+                raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {asked} ms; it must be above 0")
+            timeout_ms = min(timeout_ms, asked)
+        return _ProduceRequestOptions(request.acks, wall_ms(), monotonic_ms() + timeout_ms, request.names_partitions)
 
-    def _append(
-        self, shared: "_ProduceRequestOptions", item: ProduceRequestBatch, done: Done, *, is_named: bool
-    ) -> None:
+    def _append(self, shared: _ProduceRequestOptions, item: ProduceRequestBatch, done: Done) -> None:
+        acks, now_ms, deadline_ms, is_named = shared
         _, topic_id, index, expected_offset, leader_epoch, payload = item
-        permissions = self._permissions
+        permissions, is_guarded = self._permissions, self._is_guarded
         topic = self._locator.topic_of(topic_id)
-        if not permissions.is_open:
+        if is_guarded:
             permissions.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, topic.name, topic_id.hex())
         partition = self._locator.leading(topic_id, index)
-        header = admit(payload, topic, shared.now_ms, self._schemas)
+        header = admit(payload, topic, now_ms, self._schemas)
         if header.transactional:
             check_transactions(self._locator.image)
-        if not permissions.is_open:
+        if is_guarded:
             self._locator.owners.check(permissions, header)
-        acks, now_ms, deadline_ms = shared
         kind = topic.config.timestamp_type
         fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
         partition.append_batch(new(AppendRequest, fields), done)
@@ -341,21 +345,23 @@ class ProduceStreamHandler:
         self, batch_number: int, size: int, is_little: bool, answered: bool, outcome: "AppendResult | PenstockError"
     ) -> None:
         self._in_flight -= 1
-        self._of_stream.release(size)
+        if self._unanswered_bytes > self._limits.produce_stream_bytes:
+            self._has_room.set()
+        self._unanswered_bytes -= size
         self._of_node.remove(size, is_little=is_little)
         if isinstance(outcome, PenstockError):
             self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
         if answered:
             self._results.append((batch_number, outcome))
-        self._changed.set()
+        if not self._changed.is_set:
+            self._changed.set()
 
     async def _write(self) -> None:
         """Send results as they arrive. Ends when the client has ended and everything is answered."""
         while not (self._ended and self._in_flight == 0 and not self._results):
             await self._changed.wait()
-            self._changed.clear()
-            while self._results or self._pause_ms or self._shows_life:
-                sending, pause_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms
+            while self._results or self._pause_ms or self._queue_ms:
+                sending, pause_ms, queue_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms, self._queue_ms
                 del self._results[:RESULTS_PER_RESPONSE]
-                self._pause_ms, self._shows_life = 0, False
-                await self._context.write(write_response(sending, pause_ms, self._quota))
+                self._pause_ms = self._queue_ms = 0
+                await self._context.write(write_response(sending, pause_ms, self._quota, queue_ms))

@@ -5,9 +5,9 @@ A call with a request_id can be repeated safely: partition and producer fields d
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import grpc
 
@@ -19,7 +19,7 @@ from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
 from penstock.node.requests.validation import check_records, check_size
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
-from penstock.node.services.records.shared_batches import PublishBatch, PublishBatchAccumulator, Published
+from penstock.node.services.records.shared_batches import PublishBatch, PublishBatchAccumulator, Published, Records
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, build, header_of, request_stamp
@@ -28,6 +28,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.keys import partition_of
 from penstock.protocol.limits import MAX_BATCH_RECORDS
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import TopicInfo
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -36,16 +37,27 @@ from penstock.v1 import producer_service_pb2 as pb
 
 MAX_REQUEST_ID = 256
 _WORST_FIRST = (Outcome.UNKNOWN, Outcome.DEFINITE, Outcome.RETRIABLE)
+_Text = Literal["key_text", "value_text", "time"]
+_TEXTS: dict[_Text, str] = {"key_text": "key", "value_text": "value", "time": "timestamp_ms"}
+"""Fields of a record, and those for which they stand."""
 
 
-def validate(request: pb.PublishRequest) -> None:
-    """Raise an error if the request is wrong, whatever its topic is like."""
-    if not request.records:
+def records_of(request: pb.PublishRequest) -> Records:
+    """Return a request's records, without texts. Raises an error if it is wrong, whatever its topic is like."""
+    _validate(request, len(request.records))
+    records = request.records[:]  # each walk through protobuf's own container costs a microsecond more
+    for index, record in enumerate(records):
+        for text in _TEXTS:
+            if record.HasField(text):
+                _take_text(record, text, index)
+    return records
+
+
+def _validate(request: pb.PublishRequest, count: int) -> None:
+    if not count:
         raise PenstockError(Reason.INVALID_ARGUMENT, "records is empty: send at least one record")
-    if len(request.records) > MAX_BATCH_RECORDS:
-        text = (
-            f"the request has {len(request.records)} records, the limit is {MAX_BATCH_RECORDS}: send several requests"
-        )
+    if count > MAX_BATCH_RECORDS:
+        text = f"the request has {count} records, the limit is {MAX_BATCH_RECORDS}: send several requests"
         raise PenstockError(Reason.RECORD_TOO_LARGE, text)
     if request.HasField("expected_offset") and not request.HasField("partition"):
         raise PenstockError(Reason.INVALID_ARGUMENT, "expected_offset requires partition: set partition too")
@@ -54,19 +66,13 @@ def validate(request: pb.PublishRequest) -> None:
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
 
-def take_texts(record: Any, index: int) -> None:
+def _take_text(record: Any, text: _Text, index: int) -> None:
     """Put what is given as text where everything else reads it."""
-    for text, name in (("key_text", "key"), ("value_text", "value"), ("time", "timestamp_ms")):
-        if not record.HasField(text):
-            continue
-        if record.HasField(name):
-            raise PenstockError(Reason.INVALID_ARGUMENT, f"record {index} has {name} and {text}: set one of them")
-        given = getattr(record, text)
-        if text == "time":
-            record.timestamp_ms = _ms_of(given, index)
-        else:
-            setattr(record, name, given.encode())
-        record.ClearField(text)
+    name, given = _TEXTS[text], getattr(record, text)
+    if record.HasField(name):
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"record {index} has {name} and {text}: set one of them")
+    setattr(record, name, _ms_of(given, index) if text == "time" else given.encode())
+    record.ClearField(text)
 
 
 def _ms_of(time: Any, index: int) -> int:
@@ -76,40 +82,45 @@ def _ms_of(time: Any, index: int) -> int:
     return time_ms
 
 
-def part_of(request: pb.PublishRequest, partition: int, indexes: list[int]) -> pb.PublishRequest:
+def part_of(request: pb.PublishRequest, partition: int, records: Records) -> pb.PublishRequest:
     """Return the request for one partition's records."""
-    part = pb.PublishRequest(topic=request.topic, partition=partition, request_id=request.request_id)
-    part.records.extend(request.records[index] for index in indexes)
+    part = pb.PublishRequest(topic=request.topic, partition=partition, request_id=request.request_id, records=records)
     if request.HasField("expected_offset"):
         part.expected_offset = request.expected_offset
     return part
 
 
-def new_record(record: pb.PublishRecord, now_ms: int) -> NewRecord:
-    """Return the record as it is stored. `now_ms`: its time if it has none."""
-    return NewRecord(
-        record.key if record.HasField("key") else None,
-        record.value if record.HasField("value") else None,
-        record.timestamp_ms if record.HasField("timestamp_ms") else now_ms,
-        [(header.key, header.value if header.HasField("value") else None) for header in record.headers],
-    )
+def new_records(records: Records, now_ms: int) -> list[NewRecord]:
+    """Return the records as they are stored. `now_ms`: the time of those that have none."""
+    stored = []
+    for record in records:
+        has = record.HasField
+        key, value = record.key if has("key") else None, record.value if has("value") else None
+        headers: Sequence[tuple[str, bytes | None]] = ()
+        if record.headers:
+            headers = [(one.key, one.value if one.HasField("value") else None) for one in record.headers]
+        stored.append(new(NewRecord, (key, value, record.timestamp_ms if has("timestamp_ms") else now_ms, headers)))
+    return stored
 
 
-def merged(
-    request: pb.PublishRequest,
-    groups: list[list[int]],
-    outcomes: "Sequence[Sequence[pb.PublishedRecord] | BaseException]",
-) -> pb.PublishResponse:
+def response_of(own: PublishBatch, published: Published) -> pb.PublishResponse:
+    """Return the response to a call for one partition."""
+    response, (first, duplicate) = pb.PublishResponse(), published
+    for offset in range(first, first + len(own.records)):
+        response.records.add(partition=own.partition, offset=offset, duplicate=duplicate)
+    return response
+
+
+def merged(groups: Iterable[list[int]], outcomes: "Sequence[pb.PublishResponse | BaseException]") -> pb.PublishResponse:
     """Return the results in the order of the records. Raises an error if any partition failed."""
     failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if failures:
         raise _error_of_call(failures, len(outcomes))
-    placed: list[pb.PublishedRecord] = [pb.PublishedRecord()] * len(request.records)
-    for indexes, records in zip(groups, outcomes, strict=True):
-        if not isinstance(records, BaseException):
-            for index, record in zip(indexes, records, strict=True):
-                placed[index] = record
-    return pb.PublishResponse(records=placed)
+    placed: dict[int, pb.PublishedRecord] = {}
+    for indexes, response in zip(groups, outcomes, strict=True):
+        if not isinstance(response, BaseException):
+            placed.update(zip(indexes, response.records, strict=True))
+    return pb.PublishResponse(records=[placed[index] for index in range(len(placed))])
 
 
 def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
@@ -169,49 +180,55 @@ class PublishHandler:
     async def publish(self, request: pb.PublishRequest, time_remaining_s: float | None) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
-        await self.unanswered.hold(size)
+        is_little = size <= LITTLE_BYTES
+        if not self.unanswered.enter(size, is_little=is_little):
+            await self.unanswered.hold(size)
         try:
-            return await self._publish(request, size, deadline)
-        finally:
-            self.unanswered.remove(size, is_little=size <= LITTLE_BYTES)
-
-    async def _publish(self, request: pb.PublishRequest, size: int, deadline: float) -> pb.PublishResponse:
-        topic = self._locator.topic_named(request.topic)
-        validate(request)
-        for index, record in enumerate(request.records):
-            take_texts(record, index)
-        await self._check(topic, request)  # before any partition appends its part
-        groups = self._group(request, size, topic)
-        deadline = min(deadline, loop_s() + self.limit_s)
-        if len(groups) == 1:
+            topic, records = self._locator.topic_named(request.topic), records_of(request)
+            if not self._passes(topic, records):  # before any partition appends its part
+                await self._check_again(topic, records)
+            groups = self._group(request, records, size, topic)
+            deadline = min(deadline, loop_s() + self.limit_s)
+            if len(groups) > 1:
+                parts = [
+                    self._publish_part(part_of(request, partition, [records[at] for at in indexes]), topic, deadline)
+                    for partition, indexes in groups.items()
+                ]
+                return merged(groups.values(), await asyncio.gather(*parts, return_exceptions=True))
             (request.partition,) = groups
-            return pb.PublishResponse(records=await self._share(PublishBatch(request, topic, deadline), size))
-        parts = [part_of(request, partition, indexes) for partition, indexes in groups.items()]
-        outcomes = await asyncio.gather(
-            *(self._share(PublishBatch(part, topic, deadline), part.ByteSize()) for part in parts),
-            return_exceptions=True,
-        )
-        return merged(request, list(groups.values()), outcomes)
+            own = PublishBatch(request, records, size, topic, deadline)
+            return response_of(own, await self._share(own))
+        finally:
+            self.unanswered.remove(size, is_little=is_little)
 
-    async def _check(self, topic: TopicInfo, request: pb.PublishRequest) -> None:
-        """Check the records. An unknown schema may only be late, so this node first applies the latest metadata."""
+    async def _publish_part(self, part: pb.PublishRequest, topic: TopicInfo, deadline: float) -> pb.PublishResponse:
+        own = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
+        return response_of(own, await self._share(own))
+
+    def _passes(self, topic: TopicInfo, records: Records) -> bool:
+        """Check the records. False: a schema is unknown, which may only be late."""
         try:
-            check_records(topic, request.records, wall_ms(), self._locator.schemas)
+            check_records(topic, records, wall_ms, self._locator.schemas)
         except PenstockError as error:
             if error.reason is not Reason.SCHEMA_MISMATCH:
                 raise
-            await self._locator.late_schemas.catch_up()
-            check_records(topic, request.records, wall_ms(), self._locator.schemas)
+            return False
+        return True
 
-    def _group(self, request: pb.PublishRequest, size: int, topic: TopicInfo) -> dict[int, list[int]]:
+    async def _check_again(self, topic: TopicInfo, records: Records) -> None:
+        """Check the records when this node has applied the latest metadata."""
+        await self._locator.late_schemas.catch_up()
+        check_records(topic, records, wall_ms, self._locator.schemas)
+
+    def _group(self, request: pb.PublishRequest, records: Records, size: int, topic: TopicInfo) -> dict[int, list[int]]:
         """Return the records' indexes by partition."""
         if request.HasField("partition"):
             partition_of_topic(topic, request.partition)
-            return {request.partition: list(range(len(request.records)))}
+            return {request.partition: list(range(len(records)))}
         count = len(topic.partitions)
         keyless: int | None = None
         groups: dict[int, list[int]] = {}
-        for index, record in enumerate(request.records):
+        for index, record in enumerate(records):
             if record.HasField("key"):
                 partition = partition_of(record.key, count)
             else:
@@ -237,11 +254,11 @@ class PublishHandler:
         self._turn_bytes += size
         return self._turn % count
 
-    def _share(self, own: PublishBatch, size: int) -> Awaitable[Published]:
+    def _share(self, own: PublishBatch) -> Awaitable[Published]:
         """Append the records, which are for one partition, in a batch with those of other calls where that may be."""
-        if own.topic.partitions[own.request.partition].leader == self._node_id:
+        if own.topic.partitions[own.partition].leader == self._node_id:
             return self._to_leader(own)
-        return self._forwarded.publish(own, size)
+        return self._forwarded.publish(own)
 
     async def _to_leader(self, batch: PublishBatch) -> Published:
         """Append on the leader.
@@ -265,55 +282,59 @@ class PublishHandler:
                     batch.refused(error)
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _once(self, batch: PublishBatch) -> Published:
-        index, name = batch.request.partition, batch.topic.name
-        topic, info = self._locator.known(batch.topic.topic_id, index)
-        if info.leader == self._node_id:
-            if batch.is_shared:  # it has waited for another leader; in a queue, its callers could not leave it
-                return await self._append(batch)
-            request = batch.take()
-            return await self._led.publish(PublishBatch(request, topic, batch.deadline), request.ByteSize())
-        channel = await self._channel_to(info.leader)
+    def _once(self, batch: PublishBatch) -> Awaitable[Published]:
+        """Begin an attempt, with the node that leads the partition now."""
+        topic, info = self._locator.known(batch.topic.topic_id, batch.partition)
+        if info.leader != self._node_id:
+            return self._pass_on(batch, info.leader)
+        if batch.is_shared:  # it has waited for another leader; in a queue, its callers could not leave it
+            return self._append(batch)
+        return self._led.publish(PublishBatch(batch.request, batch.take(), batch.size, topic, batch.deadline))
+
+    async def _pass_on(self, batch: PublishBatch, leader: int) -> Published:
+        index, name = batch.partition, batch.topic.name
+        channel = await self._channel_to(leader)
         if channel is None:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"partition {index} of {name!r} has no leader now")
         if not await is_connected(channel, batch.deadline - loop_s()):
-            text = f"node {info.leader}, which leads partition {index} of {name!r}, cannot be reached"
+            text = f"node {leader}, which leads partition {index} of {name!r}, cannot be reached"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
         try:
-            return await _forward(channel, batch.take(), topic.topic_id, batch.deadline)
+            return await _forward(channel, batch)
         except PenstockError as error:
             if error.reason not in _GONE:
                 raise
             # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
-            text = f"node {info.leader} does not know partition {index} of {name!r} yet"
+            text = f"node {leader} does not know partition {index} of {name!r} yet"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
 
     async def append_here(
         self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
-    ) -> Published:
+    ) -> pb.PublishResponse:
         """Append the records that another node has passed on, to a partition that this node must lead."""
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
         await self.passed_on.hold(size)
         try:
             topic, _ = self._locator.known(topic_id, request.partition)
-            return await self._led.publish(PublishBatch(request, topic, min(deadline, loop_s() + self.limit_s)), size)
+            own = PublishBatch(request, request.records[:], size, topic, min(deadline, loop_s() + self.limit_s))
+            return response_of(own, await self._led.publish(own))
         finally:
             self.passed_on.remove(size, is_little=size <= LITTLE_BYTES)
 
     async def _append(self, batch: PublishBatch) -> Published:
         """Check the records by the leader's settings and clock, and append them."""
-        topic_id, request = batch.topic.topic_id, batch.take()
+        topic_id, request, records = batch.topic.topic_id, batch.request, batch.take()
         stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
         if request.request_id:
             await self._locator.leader_of(topic_id, request.partition).recall_producer(stamp.producer_id)
+        topic = self._locator.topic_of(topic_id)
         if batch.is_shared:  # it waits for no late schema: after a refusal, each call does that by itself
-            check_records(self._locator.topic_of(topic_id), request.records, wall_ms(), self._locator.schemas)
-        else:
-            await self._check(self._locator.topic_of(topic_id), request)
+            check_records(topic, records, wall_ms, self._locator.schemas)
+        elif not self._passes(topic, records):
+            await self._check_again(topic, records)
         partition = self._locator.leader_of(topic_id, request.partition)
         topic, now_ms = self._locator.topic_of(topic_id), wall_ms()
-        records = [new_record(record, now_ms) for record in request.records]
-        built = build(records, stamp=stamp)
+        built = build(new_records(records, now_ms), stamp=stamp)
         payload = built.SerializeToString()
         check_size(topic, len(payload))
         future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
@@ -333,12 +354,7 @@ class PublishHandler:
             result = await future
         finally:
             del future  # its error refers to this frame, and the cycle would keep the records until a collection
-        return [
-            pb.PublishedRecord(
-                partition=request.partition, offset=result.base_offset + index, duplicate=result.duplicate
-            )
-            for index in range(len(records))
-        ]
+        return Published(result.base_offset, result.duplicate)
 
 
 class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
@@ -352,8 +368,8 @@ class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
         self, request: forward_pb2.ForwardPublishRequest, context: Context
     ) -> forward_pb2.ForwardPublishResponse:
         """Append on this node. Raises NOT_LEADER if it does not lead the partition."""
-        records = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
-        return forward_pb2.ForwardPublishResponse(publish=pb.PublishResponse(records=records))
+        response = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
+        return forward_pb2.ForwardPublishResponse(publish=response)
 
     async def ForwardRead(  # noqa: N802  the generated name
         self, request: forward_pb2.ForwardReadRequest, context: Context
@@ -376,13 +392,12 @@ def _time_left_s(deadline: float) -> float:
     return left_s
 
 
-async def _forward(
-    channel: grpc.aio.Channel, request: pb.PublishRequest, topic_id: bytes, deadline: float
-) -> Published:
-    stub = forward_pb2_grpc.ForwardServiceStub(channel)
-    forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=topic_id)
-    response = await answer_of(stub.ForwardPublish(forward, timeout=_time_left_s(deadline)))
-    return response.publish.records
+async def _forward(channel: grpc.aio.Channel, batch: PublishBatch) -> Published:
+    stub, request = forward_pb2_grpc.ForwardServiceStub(channel), part_of(batch.request, batch.partition, batch.take())
+    forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
+    response = await answer_of(stub.ForwardPublish(forward, timeout=_time_left_s(batch.deadline)))
+    first = response.publish.records[0]  # the leader has appended them as one batch
+    return Published(first.offset, first.duplicate)
 
 
 def _settle(future: "asyncio.Future[AppendResult]", outcome: AppendResult | PenstockError) -> None:

@@ -3,14 +3,18 @@
 A call waits only for what was under way before it, never for others to come. Each keeps its own deadline, offsets and
 errors: if a shared batch is refused, the records of each call go alone. Invariant: a call that has ended is in no queue
 and no batch. So its records are neither kept nor sent. See docs/adr/0037-calls-that-share-a-batch.md.
+
+A call that waits is one future. Tasks belong to batches, and a call has a timer only when its deadline is near.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
+from typing import Any, NamedTuple
 
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 
@@ -18,30 +22,46 @@ MAX_CALL_BYTES = 64 * 1024
 """Larger calls are sent at once: they gain little by sharing."""
 MAX_SHARED_BYTES = 1024 * 1024
 """Of the calls that share a batch. What is left over makes another one."""
+NEAR_S = 0.125
+"""Calls whose deadlines lie in the same span of this length share a timer, until that span begins."""
 
-Published = Sequence[pb.PublishedRecord]
+Records = list[pb.PublishRecord]
 _Key = tuple[bytes, int]
 
 
-class PublishBatch:
-    """The records that one call has for one partition, on their way to its log. The call's own task sends them."""
+class Published(NamedTuple):
+    """The place in the log of the records of a call or batch. They follow each other."""
 
-    __slots__ = ("deadline", "refusal", "request", "topic")
+    base_offset: int
+    duplicate: bool
+
+
+class PublishBatch:
+    """The records that one call has for one partition, on their way to its log."""
+
+    __slots__ = ("deadline", "partition", "records", "refusal", "request", "size", "topic")
     is_shared = False
 
-    def __init__(self, request: pb.PublishRequest, topic: TopicInfo, deadline: float) -> None:
+    def __init__(
+        self, request: pb.PublishRequest, records: Records, size: int, topic: TopicInfo, deadline: float
+    ) -> None:
         self.request = request
-        """Names the partition. Only `take` gives the records."""
+        """Names the partition, and has the request_id and the expected offset."""
+        self.partition = request.partition
+        self.records = records
+        """Those of the request. Who sends them must get them from `take`."""
+        self.size = size
+        """Bytes of the request."""
         self.topic = topic
         self.deadline = deadline
         """On the clock of the loop."""
         self.refusal: tuple[Reason, str] | None = None
         """Why the last attempt had no effect."""
 
-    def take(self) -> pb.PublishRequest:
+    def take(self) -> Records:
         """Begin an attempt: return the records, which must be sent without any further wait."""
         self.refusal = None
-        return self.request
+        return self.records
 
     def refused(self, error: PenstockError) -> None:
         """The attempt had no effect, and there will be another one."""
@@ -52,16 +72,62 @@ Append = Callable[[PublishBatch], Awaitable[Published]]
 """Appends a batch until its deadline. Raises PenstockError."""
 
 
-class _PendingPublishCall:
-    """A call that waits for its answer, first in a queue and then in a shared batch."""
+class _PendingPublishCall(asyncio.Future[Published]):
+    """The answer to a call that waits, first in a queue and then in a shared batch. However it ends, it leaves both."""
 
-    __slots__ = ("answer", "batch", "own", "size")
+    __slots__ = ("alarm_s", "batch", "deadlines", "own", "queue")
 
-    def __init__(self, own: PublishBatch, size: int) -> None:
+    def __init__(self, own: PublishBatch, queue: "_PartitionPublishQueue", deadlines: "_CallDeadlines") -> None:
+        super().__init__()
         self.own = own
-        self.size = size
+        self.queue = queue
         self.batch: _SharedPublishBatch | None = None
-        self.answer: asyncio.Future[Published] = asyncio.get_running_loop().create_future()
+        self.deadlines = deadlines
+        self.alarm_s: float
+        """When `deadlines` will look at it."""
+        queue.waiting[self] = None
+        deadlines.watch(self, own.deadline - own.deadline % NEAR_S)
+
+    def fail(self, error: BaseException) -> None:
+        self.set_exception(error)
+        _leave(self)
+
+    def cancel(self, msg: Any = None) -> bool:
+        """A task calls this when it is cancelled while it waits for the answer."""
+        is_cancelled = super().cancel(msg)
+        if is_cancelled:
+            _leave(self)
+        return is_cancelled
+
+
+class _CallDeadlines:
+    """The timers that end waiting calls at their deadlines. Nearly all calls are answered long before."""
+
+    def __init__(self) -> None:
+        self._alarms: dict[float, tuple[asyncio.TimerHandle, dict[_PendingPublishCall, None]]] = {}
+        """By their time. Each has at least one call."""
+
+    def watch(self, call: _PendingPublishCall, alarm_s: float) -> None:
+        """Look at a call at this time, which is not after its deadline."""
+        if alarm_s not in self._alarms:
+            self._alarms[alarm_s] = call.get_loop().call_at(alarm_s, self._ring, alarm_s), {}
+        self._alarms[alarm_s][1][call] = None
+        call.alarm_s = alarm_s
+
+    def forget(self, call: _PendingPublishCall) -> None:
+        timer, calls = self._alarms[call.alarm_s]
+        del calls[call]
+        if not calls:
+            del self._alarms[call.alarm_s]
+            timer.cancel()
+
+    def _ring(self, alarm_s: float) -> None:
+        for call in list(self._alarms[alarm_s][1]):
+            if call.own.deadline <= alarm_s:
+                call.fail(_error_at_deadline(call))
+            else:
+                self.forget(call)
+                self.watch(call, call.own.deadline)
 
 
 class _SharedPublishBatch(PublishBatch):
@@ -71,8 +137,9 @@ class _SharedPublishBatch(PublishBatch):
 
     def __init__(self, calls: list[_PendingPublishCall]) -> None:
         newest = calls[-1].own
-        place = pb.PublishRequest(topic=newest.request.topic, partition=newest.request.partition)
-        super().__init__(place, newest.topic, max([call.own.deadline for call in calls]))
+        place = pb.PublishRequest(topic=newest.request.topic, partition=newest.partition)
+        size, deadline = sum([call.own.size for call in calls]), max([call.own.deadline for call in calls])
+        super().__init__(place, [], size, newest.topic, deadline)
         self.is_shared = len(calls) > 1
         self.calls = dict.fromkeys(calls)
         self.sent: list[_PendingPublishCall] = []
@@ -81,21 +148,21 @@ class _SharedPublishBatch(PublishBatch):
         for call in calls:
             call.batch = self
 
-    def take(self) -> pb.PublishRequest:
+    def take(self) -> Records:
         self.refusal = None
-        self.sent = [call for call in self.calls if not call.answer.done()]
-        if len(self.sent) == 1:
-            return self.sent[0].own.request
-        if not self.sent:  # they are about to leave
+        self.sent = list(self.calls)
+        if not self.sent:  # its task is cancelled already
             raise asyncio.CancelledError
-        joined = pb.PublishRequest(topic=self.request.topic, partition=self.request.partition)
-        for call in self.sent:
-            joined.records.extend(call.own.request.records)
-        return joined
+        return [record for call in self.sent for record in call.own.records]
 
     def refused(self, error: PenstockError) -> None:
         super().refused(error)
         self.sent = []
+
+    def release(self) -> Collection[_PendingPublishCall]:
+        """End the batch. Return the calls that have not left it."""
+        calls, self.calls = self.calls, {}
+        return calls
 
 
 class _PartitionPublishQueue:
@@ -118,22 +185,26 @@ class PublishBatchAccumulator:
         self._append = append
         self._queues: dict[_Key, _PartitionPublishQueue] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._deadlines = _CallDeadlines()
 
     def is_under_way(self, topic: TopicInfo, partition: int) -> bool:
         """Whether a call for this partition would have to wait."""
         return (topic.topic_id, partition) in self._queues
 
-    async def publish(self, own: PublishBatch, size: int) -> Published:
-        """Append the records of a call, which has this size. Returns where they are. Raises PenstockError."""
-        request, topic = own.request, own.topic
-        if not may_share(request, size):
-            return await self._append(own)
-        key = topic.topic_id, request.partition
-        epoch = topic.partitions[request.partition].leader_epoch
+    def publish(self, own: PublishBatch) -> Awaitable[Published]:
+        """Append the records of a call. Await the result at once: it says where they are, or raises PenstockError."""
+        if not may_share(own):
+            return self._append(own)
+        key = own.topic.topic_id, own.partition
+        epoch = own.topic.partitions[own.partition].leader_epoch
         queue = self._queues.get(key)
         if queue is not None and queue.leader_epoch >= epoch:
-            return await self._wait(queue, _PendingPublishCall(own, size))
-        former, queue = queue, _PartitionPublishQueue(epoch)
+            return _PendingPublishCall(own, queue, self._deadlines)
+        return self._go_first(key, _PartitionPublishQueue(epoch), own)
+
+    async def _go_first(self, key: _Key, queue: _PartitionPublishQueue, own: PublishBatch) -> Published:
+        """Send the records of a call that need not wait, in its own task."""
+        former = self._queues.get(key)
         self._queues[key] = queue
         if former is not None:  # its leader may never answer
             self._send_waiting(key, queue, former.waiting)
@@ -142,16 +213,6 @@ class PublishBatchAccumulator:
             return await self._append(own)
         finally:
             self._ended(key, queue, own)
-
-    async def _wait(self, queue: _PartitionPublishQueue, call: _PendingPublishCall) -> Published:
-        queue.waiting[call] = None
-        timer = asyncio.get_running_loop().call_at(call.own.deadline, _expire, queue, call)
-        try:
-            return await call.answer
-        finally:
-            timer.cancel()
-            _leave(queue, call)
-            del call  # its error refers to this frame, and the cycle would keep the records until a collection
 
     def _ended(self, key: _Key, queue: _PartitionPublishQueue, batch: PublishBatch) -> None:
         """A batch is not under way any more."""
@@ -179,33 +240,31 @@ class PublishBatchAccumulator:
         self._tasks.discard(task)
         del batch.task  # if it was cancelled, it refers to the batch
         if task.cancelled():
-            for call in batch.calls:
-                call.answer.cancel()
+            for call in batch.release():
+                call.cancel()
         elif error := task.exception():  # a bug: each caller reports it
-            for call in batch.calls:
-                _fail(call, error)
-        batch.calls, batch.sent = {}, []
+            for call in batch.release():
+                call.fail(error)
+        batch.sent = []
         self._ended(key, queue, batch)
 
     async def _send(self, key: _Key, queue: _PartitionPublishQueue, batch: _SharedPublishBatch) -> None:
         """Append the batch. If it is refused for good, append the records of each call alone."""
         try:
-            records = await self._append(batch)
+            offset, duplicate = await self._append(batch)
         except PenstockError as error:
-            calls, batch.calls = batch.calls, {}
-            for call in calls:
+            for call in batch.release():
                 if error.outcome is Outcome.DEFINITE and batch.is_shared:
                     self._start(key, queue, [call])
                 else:
-                    _fail(call, PenstockError(error.reason, error.message, error.metadata))
+                    call.fail(PenstockError(error.reason, error.message, error.metadata))
             return
-        first = 0
+        present = batch.release()
         for call in batch.sent:
-            end = first + len(call.own.request.records)
-            if not call.answer.done():
-                call.answer.set_result(records[first:end])
-            first = end
-        batch.calls = {}
+            if call in present:
+                call.set_result(new(Published, (offset, duplicate)))
+                self._deadlines.forget(call)
+            offset += len(call.own.records)
 
     async def close(self) -> None:
         """End what is under way, and what has waited for it."""
@@ -215,15 +274,15 @@ class PublishBatchAccumulator:
             await asyncio.wait(self._tasks)
 
 
-def may_share(request: pb.PublishRequest, size: int) -> bool:
+def may_share(own: PublishBatch) -> bool:
     """Whether a call may share its batch. A request_id is the batch's, and so is an expected offset.
 
     So is a negative timestamp: -1 means that retention counts from the append, but only if no record of the batch has a
     time. And only timestamps that are not negative are always near enough to each other for one batch.
     """
-    if size > MAX_CALL_BYTES or request.request_id or request.HasField("expected_offset"):
+    if own.size > MAX_CALL_BYTES or own.request.request_id or own.request.HasField("expected_offset"):
         return False
-    for record in request.records:  # noqa: SIM110  the hot path: a generator costs more
+    for record in own.records:  # noqa: SIM110  the hot path: a generator costs more
         if record.timestamp_ms < 0:
             return False
     return True
@@ -234,36 +293,32 @@ def _batches(waiting: Iterable[_PendingPublishCall]) -> Iterator[list[_PendingPu
     calls: list[_PendingPublishCall] = []
     size = 0
     for call in waiting:
-        if calls and size + call.size > min(MAX_SHARED_BYTES, call.own.topic.config.max_batch_bytes // 2):
+        if calls and size + call.own.size > min(MAX_SHARED_BYTES, call.own.topic.config.max_batch_bytes // 2):
             yield calls
             calls, size = [], 0
         calls.append(call)
-        size += call.size
+        size += call.own.size
     if calls:
         yield calls
 
 
-def _leave(queue: _PartitionPublishQueue, call: _PendingPublishCall) -> None:
+def _leave(call: _PendingPublishCall) -> None:
     """Take a call that has ended out of its queue or its batch."""
+    call.deadlines.forget(call)
     batch = call.batch
     if batch is None:
-        del queue.waiting[call]
+        del call.queue.waiting[call]
     elif call in batch.calls:
         del batch.calls[call]
         if not batch.calls:
             batch.task.cancel()
 
 
-def _expire(queue: _PartitionPublishQueue, call: _PendingPublishCall) -> None:
-    """End a call at its deadline, with what has kept it."""
+def _error_at_deadline(call: _PendingPublishCall) -> PenstockError:
+    """Return what has kept a call until its deadline."""
     if call.batch is not None and call.batch.sent:
-        _fail(call, PenstockError(Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the records in time"))
-        return
-    refusals = [batch.refusal for batch in (queue.under_way if call.batch is None else [call.batch]) if batch.refusal]
+        return PenstockError(Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the records in time")
+    ahead = call.queue.under_way if call.batch is None else [call.batch]
+    refusals = [batch.refusal for batch in ahead if batch.refusal]
     late = Reason.OVERLOADED, "the partition did not take earlier records in time, and these were not sent; try again"
-    _fail(call, PenstockError(*(refusals[0] if refusals else late)))
-
-
-def _fail(call: _PendingPublishCall, error: BaseException) -> None:
-    if not call.answer.done():
-        call.answer.set_exception(error)
+    return PenstockError(*(refusals[0] if refusals else late))

@@ -11,6 +11,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from penstock.node.network.loop_grpc.server import LoopServer, ServerTls
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTls
 from penstock.node.network.tls.port import ConnectionAcceptor
@@ -83,13 +84,15 @@ class ListenError(Exception):
 
 
 def new_server(
-    interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = ()
+    interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = (), *, on_loop: bool = False
 ) -> grpc.aio.Server:
-    """Return a server with the node's limits, which maps errors to statuses, also those of further interceptors."""
+    """Return a server with the node's limits, which maps errors to statuses, also those of further interceptors.
+
+    `on_loop`: not by grpcio.
+    """
     options = overridden(SERVER_OPTIONS, overrides)
-    return grpc.aio.server(
-        interceptors=(CachingInterceptorChain((ErrorStatusInterceptor(), *interceptors)),), options=options
-    )
+    chain = (CachingInterceptorChain((ErrorStatusInterceptor(), *interceptors)),)
+    return LoopServer(chain, options) if on_loop else grpc.aio.server(interceptors=chain, options=options)
 
 
 def listen(
@@ -106,6 +109,16 @@ def listen(
         raise ListenError(cannot_listen(endpoint, key)) from error
     if port == 0:
         raise ListenError(cannot_listen(endpoint, key))
+
+
+def _listen_on_loop(
+    server: LoopServer, endpoint: Endpoint, key: str, security: ClientListenerTls | InterNodeTls | None
+) -> None:
+    tls = None if security is None else ServerTls(lambda: security.files.current.for_grpc, security.plaintext)
+    try:
+        server.listen(endpoint, tls)
+    except OSError as error:
+        raise ListenError(cannot_listen(endpoint, key)) from error
 
 
 def cannot_listen(endpoint: Endpoint, key: str) -> str:
@@ -152,8 +165,8 @@ class GrpcHealthStatus:
 class GrpcListener:
     """The port of a gRPC server, with the TLS that the settings ask for. Starts and stops the server with it.
 
-    A port of gRPC has TLS or has none. To serve both kinds of clients at one, the node accepts the connections itself
-    and passes each on, unchanged, to one of two ports that the gRPC server has on loopback. The server sees such a
+    A port of grpcio has TLS or has none. To serve both kinds of clients at one, the node accepts the connections itself
+    and passes each on, unchanged, to one of two ports that grpcio's server has on loopback. The server sees such a
     client at the node's own address; `host_of` in `node.guard.access` returns the client's. Loop thread only.
     """
 
@@ -164,6 +177,9 @@ class GrpcListener:
         self._server = server
         self._acceptor: ConnectionAcceptor | None = None
         self._proxy = GrpcProxy()
+        if isinstance(server, LoopServer):
+            _listen_on_loop(server, endpoint, key, security)
+            return
         if security is None or not security.plaintext:
             listen(server, endpoint, key, None if security is None else security.server())
             return

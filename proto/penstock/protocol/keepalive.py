@@ -1,8 +1,9 @@
 """How either end of a gRPC connection notices that the other one has gone silent (ADR 41).
 
 A machine without power closes no connection, and a frozen process has a kernel that acknowledges every packet. Only
-pings of HTTP/2 tell both from a peer that has nothing to say. gRPC sends none unless it is told to. It sends and
-answers them in threads of its own, so a busy event loop or a held GIL is no silence.
+pings of HTTP/2 tell both from a peer that has nothing to say. gRPC sends none unless it is told to. grpcio sends and
+answers them in threads of its own, so a busy event loop or a held GIL is no silence. A node with nghttp2 does it on its
+event loop (ADR 56).
 """
 
 ChannelOptions = tuple[tuple[str, int], ...]

@@ -148,10 +148,15 @@ class ProduceResponse(_message.Message):
     RESULTS_FIELD_NUMBER: _builtins.int
     THROTTLE_TIME_MS_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
+    QUEUE_TIME_MS_FIELD_NUMBER: _builtins.int
     throttle_time_ms: _builtins.int
     """Not 0: the client is above a limit, and the node reads nothing more from this stream for so long."""
     quota: _builtins.str
     """With it: the name of that limit, as producer_byte_rate. Nodes before version 0.5 do not set it."""
+    queue_time_ms: _builtins.int
+    """Not 0: the node is overloaded, and expects a large request to wait about so long for its turn. Keep no more records
+    waiting than were acknowledged lately, or they will expire. Nodes before version 0.10 do not set it.
+    """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchResult]: ...
     def __init__(
@@ -160,10 +165,11 @@ class ProduceResponse(_message.Message):
         results: _abc.Iterable[Global___BatchResult] | None = ...,
         throttle_time_ms: _builtins.int = ...,
         quota: _builtins.str = ...,
+        queue_time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["quota", b"quota", "results", b"results", "throttle_time_ms", b"throttle_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["queue_time_ms", b"queue_time_ms", "quota", b"quota", "results", b"results", "throttle_time_ms", b"throttle_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,12 +2,14 @@
 
 import io
 import json
+import platform
+import sysconfig
 from dataclasses import replace
 
 import pytest
 
 from penstock.client import BrokerUsage
-from penstock.client.bench.machine import ClientResourceUsage
+from penstock.client.bench.machine import ClientResourceUsage, interpreter
 from penstock.client.bench.report import (
     BenchmarkCounters,
     BenchmarkReport,
@@ -56,7 +58,7 @@ def usage(node_id: int, cpu_time_ms: int | None, uptime_ms: int | None, reason: 
 def test_the_document_has_the_figures_and_is_json() -> None:
     shown = json.loads(json.dumps(document(report_of(tally()))))
     assert (shown["records"], shown["records_per_s"], shown["bytes_per_s"]) == (1000, 500.0, 50_000.0)
-    assert shown["client"] == {"cpu_s": 2.0, "cpus": 0.5, "resident_bytes": 64 << 20}
+    assert shown["client"] == {"cpu_s": 2.0, "cpus": 0.5, "resident_bytes": 64 << 20, "interpreter": interpreter()}
     assert shown["options"]["rate"] == 500.0
     (latency,) = shown["latencies"]
     assert latency["p50_ms"] == pytest.approx(50, rel=0.01)
@@ -139,3 +141,18 @@ def test_progress_is_of_the_last_second_and_for_terminals_only(
     assert [line.split()[3] for line in told] == ["500", "700", "1,000"]
     assert "4.0 MB/s" in told[2]
     assert told[2].endswith("3 failed")
+
+
+@pytest.mark.parametrize(
+    ("settings", "build"),
+    [
+        ({}, ""),
+        ({"CONFIG_ARGS": "'--enable-shared'", "Py_DEBUG": 0}, ""),
+        ({"CONFIG_ARGS": "'--enable-optimizations' '--with-lto'", "Py_GIL_DISABLED": 1}, " (optimized, free-threaded)"),
+    ],
+)
+def test_the_report_names_the_clients_interpreter(
+    settings: dict[str, object], build: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sysconfig, "get_config_var", settings.get)
+    assert rows(report_of(tally()))["client"][-1] == f"CPython {platform.python_version()}{build}"

@@ -68,6 +68,9 @@ class FakeProducer:
                 for waiter in filter(None, waiters):
                     waiter(None, self.error)
 
+    def must_wait(self) -> bool:
+        return False
+
     async def wait_for_room(self) -> None:
         self.settle()
         await SLEEP(0)

@@ -29,6 +29,9 @@ class Owner:
         self.attempts += 1
         return self.attempts
 
+    def told_to_wait(self, address: str, wait_ms: int) -> None:
+        """The window has tests of its own."""
+
 
 class Clock(SystemClock):
     """A clock that stands still."""

@@ -40,7 +40,7 @@ class Client:
         )
         locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
         stream = ProduceStreamHandler(context, locator, unanswered, NodeLimits(), UNLIMITED.meter("", ""))
-        stream._append = lambda _, __, done, is_named: self.appended.append(done)
+        stream._append = lambda _, __, done: self.appended.append(done)
         self.task = asyncio.create_task(stream.run())
 
     async def send(self, size: int) -> None:
@@ -124,13 +124,31 @@ async def test_who_waits_hears_that_the_node_lives_and_leaves_nothing_behind(
     heavy, waiting, admitted, _ = node.clients
     for client in (heavy, waiting, admitted):
         await client.send(LEAST_BYTES + 1)
-    assert await waiting.responses.get() == pb.ProduceResponse()
+    response = await waiting.responses.get()
+    assert (response.queue_time_ms > 0, list(response.results)) == (True, [])
     waiting.task.cancel()
     await settle()
     heavy.appended.pop()(AppendResult(0, 0, 0, 0, 0, duplicate=False))
     admitted.task.cancel()  # in the moment in which its turn has come
     await settle()
     assert (appended(node), node.unanswered.used) == ([0, 0, 0, 0], 0)
+
+
+async def test_who_will_wait_long_is_told_at_once_how_long(
+    node: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(producer_service, "ALIVE_S", 2.0)
+    monkeypatch.setattr(asyncio, "wait", lambda calls, timeout=None, wait=asyncio.wait: wait(calls))  # no time passes
+    heavy, first, second, third = node.clients
+    await heavy.send(LEAST_BYTES + 1)
+    for client in (first, second, third):
+        await client.send(3 * LEAST_BYTES)  # each takes 1.5 s
+    assert (first.responses.qsize(), second.responses.qsize()) == (0, 0)
+    assert third.responses.get_nowait() == pb.ProduceResponse(queue_time_ms=3_000)
+    for client in (first, second, third):
+        client.task.cancel()
+    await settle()
+    assert node.unanswered.queue_time_s() == 0
 
 
 async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for() -> None:

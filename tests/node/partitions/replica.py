@@ -4,6 +4,7 @@ The test commits what was written, sends the fetches of the one follower, and gi
 """
 
 from collections.abc import Callable
+from itertools import groupby
 from typing import Any, NamedTuple
 
 from penstock.node.partitions import AppendRequest, AppendResult, Partition, PartitionReadRequest
@@ -14,7 +15,7 @@ from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import is_commit
 from penstock.protocol.reasons import Reason
-from penstock.storage import CheckpointHighWatermark, CreateLog, Log, LogBatch, PartitionKey, Truncate, Write
+from penstock.storage import Append, CheckpointHighWatermark, CreateLog, Log, LogBatch, PartitionKey, Truncate, Write
 from penstock.v1 import common_pb2
 from tests.simulation.store.memory import Image
 from tests.simulation.store.memory_disk import MemoryDisk
@@ -143,15 +144,20 @@ class Replica:
 
     def flush(self) -> None:
         """Commit what was written, and report it."""
-        writes, self.queue = self.queue, []
-        for outcome in self.committer.commit(writes):
-            self.partition.shell.on_outcome(outcome)
-        self.partition.shell.settle()
+        writes, self.queue, shell = self.queue, [], self.partition.shell
+        for is_append, outcomes in groupby(self.committer.commit(writes), lambda each: type(each.write) is Append):
+            if is_append:
+                shell.on_appends(list(outcomes))
+            else:
+                for outcome in outcomes:
+                    shell.on_outcome(outcome)
 
     def fetch(self, offset: int | None = None) -> None:
         """The follower has everything below `offset`, or all that is durable here."""
-        durable = self.partition.shell.leading().log.durable_end
-        self.partition.shell.on_fetch(FollowerSlot(), self._position(durable if offset is None else offset))
+        core = self.partition.shell.leading()
+        position = self._position(core.log.durable_end if offset is None else offset)
+        if core.leader is not None:
+            self.partition.shell.perform(core.leader.on_fetch(FollowerSlot.follower, FollowerSlot.session, position))
 
     def _position(self, offset: int) -> FollowerPosition:
         log = self.partition.shell.leading().log

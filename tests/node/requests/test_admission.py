@@ -73,7 +73,7 @@ def test_clients_do_not_write_internal_topics() -> None:
     internal = replace(topic(COMPACT), internal=True)
     produced = batch().SerializeToString()
     published = [producer_service_pb2.PublishRecord(key=b"k")]
-    for refused in (lambda: admit(produced, internal, NOW), lambda: check_records(internal, published, NOW)):
+    for refused in (lambda: admit(produced, internal, NOW), lambda: check_records(internal, published, lambda: NOW)):
         with pytest.raises(PenstockError, match="internal") as caught:
             refused()
         assert caught.value.reason is Reason.INVALID_ARGUMENT
@@ -195,16 +195,16 @@ def plain(*records: tuple[bytes | None, int | None]) -> Sequence[producer_servic
 
 def test_plain_records_are_checked_alike_each_by_itself() -> None:
     config = replace(COMPACT, timestamp_before_max_ms=HOUR)
-    check_records(topic(config), plain((b"", None), (b"k", NOW - HOUR), (b"k", -1), (b"k", NOW + HOUR)), NOW)
+    check_records(topic(config), plain((b"", None), (b"k", NOW - HOUR), (b"k", -1), (b"k", NOW + HOUR)), lambda: NOW)
     for records, reason in (
         (plain((b"k", None), (None, None)), Reason.KEY_REQUIRED),
         (plain((b"k", None), (b"k", NOW + HOUR + 1)), Reason.INVALID_TIMESTAMP),
         (plain((b"k", NOW), (b"k", NOW - HOUR - 1)), Reason.INVALID_TIMESTAMP),
     ):
         with pytest.raises(PenstockError) as caught:
-            check_records(topic(config), records, NOW)
+            check_records(topic(config), records, lambda: NOW)
         assert caught.value.reason is reason
-    check_records(topic(), plain((None, 0), (None, None)), NOW)
+    check_records(topic(), plain((None, 0), (None, None)), lambda: NOW)
 
 
 def test_transactional_batches_need_a_producer_whose_epoch_a_marker_can_end() -> None:

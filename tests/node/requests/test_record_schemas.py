@@ -41,7 +41,7 @@ def by_kafka(topic, records):
 
 def by_publish(topic, records):
     published = [producer_service_pb2.PublishRecord(key=key, value=value) for key, value in records]
-    check_records(topic, published, NOW, lambda: SCHEMAS)
+    check_records(topic, published, lambda: NOW, lambda: SCHEMAS)
 
 
 def refusal(send, *records, config=BOTH):

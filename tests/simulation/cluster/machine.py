@@ -243,6 +243,9 @@ class SimPlatform(HostPlatform):
         raft.has_real_transport = self._machine.world.options.real_transport
         return self._machine.watch_raft(raft)
 
+    def choose_grpc(self, library: str) -> None:
+        """The simulated network has a gRPC of its own."""
+
     def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
         guards = (ErrorStatusInterceptor(), *interceptors)
         server = SimServer(

@@ -297,7 +297,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "25",
         "a leader takes every sequence",
         MANY,
-        ((ProducerStateManager, "check", lambda *_: producers.ACCEPT),),
+        ((ProducerStateManager, "check", lambda *_, **__: producers.ACCEPT),),
     ),
     Mutant(
         "any grant", "26", "leads again in a former registration's epoch", MANY, (_replica(cores.AnyGrant), ANY_VIEW)
@@ -373,7 +373,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "acks",
         "acks=all is answered as acks=leader",
         MANY,
-        ((Partition, "_wait", nodes.wait_for_local_commit),),
+        ((Partition, "append_batch", nodes.wait_for_local_commit),),
     ),
     Mutant(
         "success at the end of a role",

@@ -5,13 +5,13 @@ from penstock.node.services.records import publish, shared_batches
 from penstock.node.services.records.shared_batches import _SharedPublishBatch
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.v1 import producer_service_pb2 as pb
 from tests.simulation.cluster import mutants
 from tests.simulation.cluster.mutants import Mutant
 from tests.simulation.cluster.plan import options_of
 
 WORLDS = "cluster"
 _error_of_call = publish._error_of_call
+_release = _SharedPublishBatch.release
 
 
 def caught(mutant, seeds):
@@ -23,18 +23,18 @@ def _first_error(failures, parts):
     return failures[0] if len(failures) == parts else _error_of_call(failures, parts)
 
 
-def _takes_all(self):
-    self.refusal, self.sent = None, list(self.calls)
-    records = [record for call in self.sent for record in call.own.request.records]
-    return pb.PublishRequest(topic=self.request.topic, partition=self.request.partition, records=records)
+def _leaves_only_a_queue(call):
+    call.deadlines.forget(call)
+    call.queue.waiting.pop(call, None)
 
 
-def _leaves_only_a_queue(queue, call):
-    queue.waiting.pop(call, None)
+def _releases_who_is_left(self):
+    return [call for call in _release(self) if not call.done()]
 
 
-def _any_timestamp_shares(request, size):
-    return size <= shared_batches.MAX_CALL_BYTES and not request.request_id and not request.HasField("expected_offset")
+def _any_timestamp_shares(own):
+    request = own.request
+    return own.size <= shared_batches.MAX_CALL_BYTES and not (request.request_id or request.HasField("expected_offset"))
 
 
 def _any_distance(*arguments):
@@ -58,7 +58,7 @@ MUTANTS = (
         "Publish",
         "a batch that waits for its leader is sent with the records of callers who have left",
         100,
-        ((_SharedPublishBatch, "take", _takes_all), (shared_batches, "_leave", _leaves_only_a_queue)),
+        ((_SharedPublishBatch, "release", _releases_who_is_left), (shared_batches, "_leave", _leaves_only_a_queue)),
     ),
     Mutant(
         "any timestamp shares",

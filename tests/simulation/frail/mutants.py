@@ -45,7 +45,7 @@ async def _reads_once(self: FollowerStream, slot: FollowerSession, start: int) -
         return
     finally:
         slot.reading = False
-    self.queue(slot)
+    slot.wake()
 
 
 def _any_probe_counts(self: ControllerCore, node_id: int, now_ms: int, *, refused: bool) -> None:

@@ -1,4 +1,4 @@
-"""The two worlds of the contract tests: real grpc.aio on loopback, and the look-alike in virtual time.
+"""The worlds of the contract tests: real gRPC on loopback, by either library, and the look-alike in virtual time.
 
 A scenario is one coroutine that runs as the client. It starts and stops the server through the world.
 """
@@ -8,10 +8,14 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import grpc
+import uvloop
 
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
+from penstock.node.network.loop_grpc.channel import LoopChannel
+from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.services.rpc.server import SERVER_OPTIONS
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
+from penstock.protocol.address import Address
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.network import Network
 from tests.simulation.kernel.rpc import SimChannel, SimServer
@@ -27,9 +31,10 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 class RealWorld:
-    """grpc.aio on loopback."""
+    """gRPC on loopback. Each end is by "grpcio" or by "nghttp2"."""
 
-    def __init__(self) -> None:
+    def __init__(self, client: str = "grpcio", server: str = "grpcio") -> None:
+        self._is_channel_on_loop, self._is_server_on_loop = client == "nghttp2", server == "nghttp2"
         self._port = 0
         self._channels: list[Any] = []
         self._server: Any = None
@@ -44,11 +49,13 @@ class RealWorld:
                         await channel.close()
                     await self.stop(None)
 
-        asyncio.run(whole())
+        (uvloop.run if self._is_channel_on_loop or self._is_server_on_loop else asyncio.run)(whole())
 
     async def start(self, *handlers: Any, with_status: bool = False) -> None:
         interceptors = (ErrorStatusInterceptor(),) if with_status else ()
-        self._server = grpc.aio.server(interceptors=interceptors, options=SERVER_OPTIONS)
+        self._server = (LoopServer if self._is_server_on_loop else grpc.aio.server)(
+            interceptors=interceptors, options=SERVER_OPTIONS
+        )
         self._server.add_generic_rpc_handlers(handlers)
         self._port = self._server.add_insecure_port(f"127.0.0.1:{self._port}")
         await self._server.start()
@@ -63,7 +70,11 @@ class RealWorld:
         await self.stop(None)
 
     def channel(self) -> Any:
-        channel = grpc.aio.insecure_channel(f"127.0.0.1:{self._port}", CHANNEL_OPTIONS)
+        address = Address("127.0.0.1", self._port)
+        if self._is_channel_on_loop:
+            channel: Any = LoopChannel(address, None, CHANNEL_OPTIONS)
+        else:
+            channel = grpc.aio.insecure_channel(str(address), CHANNEL_OPTIONS)
         self._channels.append(channel)
         return channel
 

@@ -1,4 +1,4 @@
-"""One suite for real grpc.aio and its look-alike: what the project's code may rely on in both."""
+"""One suite for grpc.aio, gRPC on the event loop and the look-alike: what the project's code may rely on in all."""
 
 import asyncio
 import logging
@@ -12,6 +12,7 @@ from grpc_status import rpc_status
 from penstock.client.errors import error_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from tests.nghttp2 import needs_nghttp2
 from tests.simulation.kernel.contract_worlds import RealWorld, SimWorld, until
 from tests.simulation.kernel.rpc_wire import ExecuteBatchError, cygrpc
 
@@ -20,10 +21,14 @@ State = grpc.ChannelConnectivity
 World = Any
 
 
-@pytest.fixture(params=["real", "simulated"])
+PAIRS = ("nghttp2-nghttp2", "grpcio-nghttp2", "nghttp2-grpcio")
+"""Client and server."""
+
+
+@pytest.fixture(params=["grpcio-grpcio", "simulated", *(pytest.param(pair, marks=needs_nghttp2) for pair in PAIRS)])
 def world(request: pytest.FixtureRequest) -> Iterator[World]:
     logging.getLogger("grpc").setLevel(logging.CRITICAL)  # it logs what escapes a handler
-    yield RealWorld() if request.param == "real" else SimWorld()
+    yield SimWorld() if request.param == "simulated" else RealWorld(*request.param.split("-"))
     logging.getLogger("grpc").setLevel(logging.NOTSET)
 
 

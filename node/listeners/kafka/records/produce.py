@@ -40,6 +40,7 @@ from penstock.node.requests.validation import RECORDS_IN_LOOP_BYTES, admit_kafka
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.v1 import common_pb2 as common
 
@@ -50,28 +51,36 @@ ACKS = {0: common.ACKS_NONE, 1: common.ACKS_LEADER, -1: common.ACKS_ALL}
 """Kafka's number of acknowledgements -> v1.Acks."""
 NO_TIME = -1
 _EMPTY = memoryview(b"")
+_NO_ERROR = ErrorCode.NONE.value
+_NO_HINT = LeaderIdAndEpoch()
+_UNANSWERED = PartitionProduceResponse()
 Answer = asyncio.Future[ProduceResponse | None]
+
+
+class _Place(NamedTuple):
+    """The place in the response for the result of one partition."""
+
+    results: list[PartitionProduceResponse]
+    """Of its topic."""
+    position: int
+    partition: int
 
 
 class _ProducedPartitionBatch(NamedTuple):
     """The records that a Produce request has for one partition."""
 
-    place: int  # in the response, counted over all topics
+    place: _Place
     topic: TopicInfo
-    partition: int
     records: memoryview
     arrival: BatchArrival | None
     """None: it has no producer."""
 
 
-def _check_acks(acks: int) -> None:
+def _check_request(acks: int, image: MetadataImage) -> None:
+    """Refuse what no topic would take."""
     if acks not in ACKS:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"acks is {acks}, not one of 0, 1, -1")
-
-
-def _check_level(image: MetadataImage) -> None:
-    """Refuse a batch that some node would not know. The client reads the metadata anew, which raises the level."""
-    if not takes_kafka_batches(image):
+    if not takes_kafka_batches(image):  # the client reads the metadata anew, which raises the level
         raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the cluster does not take batches of Kafka's clients yet")
 
 
@@ -83,10 +92,10 @@ class _DelayedProduce:
         self._request = request
         self._context = context
         self._services = context.services
-        self._results = [
-            PartitionProduceResponse(data.index_) for topic in request.topic_data for data in topic.partition_data
-        ]
-        self._left = len(self._results)
+        self._locator = context.services.locator
+        self._topics: list[TopicProduceResponse] = []
+        self._left = 1
+        """Batches without a result, and one more until all are found."""
         self._leaders: set[LeaderHint] = set()
         self._arrivals = refused_batches(context.services)
         self._keeps_epoch = bool(request.transactional_id) and context.version < EPOCHS_RISE_SINCE
@@ -102,49 +111,52 @@ class _DelayedProduce:
             copies = [batch._replace(records=memoryview(bytes(batch.records))) for batch in batches]
             self._context.connection.is_held = True
             self._reading = asyncio.get_running_loop().create_task(self._append_each(copies))
-            return
-        for batch in batches:
-            try:
-                self._leading(batch)
-                self._append(
-                    batch, *admit_kafka(batch.records, batch.topic, self._now_ms, self._services.locator.schemas)
-                )
-            except PenstockError as error:
-                self._turn_away(batch, error)
-        if not self._results:
+        else:
+            for batch in batches:
+                try:
+                    leading = self._locator.leader_of(batch.topic.topic_id, batch.place.partition)
+                    header, payload = admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas)
+                    self._append(batch, leading, header, payload)
+                except PenstockError as error:
+                    self._turn_away(batch, error)
+        self._left -= 1
+        if not self._left:
             self._finish()
 
     def _takes_long(self, batch: _ProducedPartitionBatch) -> bool:
-        if batch.topic.config.reads_records and len(batch.records) > RECORDS_IN_LOOP_BYTES:
+        if len(batch.records) > RECORDS_IN_LOOP_BYTES and batch.topic.config.reads_records:
             return True
         if self._context.permissions.caller.is_open:
             return False
         producer_id = NO_PRODUCER if batch.arrival is None else batch.arrival.place.producer_id
         is_transactional = bool(self._request.transactional_id)
-        return not self._services.locator.owners.knows(producer_id, transactional=is_transactional)
+        return not self._locator.owners.knows(producer_id, transactional=is_transactional)
 
     def _find(self) -> list[_ProducedPartitionBatch]:
         """Find the topics, and answer for those that are unknown."""
-        found, place = [], 0
+        found, context = [], self._context
         for asked in self._request.topic_data:
-            name = asked.topic_id if self._context.version >= IDS_SINCE else asked.name
-            came = [
-                arrival_of(name, data.index_, data.records or _EMPTY, self._context.connection.id)
-                for data in asked.partition_data
-            ]
-            try:
-                _check_acks(self._request.acks)
-                _check_level(self._services.image)
-                topic = topic_of(self._context, name)
-            except PenstockError as error:
-                for at, arrival in enumerate(came, place):
+            name = asked.topic_id if context.version >= IDS_SINCE else asked.name
+            results = [_UNANSWERED] * len(asked.partition_data)
+            self._topics.append(new(TopicProduceResponse, (asked.name, asked.topic_id, results)))
+            self._left += len(results)
+            topic = self._topic_or_error(name)
+            for position, (partition, records) in enumerate(asked.partition_data):
+                place = new(_Place, (results, position, partition))
+                arrival = arrival_of(name, partition, records or _EMPTY, context.connection.id)
+                if isinstance(topic, PenstockError):
                     self._note(arrival)
-                    self._refuse(at, error)
-            else:
-                for at, (data, arrival) in enumerate(zip(asked.partition_data, came, strict=True), place):
-                    found.append(_ProducedPartitionBatch(at, topic, data.index_, data.records or _EMPTY, arrival))
-            place += len(asked.partition_data)
+                    self._refuse(place, topic)
+                else:
+                    found.append(new(_ProducedPartitionBatch, (place, topic, records or _EMPTY, arrival)))
         return found
+
+    def _topic_or_error(self, name: str | bytes) -> TopicInfo | PenstockError:
+        try:
+            _check_request(self._request.acks, self._services.image)
+            return topic_of(self._context, name)
+        except PenstockError as error:
+            return error.with_traceback(None)  # else it and the frames that hold it would keep each other
 
     async def _append_each(self, batches: list[_ProducedPartitionBatch]) -> None:
         """Check each batch in a thread."""
@@ -160,67 +172,72 @@ class _DelayedProduce:
             self._context.connection.is_held = False
 
     def _leading(self, batch: _ProducedPartitionBatch) -> Partition:
-        return self._services.locator.leader_of(batch.topic.topic_id, batch.partition)
+        return self._locator.leader_of(batch.topic.topic_id, batch.place.partition)
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)
-        if batch.topic.config.reads_records and len(batch.records) > RECORDS_IN_LOOP_BYTES:
+        if len(batch.records) > RECORDS_IN_LOOP_BYTES and batch.topic.config.reads_records:
             header, payload = await asyncio.to_thread(
-                admit_kafka, batch.records, batch.topic, self._now_ms, self._services.locator.schemas
+                admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
             )
         else:
-            header, payload = admit_kafka(batch.records, batch.topic, self._now_ms, self._services.locator.schemas)
+            header, payload = admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas)
         if not self._context.permissions.caller.is_open:
-            await self._services.locator.owners.learn(header.producer_id, transactional=header.transactional)
-        if batch.arrival is None or not (self._keeps_epoch and header.transactional):
-            self._append(batch, header, payload)
-            return
+            await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
         leading = self._leading(batch)
+        if batch.arrival is None or not (self._keeps_epoch and header.transactional):
+            self._append(batch, leading, header, payload)
+            return
         try:
             stamped = await epoch_stamper(self._services).stamp(
                 self._request.transactional_id or "", leading, header, payload, batch.arrival
             )
         except DuplicateBatchError:
-            index = self._results[batch.place].index_
-            self._settle(batch.place, PartitionProduceResponse(index, ErrorCode.DUPLICATE_SEQUENCE_NUMBER, -1))
+            duplicate = PartitionProduceResponse(batch.place.partition, ErrorCode.DUPLICATE_SEQUENCE_NUMBER, -1)
+            self._settle(batch.place, duplicate)
         else:
-            self._append(batch, *stamped, continues_sequence=True)
+            self._append(batch, self._leading(batch), *stamped, continues=True)
 
     def _append(
-        self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes, *, continues_sequence: bool = False
+        self,
+        batch: _ProducedPartitionBatch,
+        leading: Partition,
+        header: BatchHeader,
+        payload: bytes,
+        *,
+        continues: bool = False,
     ) -> None:
+        """`leading`: as found in this step of the loop. `continues`: see `AppendRequest.continues_sequence`."""
+        permissions = self._context.permissions
         if header.transactional:
-            self._context.permissions.check(TRANSACTIONAL_ID, self._request.transactional_id or "")
+            permissions.check(TRANSACTIONAL_ID, self._request.transactional_id or "")
             check_transactions(self._services.image)
-        self._services.locator.owners.check_known(self._context.permissions.caller, header.producer_id)
-        topic = batch.topic
-        acks, kind = ACKS[self._request.acks], topic.config.timestamp_type
-        request = AppendRequest(
-            header,
-            payload,
-            acks,
-            self._now_ms,
-            self._deadline_ms,
-            timestamp_type=kind,
-            continues_sequence=continues_sequence,
-        )
-        leading, done = self._leading(batch), partial(self._done, batch.place, topic)
+        if not permissions.caller.is_open:
+            self._locator.owners.check_known(permissions.caller, header.producer_id)
+        acks, kind = ACKS[self._request.acks], batch.topic.config.timestamp_type
+        fields = (header, payload, acks, self._now_ms, self._deadline_ms, None, None, kind, False, continues)
+        request, done = new(AppendRequest, fields), partial(self._done, batch.place, batch.topic)
         if batch.arrival is None:
             leading.append_batch(request, done)
         else:
             self._arrivals.append(batch.arrival, leading, request, done)
 
-    def _done(self, place: int, topic: TopicInfo, outcome: AppendResult | PenstockError) -> None:
+    def _done(self, place: _Place, topic: TopicInfo, outcome: AppendResult | PenstockError) -> None:
         if isinstance(outcome, PenstockError):
             self._refuse(place, outcome, topic.topic_id)
             return
         time_ms = outcome.append_time_ms if topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND else NO_TIME
-        self._settle(
-            place,
-            PartitionProduceResponse(
-                self._results[place].index_, ErrorCode.NONE, outcome.base_offset, time_ms, outcome.log_start_offset
-            ),
+        fields = (
+            place.partition,
+            _NO_ERROR,
+            outcome.base_offset,
+            time_ms,
+            outcome.log_start_offset,
+            (),
+            None,
+            _NO_HINT,
         )
+        self._settle(place, new(PartitionProduceResponse, fields))
 
     def _turn_away(self, batch: _ProducedPartitionBatch, error: PenstockError) -> None:
         """Refuse a batch that was not appended."""
@@ -231,8 +248,8 @@ class _DelayedProduce:
         if arrival is not None:
             self._arrivals.refuse(arrival)
 
-    def _refuse(self, place: int, error: PenstockError, topic_id: bytes = b"") -> None:
-        error = self._services.locator.late_schemas.answer(error)
+    def _refuse(self, place: _Place, error: PenstockError, topic_id: bytes = b"") -> None:
+        error = self._locator.late_schemas.answer(error)
         code = code_for(error, by_id=self._context.version >= IDS_SINCE)
         if error.reason is Reason.INVALID_ARGUMENT:
             code = (
@@ -251,9 +268,9 @@ class _DelayedProduce:
         if error.reason.outcome is Outcome.UNKNOWN:  # the batch may be in the log: the client sends the same one again
             code = ErrorCode.REQUEST_TIMED_OUT
         code = expected("Produce", error, code)
-        index = self._results[place].index_
+        index = place.partition
         leader = leader_after(code, self._services.image, topic_id, index)
-        known = LeaderIdAndEpoch()
+        known = _NO_HINT
         if leader is not None:
             self._leaders.add(leader)
             known = LeaderIdAndEpoch(*leader)
@@ -265,8 +282,8 @@ class _DelayedProduce:
         )
         self._settle(place, result)
 
-    def _settle(self, place: int, result: PartitionProduceResponse) -> None:
-        self._results[place] = result
+    def _settle(self, place: _Place, result: PartitionProduceResponse) -> None:
+        place.results[place.position] = result
         self._left -= 1
         if not self._left:
             self._finish()
@@ -277,16 +294,14 @@ class _DelayedProduce:
         if self._request.acks == 0:
             self._finish_silently()
             return
-        results, topics = iter(self._results), []
-        for topic in self._request.topic_data:
-            part = [next(results) for _ in topic.partition_data]
-            topics.append(TopicProduceResponse(topic.name, topic.topic_id, part))
-        nodes = [NodeEndpoint(*node) for node in endpoints(self._services.image, self._leaders)]
-        self.answer.set_result(ProduceResponse(topics, 0, nodes))
+        nodes: list[NodeEndpoint] = []
+        if self._leaders:
+            nodes = [NodeEndpoint(*node) for node in endpoints(self._services.image, self._leaders)]
+        self.answer.set_result(new(ProduceResponse, (self._topics, 0, nodes)))
 
     def _finish_silently(self) -> None:
         """Without acknowledgements there is no response. Only the end of the connection tells of an error."""
-        failed = next((result for result in self._results if result.error_code), None)
+        failed = next((one for topic in self._topics for one in topic.partition_responses if one.error_code), None)
         if failed is None:
             self.answer.set_result(None)
         else:

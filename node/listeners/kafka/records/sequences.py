@@ -15,6 +15,7 @@ from penstock.protocol.batch import MAX_SEQUENCE, NO_PRODUCER, BatchHeader, adva
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import with_stamp
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
 
 # ---- refused batches
 #
@@ -57,11 +58,9 @@ def arrival_of(topic: str | bytes, partition: int, batch: "bytes | memoryview", 
     if len(batch) < _STAMP_AT + _STAMP.size:
         return None
     producer_id, epoch, sequence = _STAMP.unpack_from(batch, _STAMP_AT)
-    return (
-        None
-        if producer_id == NO_PRODUCER
-        else BatchArrival(ProducerPartition(topic, partition, producer_id, epoch), sequence, connection)
-    )
+    if producer_id == NO_PRODUCER:
+        return None
+    return new(BatchArrival, (new(ProducerPartition, (topic, partition, producer_id, epoch)), sequence, connection))
 
 
 def is_behind(sequence: int, other: int) -> bool:

@@ -77,7 +77,8 @@ class RequestMemoryPool(Generic[R]):
         if self._finishing and not self.is_full:
             self._finishing.clear()
             self._reserved = 0
-        self._look_soon()
+        if self._line:
+            self._look_soon()
 
     def may_read(self, reader: R, *, has_unanswered: bool) -> bool:
         """Return whether a connection that holds memory may take more. If not, it is told when to ask again."""
@@ -86,7 +87,8 @@ class RequestMemoryPool(Generic[R]):
             if not has_unanswered:
                 self._stuck.setdefault(reader, self._now_s())
             return False
-        self.step_out(reader)
+        if self._line:
+            self.step_out(reader)
         return True
 
     def step_out(self, reader: R) -> None:

@@ -45,6 +45,7 @@ from penstock.node.process.clock import machine_ms
 from penstock.node.process.counters import KAFKA, NodeCounters
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.address import unmapped
+from penstock.protocol.tuples import new
 
 _log = logging.getLogger("penstock.node.listeners.kafka.connection")
 
@@ -53,6 +54,8 @@ MAX_WAITING = 100
 MAX_UNSENT_BYTES = 1 << 20
 """Of responses. Above this size no further request begins until the client has taken them."""
 PIECE_BYTES = 256 << 10
+COPIED_BYTES = 16 << 10
+"""Up to this size, copying a request costs less than finding out whether it must wait."""
 THROTTLED_BYTES = 256 << 10
 """Of requests. Above this size, reading stops while the next one waits for its client's quotas."""
 LITTLE_SHARE = 1 / 64
@@ -252,11 +255,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except KafkaDecodeError as error:
             self.refuse(str(error))
             return
-        self._frames.keep()
-        if not self._is_lost:
-            self._low_watermark.expect(self._frames.missing_bytes)
-        held, self._held = self._held, self._frames.held_bytes
-        self._count(self._held - held)
+        held, self._held = self._held, self._frames.keep()
+        if held or self._held:
+            if not self._is_lost:
+                self._low_watermark.expect(self._frames.missing_bytes)
+            self._count(self._held - held)
         if not self._held:
             self._shared.memory.arrived(self)
         self.check_room()
@@ -274,19 +277,23 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 )
             )
             return
-        header = frames.header_of(frame)
-        api = APIS.get(header.key)
-        if api is None or not api.first <= header.version <= api.last:
-            if header.key != API_VERSIONS:
-                raise KafkaDecodeError(f"API {header.key} in version {header.version} is not offered")
-            self._enqueue(QueuedRequest(APIS[API_VERSIONS], 0, header.correlation, None, "", len(frame)))
+        size, (key, version, correlation) = len(frame), frames.header_of(frame)
+        api = APIS.get(key)
+        if api is None or not api.first <= version <= api.last:
+            if key != API_VERSIONS:
+                raise KafkaDecodeError(f"API {key} in version {version} is not offered")
+            self._enqueue(QueuedRequest(APIS[API_VERSIONS], 0, correlation, None, "", size))
             return
-        client_id, at = frames.client_id_of(frame, flexible=header.version >= api.request.flexible)
-        if self._waiting or self._throttle.may_hold(client_id) or not self._may_begin(api, len(frame)):
+        client_id, at = frames.client_id_of(frame, flexible=version >= api.request.flexible)
+        if (
+            size <= COPIED_BYTES
+            or self._waiting
+            or self._throttle.may_hold(client_id)
+            or not self._may_begin(api, size)
+        ):
             frame = self._frames.lasting(frame)  # its records are read when it begins
-        message = api.request.read(header.version, frame, at)
-        sent_s = self._send_times.sent_s(self.used_s)
-        self._enqueue(QueuedRequest(api, header.version, header.correlation, message, client_id, len(frame), sent_s))
+        message, sent_s = api.request.read(version, frame, at), self._send_times.sent_s(self.used_s)
+        self._enqueue(new(QueuedRequest, (api, version, correlation, message, client_id, size, sent_s)))
 
     def _enqueue(self, request: QueuedRequest) -> None:
         self._count(request.size)
@@ -330,18 +337,16 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _begin(self, request: QueuedRequest) -> None:
         pending = _PendingResponse(request, is_little=self._admission.begin())
-        self._throttle.begin()
+        is_noted = self._throttle.begin()
         self._running.append(pending)
-        shared, info = self._shared, self.info
-        shared.counts.begin(request.api.name)
+        shared, info, api = self._shared, self.info, request.api
+        shared.counts.begin(api.name)
         try:
-            permissions = shared.authenticator.permissions(info, request.api.name)
-            context = RequestContext(request.version, request.client_id, info, shared.services, permissions)
+            permissions = shared.authenticator.permissions(info, api.name)
+            context = new(RequestContext, (request.version, request.client_id, info, shared.services, permissions))
             info.client_id = request.client_id
-            quotas = shared.services.quotas
-            noted = (quotas.measures or quotas.table()) and not self.is_stranger
-            work = throttling.begin(request, context) if noted else request.api.handle(request.message, context)
-            pending.future = asyncio.ensure_future(work)
+            work = throttling.begin(request, context) if is_noted else api.handle(request.message, context)
+            pending.future = work if isinstance(work, asyncio.Future) else asyncio.ensure_future(work)
         except DisconnectError as error:
             self.refuse(str(error))
             return
@@ -358,7 +363,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         request = pending.request
         if request.api.key == throttling.PRODUCE:
             self._admission.answered(request.size, is_little=pending.is_little)
-        if self.is_stranger and self.info.identity is not None:
+        if self.info.identity is not None and self.is_stranger:
             self._frames.limit = frames.MAX_FRAME_BYTES
         try:
             response = future.result()
@@ -370,15 +375,22 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except Exception:  # noqa: BLE001  the boundary
             self._fail(request)
             return
-        while self._running and self._running[0].buffers is not None:
-            done = self._running.popleft()
-            if not self._unsent:
-                self._loop.call_soon(self._send)
+        self._deliver()
+        if self._bytes or not self._may_read or self._is_lost:  # else nothing waits for this answer
+            self._proceed()
+
+    def _deliver(self) -> None:
+        """Send the responses whose turn it is: at once, unless further ones may join them in this turn of the loop."""
+        running, is_due = self._running, bool(self._unsent)
+        while running and running[0].buffers is not None:
+            done = running.popleft()
             self._unsent += done.buffers or ()
             self._count(-done.request.size)
-        if sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
-            self._send()  # so that the next request begins only if the client takes this
-        self._proceed()
+        # The next request must begin only if the client takes a large response.
+        if not self._bytes or sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
+            self._send()
+        elif self._unsent and not is_due:
+            self._loop.call_soon(self._send)
 
     def _written(self, request: QueuedRequest, message: Any) -> Sequence[Buffer]:
         """Write a response. It says how long the client must pause, if it is above a quota."""
@@ -461,10 +473,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether this connection's own limits let it read. A request that has begun must be able to arrive whole."""
         if self._pause is not None or self._frames.is_behind or len(self._waiting) >= MAX_WAITING:
             return False
-        if self._throttle.is_paying:
-            return False
-        if self._throttle.is_waiting and (
-            self._has_shed or self._waits_unacknowledged or self._bytes > THROTTLED_BYTES
+        if self._throttle.is_active and (
+            self._throttle.is_paying or self._has_shed or self._waits_unacknowledged or self._bytes > THROTTLED_BYTES
         ):
             return False
         return self._bytes == self._held or self._bytes <= self._shared.services.config.limits.produce_stream_bytes

@@ -8,6 +8,7 @@ from struct import Struct, error
 from typing import NamedTuple
 
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, WriteBuffer, get_nstring, get_tags
+from penstock.protocol.tuples import new
 
 MAX_FRAME_BYTES = 64 << 20
 """The largest request. It is refused before anything is allocated."""
@@ -24,7 +25,9 @@ GRPC_PREFACE = b"PRI "
 
 _SIZE = Struct(">i")
 _HEADER = Struct(">hhi")
+_RESPONSE_HEADER = Struct(">ii")
 _PRODUCE = b"\0\0"
+_NOTHING = memoryview(b"")
 
 
 class GrpcPrefaceError(Exception):
@@ -120,10 +123,14 @@ class FrameReader:
         is_own = isinstance(frame.obj, bytearray) and frame.obj is not self._shared.obj
         return frame if is_own else memoryview(bytes(frame))
 
-    def keep(self) -> None:
-        """Copy what is not taken yet: the shared memory will be used again."""
+    def keep(self) -> int:
+        """Copy what is not taken yet: the shared memory will be used again. Return `held_bytes`."""
+        if not self._data:
+            self._data = _NOTHING
+            return 0 if self._part is None else len(self._part)
         if self._data.obj is self._shared.obj:
             self._data = memoryview(bytes(self._data))
+        return self.held_bytes
 
     def rest(self) -> bytes:
         """Return everything that was received and not taken."""
@@ -161,7 +168,7 @@ class FrameReader:
 
 def header_of(frame: memoryview) -> RequestHeader:
     """Read the fixed part of a request's header."""
-    return RequestHeader._make(_HEADER.unpack_from(frame))
+    return new(RequestHeader, _HEADER.unpack_from(frame))
 
 
 def client_id_of(frame: memoryview, *, flexible: bool) -> tuple[str, int]:
@@ -171,9 +178,11 @@ def client_id_of(frame: memoryview, *, flexible: bool) -> tuple[str, int]:
     """
     try:
         client_id, at = get_nstring(frame, _HEADER.size)
-        return client_id or "", get_tags(frame, at)[1] if flexible else at
+        if flexible:
+            at = get_tags(frame, at)[1] if frame[at] else at + 1
     except (error, IndexError, UnicodeDecodeError) as problem:
         raise KafkaDecodeError(f"no request header: {problem}") from problem
+    return client_id or "", at
 
 
 def bare(token: bytes) -> list[Buffer]:
@@ -184,8 +193,7 @@ def bare(token: bytes) -> list[Buffer]:
 def begin(correlation: int, *, flexible: bool) -> WriteBuffer:
     """Begin a response. `end` states its size."""
     out = WriteBuffer()
-    out += _SIZE.pack(0)
-    out += _SIZE.pack(correlation)
+    out += _RESPONSE_HEADER.pack(0, correlation)
     if flexible:
         out.append(0)
     return out
@@ -193,6 +201,6 @@ def begin(correlation: int, *, flexible: bool) -> WriteBuffer:
 
 def end(out: WriteBuffer) -> list[Buffer]:
     """Return the buffers of a whole response."""
-    inserted = sum(len(buffer) for _, buffers in out.cuts for buffer in buffers)
+    inserted = sum(len(buffer) for _, buffers in out.cuts for buffer in buffers) if out.cuts else 0
     _SIZE.pack_into(out, 0, len(out) + inserted - 4)
     return out.buffers()

@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import logging
+import socket
 
 from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
 from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
 from penstock.node.listeners.kafka.transactions import is_stuck
+from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.port import ListeningPort, open_port
@@ -29,25 +31,40 @@ STOP_POLL_S = 0.01
 class KafkaListener:
     """The listener for Kafka's clients, which also closes idle and stalled connections. Loop thread only."""
 
-    def __init__(self, services: HandlerDependencies, address: Endpoint, tls: ClientListenerTls | None = None) -> None:
+    def __init__(
+        self,
+        services: HandlerDependencies,
+        address: Endpoint,
+        tls: ClientListenerTls | None = None,
+        grpc_server: LoopServer | None = None,
+    ) -> None:
+        """`grpc_server` takes over the connections of gRPC's clients. None: a proxy passes them on to their port."""
+        self._grpc_server = grpc_server
         self._address = address
         self._tls = tls
         self._grpc = services.config.client_listen
         self._proxy = GrpcProxy()
-        self._shared = KafkaListenerState(services, lambda client, begun: self._proxy.take(client, begun, self._grpc))
+        self._shared = KafkaListenerState(services, self._pass_on)
         self._port: ListeningPort | None = None
         self._idle: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""
-        self._port = await open_port(
-            self._address,
-            lambda: KafkaConnection(self._shared),
-            self._tls,
-            lambda client: self._proxy.begin(client, self._grpc),
-        )
+        self._port = await open_port(self._address, lambda: KafkaConnection(self._shared), self._tls, self._pass_on_tls)
         self._idle = asyncio.get_running_loop().create_task(self._close_idle())
         _log.info("Kafka's clients are served at %s", self._address)
+
+    def _pass_on(self, client: asyncio.Transport, begun: bytes) -> None:
+        if self._grpc_server is None:
+            self._proxy.take(client, begun, self._grpc)
+        else:
+            self._grpc_server.take_transport(client, begun)
+
+    async def _pass_on_tls(self, client: socket.socket) -> None:
+        if self._grpc_server is None:
+            await self._proxy.begin(client, self._grpc)
+        else:
+            await self._grpc_server.take_socket(client)
 
     async def stop(self, grace_s: float) -> None:
         """Close the port, and each connection when its requests are answered, at the latest after `grace_s`."""

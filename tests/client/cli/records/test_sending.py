@@ -34,6 +34,9 @@ class Refusing:
     async def flush(self) -> None:
         pass
 
+    def must_wait(self) -> bool:
+        return False
+
     def send_nowait(self, _: str, value: bytes, **options: Any) -> None:
         if value == b"no":
             raise PenstockError(Reason.UNKNOWN_TOPIC, "refused")

@@ -1,6 +1,7 @@
 """Which codes clients get: each reason for which a node refuses something, through each handler."""
 
 import ast
+import asyncio
 import inspect
 import re
 from collections.abc import Iterator
@@ -155,6 +156,33 @@ def codes(answer: Any) -> Iterator[int]:
 async def answered(api: str, request: Any, reason: Reason, version: int) -> set[int]:
     handle = next(one for one in APIS.values() if one.name == api).handle
     return set(codes(await handle(request, Refusing(reason, version, api).context))) - {ErrorCode.NONE}
+
+
+@pytest.mark.parametrize("transactional_id", [None, "x"])
+async def test_a_produce_without_partitions_is_answered(transactional_id: str | None) -> None:
+    request = ProduceRequest(transactional_id, -1, 1000, [TopicProduceData("t", TOPIC_ID, [])])
+    answer: Any = APIS[0].handle(request, Refusing(Reason.NOT_LEADER, 9, "Produce").context)
+    await asyncio.sleep(0)
+    assert [(topic.name, topic.partition_responses) for topic in answer.result().responses] == [("t", [])]
+
+
+async def test_each_partition_of_a_produce_has_its_own_result_in_the_order_of_the_request() -> None:
+    parts = [PartitionProduceData(index, memoryview(b"")) for index in (2, 0)]
+    topics = [TopicProduceData("t", TOPIC_ID, parts), TopicProduceData("gone", TOPIC_ID, parts[::-1])]
+    context = Refusing(Reason.NOT_ENOUGH_REPLICAS, 9, "Produce").context
+
+    def topic_named(name: str) -> Any:
+        if name != "t":
+            raise PenstockError(Reason.UNKNOWN_TOPIC, "")
+        return IMAGE.topics[TOPIC_ID]
+
+    context.services.locator.topic_named = topic_named  # type: ignore[method-assign]  # a stand-in
+    answer = await APIS[0].handle(ProduceRequest(None, -1, 1000, topics), context)
+    refused, unknown = ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert [(topic.name, [one[:2] for one in topic.partition_responses]) for topic in answer.responses] == [
+        ("t", [(2, refused), (0, refused)]),
+        ("gone", [(0, unknown), (2, unknown)]),
+    ]
 
 
 @pytest.mark.parametrize("api", REQUESTS)

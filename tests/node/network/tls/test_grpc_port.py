@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from penstock.node.services.rpc.server import GrpcListener, ListenError, new_ser
 from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
+from tests.nghttp2 import LIBRARIES, needs_nghttp2
 
 METHOD = "/service/name"
 REFUSED = grpc.StatusCode.UNAVAILABLE
@@ -30,14 +31,15 @@ async def tell_name(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
 class Served:
     """A server, and the authority of its certificate."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, library: str) -> None:
+        self.library = library
         self.authority = Authority(folder)
         self.files = self.authority.issue("node")
         (port,) = free_ports(1)
         self.endpoint = Endpoint("127.0.0.1", port)
 
     def port_of(self, **settings: Any) -> GrpcListener:
-        server = new_server()
+        self.server = server = new_server(on_loop=self.library == "nghttp2")
         handler = grpc.unary_unary_rpc_method_handler(tell_name)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("service", {"name": handler}),))
         security = ClientListenerTls(ClientTlsSettings(self.files.certificate, self.files.key, **settings))
@@ -66,9 +68,9 @@ class Served:
                 return error.code()
 
 
-@pytest.fixture
-def served(tmp_path: Path) -> Served:
-    return Served(tmp_path)
+@pytest.fixture(params=LIBRARIES)
+def served(tmp_path: Path, request: pytest.FixtureRequest) -> Served:
+    return Served(tmp_path, request.param)
 
 
 async def test_certificates_of_clients(served: Served, tmp_path: Path) -> None:
@@ -93,6 +95,23 @@ async def test_clients_without_tls_while_a_cluster_changes_over(served: Served) 
         assert await served.ask(None) == "None"
         assert await served.ask(alice) == "CN=alice,OU=Tests,O=Acme"
         assert await served.ask(served.authority.credentials()) is REFUSED
+
+
+@needs_nghttp2
+@pytest.mark.parametrize("plaintext", [False, True])
+async def test_another_port_is_no_way_around_tls(tmp_path: Path, plaintext: bool) -> None:
+    """Kafka's port hands connections over that begin as gRPC's, also those within a TLS that asks for less."""
+    served = Served(tmp_path, "nghttp2")
+
+    class Other(asyncio.Protocol):
+        def connection_made(self, transport: Any) -> None:
+            served.server.take_transport(transport, b"")
+
+    other = await asyncio.get_running_loop().create_server(Other, "127.0.0.1", 0)
+    with closing(other):
+        async with served.running(client_ca=served.authority.path, plaintext=plaintext):
+            served.endpoint = Endpoint(*other.sockets[0].getsockname())
+            assert await served.ask(None) == ("None" if plaintext else REFUSED)
 
 
 async def test_a_replaced_certificate_counts_for_new_connections_and_breaks_none(served: Served) -> None:

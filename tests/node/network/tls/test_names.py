@@ -1,6 +1,6 @@
 """Names of nodes in certificates."""
 
-from penstock.node.network.tls.names import is_named
+from penstock.node.network.tls.names import is_named, is_valid_for
 
 
 def test_names() -> None:
@@ -10,3 +10,12 @@ def test_names() -> None:
     for name in ("nodes.example", "a.b.nodes.example", "one.nodes.example.org", "app.example", "example", ""):
         assert not is_named([name], ["*.nodes.example"]), name
     assert not is_named([], ["*.nodes.example"])
+
+
+def test_hosts_of_a_certificate() -> None:
+    names = (("DNS", "*.example"), ("DNS", "*.0.0.2"), ("IP Address", "0:0:0:0:0:0:0:1\n"), ("URI", "other"))
+    subject = {"subject": ((("organizationName", "acme"),), (("commonName", "common"),))}
+    hosts = ("one.example", "::1", "example", "10.0.0.2", "::2", "other", "common", "acme")
+    assert [host for host in hosts if is_valid_for(subject | {"subjectAltName": names}, host)] == ["one.example", "::1"]
+    assert [host for host in hosts if is_valid_for(subject, host)] == ["common"]
+    assert not any(is_valid_for({}, host) for host in hosts)

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.cluster.peers import PeerChannelPool, PeerEndpoint
+from penstock.node.cluster.peers import PeerChannelPool, PeerEndpoint, channel_to
 from penstock.node.network.tls.credentials import InterNodeTls
 from penstock.node.services.rpc.peer_check import peer_checks
 from penstock.node.services.rpc.server import GrpcListener, new_server
@@ -18,12 +18,15 @@ from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import PeerTlsSettings
 from penstock.raft.addressee import NodeAddressee
 from tests.certificates import YESTERDAY, Authority
+from tests.nghttp2 import LIBRARIES
 
 METHOD = "/service/name"
 
 
 class Node:
     """The peer listener of a node and its channels, with the answer "here" to each call."""
+
+    serves_on_loop = calls_on_loop = False
 
     def __init__(self, authority: Authority, name: str, **settings: Any) -> None:
         self.authority = authority
@@ -41,7 +44,7 @@ class Node:
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
-        server = new_server(peer_checks(self.settings))
+        server = new_server(peer_checks(self.settings), on_loop=self.serves_on_loop)
         handler = grpc.unary_unary_rpc_method_handler(self.answer)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("service", {"name": handler}),))
         port = GrpcListener(server, self.endpoint, "listen.peer", self.security)
@@ -54,7 +57,10 @@ class Node:
     @asynccontextmanager
     async def channels_to(self, other: "Node") -> AsyncIterator[PeerChannelPool]:
         channels = PeerChannelPool(
-            lambda _: PeerEndpoint(other.endpoint), partial(NodeAddressee, "c", ""), credentials=self.security.channel
+            lambda _: PeerEndpoint(other.endpoint),
+            partial(NodeAddressee, "c", ""),
+            partial(channel_to, on_loop=self.calls_on_loop),
+            self.security.channel,
         )
         try:
             yield channels
@@ -69,6 +75,16 @@ async def ask(channels: PeerChannelPool) -> bytes | grpc.StatusCode:
         return await channel.unary_unary(METHOD)(b"", timeout=60)
     except grpc.aio.AioRpcError as error:
         return error.code()
+
+
+@pytest.fixture(autouse=True, params=LIBRARIES)
+def _server_library(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Node, "serves_on_loop", request.param == "nghttp2")
+
+
+@pytest.fixture(autouse=True, params=LIBRARIES)
+def _channel_library(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Node, "calls_on_loop", request.param == "nghttp2")
 
 
 @pytest.fixture
@@ -89,6 +105,14 @@ async def test_only_certificates_of_the_nodes_ca_are_let_in(authority: Authority
             async with other.channels_to(one) as channels:
                 assert await ask(channels) is grpc.StatusCode.UNAVAILABLE
     assert one.calls == 1
+
+
+async def test_a_node_is_called_only_if_its_certificate_has_its_address(authority: Authority) -> None:
+    one = Node(authority, "one")
+    authority.issue("one", "other.example")
+    async with one.serving(), Node(authority, "two").channels_to(one) as channels:
+        assert await ask(channels) is grpc.StatusCode.UNAVAILABLE
+    assert one.calls == 0
 
 
 async def test_names_of_nodes_where_the_ca_signs_others_too(authority: Authority) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -183,15 +184,17 @@ async def test_a_handshake_that_does_not_go_on_ends(served: Served, monkeypatch:
         writer.close()
 
 
-async def test_of_many_clients_that_come_at_once_one_begins_in_each_turn_of_the_loop(
+async def test_of_many_clients_that_come_at_once_some_begin_in_each_turn_of_the_loop(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise their handshakes could keep the loop busy for longer than a node's session lasts.
 
-    And none is taken for a silent one, which would have to make room.
+    With fewer, they would give up before a busy node gets to them. And none is taken for a silent one, which would have
+    to make room.
     """
-    monkeypatch.setattr(port, "MAX_BEGINNING", 10)
-    turns, turn, count = [], 0, 20
+    monkeypatch.setattr(port, "MAX_BEGINNING", 70)
+    monkeypatch.setattr(port, "LEAST_OPENING_S", 1_000.0)
+    turns, turn, count = [], 0, 100
 
     async def begin(connection: socket.socket, _: DetectedProtocol) -> None:
         turns.append(turn)
@@ -206,10 +209,51 @@ async def test_of_many_clients_that_come_at_once_one_begins_in_each_turn_of_the_
         while len(turns) < count:
             turn += 1
             await asyncio.sleep(0)
-    assert len(set(turns)) == count
     taken.close()
     for client in clients:
         client.close()
+    assert turn < count / 4
+    assert max(map(turns.count, turns)) <= port.BEGUN_PER_TURN
+
+
+async def test_of_clients_that_must_wait_the_newest_begin_first(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The oldest are about to give up."""
+    monkeypatch.setattr(port, "BEGUN_PER_TURN", 1)
+    begun = asyncio.Queue()
+
+    async def begin(connection: socket.socket, _: DetectedProtocol) -> None:
+        begun.put_nowait(connection.recv(1))
+        connection.close()
+
+    with contextlib.ExitStack() as stack:
+        taken = stack.enter_context(contextlib.closing(ConnectionAcceptor(Endpoint(HERE, served.port), begin)))
+        for name in (b"a", b"b", b"c", b"d"):
+            stack.enter_context(socket.create_connection((HERE, served.port))).sendall(name)
+        taken.start()
+        async with asyncio.timeout(60):
+            assert [await begun.get() for _ in range(4)] == [b"a", b"d", b"c", b"b"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the end of a connection behind unread data")
+async def test_a_client_that_has_given_up_gets_no_handshake(served: Served) -> None:
+    """Otherwise a node that has fallen behind would only ever shake hands with those who have left."""
+    hello, begun = ssl.MemoryBIO(), asyncio.Queue()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        served.authority.context().wrap_bio(ssl.MemoryBIO(), hello, server_hostname=HERE).do_handshake()
+
+    async def begin(connection: socket.socket, opening: DetectedProtocol) -> None:
+        begun.put_nowait(opening)
+        connection.close()
+
+    with contextlib.closing(ConnectionAcceptor(Endpoint(HERE, served.port), begin)) as taken:
+        for first in (hello.read(), b"hello"):  # without TLS, a client may have said all and wait for the answer
+            with socket.create_connection((HERE, served.port)) as client:
+                client.sendall(first)
+        taken.start()
+        async with asyncio.timeout(60):
+            assert await begun.get() is DetectedProtocol.PLAIN
 
 
 async def test_a_closed_port_is_gone_from_the_loop_at_once(served: Served) -> None:

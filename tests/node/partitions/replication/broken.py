@@ -3,6 +3,8 @@
 Cores by subclasses, the fake disk and the shell's part of the world too; the metadata's functions by replacements.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -20,7 +22,7 @@ from penstock.node.partitions.replication.events import (
     SendLogStartState,
     WriteLogTruncation,
 )
-from penstock.node.partitions.replication.follower import FollowerCore, FollowerState
+from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import NO_SESSION, FollowerProgress, LeaderCore
 from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.protocol.batch import BatchHeader
@@ -79,8 +81,8 @@ class AnyLeaderEpoch(LeaderCore):
     def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         return super().on_open(follower, session, position._replace(leader_epoch=self.leader_epoch))
 
-    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
-        return progress.session == session
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
+        return super().on_fetch(follower, session, position._replace(leader_epoch=self.leader_epoch))
 
 
 class AnyLastEpoch(LeaderCore):
@@ -103,7 +105,8 @@ class KeepProgress(ReplicaCore):
         assert self.leader is not None
         for node, progress in self.__dict__.get("kept", {}).items():
             self.leader._progress[node] = progress
-        return outputs + self.leader.on_durable()
+        self.leader._review()
+        return outputs + self.leader.advance_watermark()
 
 
 class PendingNotCounted(LeaderCore):
@@ -126,7 +129,8 @@ class ForgetPending(LeaderCore):
 
     def tick(self, now_ms: int) -> Outputs:
         self._change.pending = None
-        return self._recalculate() + super().tick(now_ms)
+        self._review()
+        return self.advance_watermark() + super().tick(now_ms)
 
 
 class JoinBeforeEpochStart(LeaderCore):
@@ -157,25 +161,62 @@ class FrozenByPending(LeaderCore):
         return len(self._counted()) < self._view.min_insync_replicas
 
 
+@contextmanager
+def _as_if_durable(log: LogBounds) -> Iterator[None]:
+    durable_end, log.durable_end = log.durable_end, log.log_end_offset
+    try:
+        yield
+    finally:
+        log.durable_end = durable_end
+
+
 class AckLogEnd(FollowerCore):
     """Rule 10: the follower acknowledges what is not durable."""
 
-    def _ackable_end(self) -> int:
-        return self._log.log_end_offset
+    def _position(self) -> FollowerPosition:
+        with _as_if_durable(self._log):
+            return super()._position()
+
+    def on_appended(self, count: int) -> Outputs:
+        with _as_if_durable(self._log):
+            return super().on_appended(count)
 
 
 class CountOwnLogEnd(LeaderCore):
     """Rule 10: the leader counts what it has not made durable."""
 
-    def _local_end(self) -> int:
-        return self._log.log_end_offset
+    def advance_watermark(self) -> Outputs:
+        with _as_if_durable(self._log):
+            return super().advance_watermark()
 
 
-class HearOldSessions(FollowerCore):
+class _Hearing(FollowerCore):
+    """Takes each of the leader's messages for one of the session that `heard_as` returns."""
+
+    def heard_as(self, session: ReplicaSessionKey) -> ReplicaSessionKey:
+        return session
+
+    def on_batches(self, session, *message):
+        return super().on_batches(self.heard_as(session), *message)
+
+    def on_progress(self, session, *message):
+        return super().on_progress(self.heard_as(session), *message)
+
+    def on_divergence(self, session, *message):
+        return super().on_divergence(self.heard_as(session), *message)
+
+    def on_seed(self, session, *message):
+        return super().on_seed(self.heard_as(session), *message)
+
+
+class HearOldSessions(_Hearing):
     """Rule 11: messages of earlier sessions are heard."""
 
-    def _is_current(self, session: ReplicaSessionKey) -> bool:
-        return self.session is not None
+    def heard_as(self, session: ReplicaSessionKey) -> ReplicaSessionKey:
+        return self.session or session
+
+    def on_refused(self, session: ReplicaSessionKey) -> Outputs:
+        return super().on_refused(self.heard_as(session))
 
 
 class EndAlwaysKnown(LeaderCore):
@@ -221,8 +262,8 @@ class CountBeforeAgreement(LeaderCore):
         outputs: Outputs = []
         if self._agreement(position) is not None:
             progress.align(position.fetch_offset)
-            progress.count(position.fetch_offset)
-            outputs = self._recalculate() + self._expand()
+            progress.acked = position.fetch_offset
+            outputs = self.advance_watermark() + self._expand()
         return outputs + super()._begin(follower, progress, position)
 
 
@@ -257,8 +298,9 @@ class JoinOnlyPastHighWatermark(LeaderCore):
 class CountLateFetches(LeaderCore):
     """Rule 11: fetches of earlier sessions are counted."""
 
-    def _is_current(self, progress: FollowerProgress, session: ReplicaSessionKey, position: FollowerPosition) -> bool:
-        return position.leader_epoch == self.leader_epoch
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
+        progress = self._progress.get(follower)
+        return super().on_fetch(follower, session if progress is None else progress.session, position)
 
 
 class LateOpensWin(LeaderCore):
@@ -297,15 +339,19 @@ class OpenUndrained(FollowerCore):
     def _open_if_drained(self) -> Outputs:
         if self.session is None:
             return []
-        self.state = FollowerState.FETCHING
+        self._fetching = self.session
         return [OpenReplicaSession(self.session, self._position())]
 
 
 class AnyBatches(FollowerCore):
     """Batches are taken that do not continue the log."""
 
-    def _continues(self, spans: object) -> bool:
-        return True
+    def on_batches(self, session, spans):
+        if session != self._fetching:
+            return []
+        for base_offset, end_offset, leader_epoch in spans:
+            self._log.epochs.append_epoch(leader_epoch, base_offset, end_offset)
+        return super().on_batches(session, [])
 
 
 class OpenUndrainedTakeAnyBatches(OpenUndrained, AnyBatches):
@@ -340,18 +386,19 @@ class SessionsGoOn(LeaderCore):
 
     def on_fetch(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
         progress = self._progress.get(follower)
-        if progress is None or progress.aligned or not self._is_current(progress, session, position):
+        is_current = progress is not None and (progress.session, self.leader_epoch) == (session, position.leader_epoch)
+        if not is_current or progress.aligned:
             return super().on_fetch(follower, session, position)
         return self._begin(follower, progress, position)
 
 
-class ObeyAndStay(FollowerCore):
+class ObeyAndStay(_Hearing):
     """Rule 43: after an order the follower goes on in its session, and drops what arrives while it writes."""
 
     is_cutting = False
 
-    def _accepts(self, session: ReplicaSessionKey) -> bool:
-        return super()._accepts(session) and not self.is_cutting
+    def heard_as(self, session: ReplicaSessionKey) -> ReplicaSessionKey:
+        return NO_SESSION if self.is_cutting else session
 
     def _is_due(self) -> bool:
         return True

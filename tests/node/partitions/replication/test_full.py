@@ -134,6 +134,6 @@ async def test_what_fails_behind_a_refused_append_is_not_told_as_damage(
     cluster: TestCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     shell = cluster.nodes[3].partition.shell
-    shell._on_failure(StoreFullError("the store is full"))
-    shell._on_failure(AppendFailedError("the log ends at 533, but a batch begins at 2636"))  # in the next commit
+    for error in StoreFullError("the store is full"), AppendFailedError("the log ends at 533, not at 2636"):
+        shell.on_appends([(Append(shell.log, 0, ()), shell.log, error)])
     assert [text.rpartition(": ")[2] for text in caplog.messages if "append failed" in text] == ["the store is full"]

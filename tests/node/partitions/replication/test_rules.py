@@ -9,7 +9,6 @@ from penstock.node.partitions.replication.events import (
     NO_EPOCH,
     NO_LEADER,
     AppendRefusal,
-    BatchOffsetRange,
     BecomeFollower,
     BecomeLeader,
     CloseReplicaSession,
@@ -77,7 +76,7 @@ def append(leader: LeaderCore, log: LogBounds, count: int = 1) -> None:
     """Append and make durable here."""
     leader.append_records(count)
     log.durable_end = log.log_end_offset
-    leader.on_durable()
+    leader.advance_watermark()
 
 
 def proposal_in(outputs: Outputs) -> IsrProposal:
@@ -162,7 +161,7 @@ def test_rule_3_a_last_epoch_that_ends_elsewhere_is_no_acknowledgement() -> None
 
 def test_rule_4_hw_needs_fetches_of_this_epoch() -> None:
     leader = leader_of(bounds(3, mark=1))
-    assert leader.on_durable() == []
+    assert leader.advance_watermark() == []
     join(leader, B, 3)
     assert WatermarkAdvanced(3) in join(leader, C, 3)
 
@@ -178,7 +177,7 @@ def test_rule_5_a_pending_member_counts_and_a_shrink_only_when_applied() -> None
     shrunk = leader_of(bounds(2, mark=1))
     join(shrunk, B, 2)
     assert proposal_in(shrunk.tick(LAG_MS)).isr == (A, B)
-    assert shrunk.on_durable() == []
+    assert shrunk.advance_watermark() == []
     assert WatermarkAdvanced(2) in shrunk.on_view(view_of((A, B), 2), 0)
 
 
@@ -214,9 +213,9 @@ def test_rule_10_neither_side_counts_what_is_not_durable() -> None:
         join(leader, node, 0)
         assert leader.on_fetch(node, session(node), at(1, EPOCH)) == []
     log.durable_end = 1
-    assert leader.on_durable() == [WatermarkAdvanced(1)]
+    assert leader.advance_watermark() == [WatermarkAdvanced(1)]
     follower, _ = following(own := bounds())
-    assert follower.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)]) == [WriteFetchedBatches(EPOCH)]
+    assert follower.on_batches(SESSION, [(0, 1, EPOCH)]) == [WriteFetchedBatches(EPOCH)]
     own.durable_end = 1
     assert follower.on_appended(1) == [SendFetch(SESSION, FollowerPosition(EPOCH, 1, EPOCH, 0))]
 
@@ -247,7 +246,7 @@ def test_rule_11_messages_of_an_earlier_session_change_nothing() -> None:
     follower, _ = following(bounds(3))
     follower.connect(SESSION._replace(slot=2))
     assert follower.on_divergence(SESSION, 1, 0) == []
-    assert follower.on_batches(SESSION, [BatchOffsetRange(3, 4, EPOCH)]) == []
+    assert follower.on_batches(SESSION, [(3, 4, EPOCH)]) == []
 
 
 def test_rule_11_who_leaves_the_replicas_is_refused_and_comes_back_with_a_new_session() -> None:
@@ -263,7 +262,7 @@ def test_rule_11_who_leaves_the_replicas_is_refused_and_comes_back_with_a_new_se
 
 def test_rule_11_a_session_opens_only_when_earlier_writes_are_done() -> None:
     follower, _ = following(log := bounds())
-    follower.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)])
+    follower.on_batches(SESSION, [(0, 1, EPOCH)])
     follower.disconnect()
     later = SESSION._replace(stream_number=2)
     assert follower.connect(later) == []
@@ -433,7 +432,7 @@ def test_rule_29_who_refuses_connections_does_not_join_before_it_opens_again() -
 
 
 def test_batches_that_do_not_tile_end_the_session() -> None:
-    for span in (BatchOffsetRange(1, 2, EPOCH), BatchOffsetRange(0, 0, EPOCH), BatchOffsetRange(0, 1, EPOCH + 1)):
+    for span in ((1, 2, EPOCH), (0, 0, EPOCH), (0, 1, EPOCH + 1)):
         follower, _ = following(bounds())
         assert follower.on_batches(SESSION, [span]) == [CloseReplicaSession(SESSION, retry=True)]
 
@@ -450,8 +449,8 @@ def test_a_failed_append_at_a_follower_reopens_when_the_queue_is_empty() -> None
     core.on_view(view_of(), 10, 0)
     core.on_acted(EPOCH, bounds(), 0)
     core.connect(SESSION)
-    core.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)])
-    core.on_batches(SESSION, [BatchOffsetRange(1, 2, EPOCH)])
+    core.follower.on_batches(SESSION, [(0, 1, EPOCH)])
+    core.follower.on_batches(SESSION, [(1, 2, EPOCH)])
     assert core.on_commits(0, 1, 0) == [CloseReplicaSession(SESSION, retry=True)]
     later = SESSION._replace(slot=2)
     assert core.connect(later) == []
@@ -461,9 +460,9 @@ def test_a_failed_append_at_a_follower_reopens_when_the_queue_is_empty() -> None
 def test_hw_is_followed_while_catching_up() -> None:
     follower, _ = following(log := bounds())
     follower.on_progress(SESSION, 2, 0)
-    follower.on_batches(SESSION, [BatchOffsetRange(0, 1, EPOCH)])
+    follower.on_batches(SESSION, [(0, 1, EPOCH)])
     assert log.high_watermark == 1
-    follower.on_batches(SESSION, [BatchOffsetRange(1, 3, EPOCH)])
+    follower.on_batches(SESSION, [(1, 3, EPOCH)])
     assert log.high_watermark == 2
 
 
@@ -493,13 +492,13 @@ def test_rule_22_records_go_when_everybody_who_may_lead_next_has_heard_of_it() -
     """A leader that was replaced hears nothing from its successor."""
     leader, log = announcing((A, B, C))
     assert leader.on_fetch(B, session(B), accepts(10, 4)) == []
-    assert (leader.announced_start, leader.agreed_start) == (4, 0)
+    assert (leader._start.announced, leader._start.agreed) == (4, 0)
     leader.move_start(6)
     assert leader.on_fetch(C, session(C), accepts(10, 4)) == [
         WatermarkAdvanced(10),
         WriteLogStart(EPOCH, 4),
     ]  # as far as it goes
-    assert (leader.announced_start, leader.agreed_start) == (6, 4)
+    assert (leader._start.announced, leader._start.agreed) == (6, 4)
     log.log_start_offset = log.first_offset = 4
     assert leader.on_start_moved() == [WatermarkAdvanced(10)]
     leader.on_fetch(B, session(B), accepts(10, 6))
@@ -519,7 +518,7 @@ def test_rule_22_a_leader_that_is_alone_in_the_isr_waits_for_the_elr() -> None:
     assert leader.tick(1) == []
     leader.on_open(B, session(B), begins(10, 0, 1)._replace(accepted_start=4))  # it may not lead next
     leader.on_open(C, session(C), begins(10, 0, 1))
-    assert (leader.announced_start, leader.agreed_start) == (4, 0)
+    assert (leader._start.announced, leader._start.agreed) == (4, 0)
     assert leader.on_fetch(C, session(C), accepts(10, 4)) == [WatermarkAdvanced(10), WriteLogStart(EPOCH, 4)]
 
 
@@ -579,9 +578,9 @@ def test_rule_22_only_who_may_lead_next_tells_a_start_that_the_leader_does_not_k
     leader.on_open(B, session(B), begins(10, 0, 1))
     outputs = leader.on_open(C, session(C), begins(10, 4, 1))
     if elr:
-        assert (StartReplicating(C, session(C), 10) in outputs, leader.announced_start) == (True, 4)
+        assert (StartReplicating(C, session(C), 10) in outputs, leader._start.announced) == (True, 4)
     else:
-        assert (outputs, leader.announced_start) == ([SendLogStartState(C, session(C)), over(C)], 0)
+        assert (outputs, leader._start.announced) == ([SendLogStartState(C, session(C)), over(C)], 0)
 
 
 def test_rule_22_a_new_leader_takes_what_its_log_lacks_as_trimmed() -> None:
@@ -600,11 +599,11 @@ def test_rule_22_a_start_above_the_high_watermark_is_taken_over_when_that_has_ri
         StartReplicating(B, session(B), 10),
         WatermarkAdvanced(2),
     ]
-    assert (leader.announced_start, leader.is_quiescent) == (2, False)
+    assert (leader._start.announced, leader.is_quiescent) == (2, False)
     assert WatermarkAdvanced(10) in leader.on_open(C, session(C), begins(10, 0, 1))
     assert log.high_watermark == 10
     leader.tick(1)
-    assert leader.announced_start == 4
+    assert leader._start.announced == 4
 
 
 def test_rule_22_a_follower_that_catches_up_begins_where_the_leader_does_without_being_told_again() -> None:
@@ -613,7 +612,7 @@ def test_rule_22_a_follower_that_catches_up_begins_where_the_leader_does_without
     assert follower.on_progress(SESSION, 10, 6) == [WriteLogStart(EPOCH, 2)]
     log.log_start_offset = 2
     follower.on_start_moved()
-    spans = [BatchOffsetRange(2, 8, EPOCH)]
+    spans = [(2, 8, EPOCH)]
     assert follower.on_batches(SESSION, spans) == [WriteFetchedBatches(EPOCH), WriteLogStart(EPOCH, 6)]
 
 
@@ -623,7 +622,7 @@ def test_rule_22_a_follower_that_starts_anew_within_a_batch_begins_where_the_lea
     follower.connect(NEXT)
     follower.on_cut(succeeded=True)
     assert follower.on_progress(NEXT, 20, 12) == []
-    assert WriteLogStart(EPOCH, 12) in follower.on_batches(NEXT, [BatchOffsetRange(10, 20, EPOCH)])
+    assert WriteLogStart(EPOCH, 12) in follower.on_batches(NEXT, [(10, 20, EPOCH)])
 
 
 # ---- rule 19
@@ -687,7 +686,7 @@ def test_rule_19_a_failed_append_changes_nothing_about_the_tombstones_that_are_m
     core.on_view(view_of(), 10, 0)
     core.on_acted(EPOCH, log, 0)
     core.connect(SESSION)
-    core.on_batches(SESSION, [BatchOffsetRange(0, 5, EPOCH)])
+    core.follower.on_batches(SESSION, [(0, 5, EPOCH)])
     core.on_commits(0, 1, 0)
     (opened,) = core.connect(NEXT)
     assert isinstance(opened, OpenReplicaSession)
@@ -746,7 +745,7 @@ def test_rule_43_an_order_that_is_not_about_the_present_log_is_not_obeyed() -> N
     for order in ("seed", "divergence"):
         for said in (True, False):
             follower, _ = following(log := bounds())
-            follower.on_batches(SESSION, [BatchOffsetRange(0, 4, EPOCH)])
+            follower.on_batches(SESSION, [(0, 4, EPOCH)])
             if said:
                 log.durable_end = 4
                 assert follower.on_appended(1) == [SendFetch(SESSION, FollowerPosition(EPOCH, 4, EPOCH, 0))]

@@ -164,7 +164,7 @@ async def test_retention_waits_for_a_seed(scene: Scene) -> None:
     partition.move_start(IDS + 1)
     leader = partition.shell.leading().leader
     assert leader is not None
-    assert leader.announced_start == IDS
+    assert leader._start.announced == IDS
     scene.resume()
 
     def has_moved() -> bool:

@@ -48,13 +48,14 @@ class FakeDependencies:
 class FakeLeader:
     """Ten batches; how far each follower was sent."""
 
-    announced_start = agreed_start = 0
-
     def __init__(self, next_offset: int) -> None:
         self.next_offset = next_offset
 
     def next_push(self, follower: int, session: ReplicaSessionKey) -> int:
         return self.next_offset
+
+    def report(self, follower: int, session: ReplicaSessionKey) -> tuple[int, ...]:
+        return session.slot, 0, 0, 0, 0
 
     def on_pushed(self, follower: int, session: ReplicaSessionKey, end_offset: int) -> None:
         self.next_offset = end_offset
@@ -65,10 +66,10 @@ def slot_of(stream: FollowerStream, number: int, *, cold: bool) -> tuple[Followe
     for offset in range(5, 10):
         tail.add_batch(batch(offset))
     leader = FakeLeader(0 if cold else 5)
-    bounds = SimpleNamespace(log_end_offset=10, high_watermark=0, log_start_offset=0)
+    bounds = SimpleNamespace(epochs=SimpleNamespace(log_end_offset=10))
     log = SimpleNamespace(state=SimpleNamespace(log_end_offset=5))
     replica: Any = SimpleNamespace(
-        core=SimpleNamespace(leader=leader, log=bounds, passed_offset=0),
+        leading=lambda: SimpleNamespace(leader=leader, log=bounds),
         tail=tail,
         log=log,
         key=PartitionKey(bytes(16), number),
@@ -144,17 +145,21 @@ async def test_a_read_of_the_store_that_fails_is_repeated(monkeypatch: pytest.Mo
 
 
 class Shell:
-    """Notes what the stream tells a replica."""
+    """Notes what the stream tells a replica and its leader's core."""
 
-    core = SimpleNamespace(leader=None)
+    is_quiescent = False
 
     def __init__(self) -> None:
         self.told: list[tuple[str, int]] = []
+        self.core = SimpleNamespace(leader=self)
+
+    def leading(self) -> Any:
+        return self.core
 
     def on_open(self, slot: FollowerSession, position: Any) -> None:
         self.told.append(("open", position.fetch_offset))
 
-    def on_fetch(self, slot: FollowerSession, position: Any) -> None:
+    def on_fetch(self, follower: int, session: ReplicaSessionKey, position: Any) -> None:
         self.told.append(("fetch", position.fetch_offset))
 
 

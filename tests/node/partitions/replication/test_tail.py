@@ -10,7 +10,7 @@ def test_what_compaction_has_rewritten_is_read_from_the_store() -> None:
     tail = LogTailCache(TailCacheBudget(1 << 20), 0)
     for at in range(0, 12, 3):
         tail.add_batch(batch(at, [1, 2, 3]))
-    tail.on_durable(9)
+    tail.durable_end = 9
     tail.drop_below(7)
     assert tail.start_offset == 6
     assert tail.read(0, 12, 1 << 20) is None
@@ -30,7 +30,7 @@ def test_the_memory_of_a_batch_is_free_as_soon_as_it_is_evicted() -> None:
     tail = LogTailCache(TailCacheBudget(10_000), 0)
     for at in range(20):
         tail.add_batch(batch(at)._replace(payload=Payload(1_000)))
-        tail.on_durable(at + 1)
+        tail.durable_end = at + 1
     assert freed == [1_000] * (20 - 7), "as many are left as fit into the budget"
     assert tail.start_offset == 13
 
@@ -42,7 +42,7 @@ def test_batches_that_compaction_has_taken_out_cost_no_more_memory_than_the_budg
     try:
         for at in range(20_000):  # as in a cluster in which only groups commit their offsets
             tail.add_batch(written._replace(base_offset=at, last_offset=at))
-            tail.on_durable(at + 1)
+            tail.durable_end = at + 1
             tail.drop_below(at)
         taken = tracemalloc.take_snapshot().filter_traces(
             [tracemalloc.Filter(inclusive=True, filename_pattern="*/tail.py")]

@@ -76,7 +76,7 @@ def test_the_tail_evicts_the_oldest_but_never_what_is_not_durable() -> None:
     for base in range(5):
         tail.add_batch(batch(base))
     assert tail.start_offset == 0
-    tail.on_durable(5)
+    tail.durable_end = 5
     tail.add_batch(batch(5))
     assert (tail.start_offset, tail.end_offset) == (3, 6)
     assert tail.read(2, 6, 1000) is None

@@ -50,9 +50,7 @@ __all__ = ["LAG_MS", "NODES", "PRODUCERS", "TICK_MS", "Limits", "Node", "Violati
 def spans_of(base: int, entries: Sequence[Entry]) -> list[BatchOffsetRange]:
     """The batches that these records are in."""
     begins = [i for i, entry in enumerate(entries) if not entry.is_joined]
-    return [
-        BatchOffsetRange(base + i, base + end, entries[i].leader_epoch) for i, end in pairwise([*begins, len(entries)])
-    ]
+    return [(base + i, base + end, entries[i].leader_epoch) for i, end in pairwise([*begins, len(entries)])]
 
 
 @dataclass
@@ -439,14 +437,15 @@ class World:
         if start is None:
             return False
         entries = node.next_batches(follower, session, start)
-        told = (core.log.high_watermark, core.leader.agreed_start, core.leader.announced_start)
+        _, mark, agreed, passed, announced = core.leader.report(follower, session)
+        told = (mark, agreed, announced)
         if not entries and node.reported.get((follower, session)) == told:
             return False
         if entries:
             core.leader.on_pushed(follower, session, start + len(entries))
             self.send(Message(node.id, follower, session, "append", (start, entries)))
         node.reported[follower, session] = told
-        self.send(Message(node.id, follower, session, "progress", (*told[:2], core.passed_offset, told[2])))
+        self.send(Message(node.id, follower, session, "progress", (mark, agreed, passed, announced)))
         return True
 
     def read(self, node_id: int, follower: int) -> bool:
@@ -506,18 +505,20 @@ class World:
             if known is None or known < message.session:
                 node.slots[follower] = (message.session, message.body.leader_epoch)
             node.run(core.on_open(follower, message.session, message.body))
-        else:
-            node.run(core.on_fetch(follower, message.session, message.body))
+        elif core.leader is not None:
+            node.run(core.leader.on_fetch(follower, message.session, message.body))
 
     def _deliver_down(self, node: Node, core: ReplicaCore, message: Message) -> None:
         session, body = message.session, message.body
+        if core.follower is None:
+            return
         if message.kind == "append":
             base, entries = body
             node.received = entries
-            node.run(core.on_batches(session, spans_of(base, entries)))
+            node.run(core.follower.on_batches(session, spans_of(base, entries)))
             node.received = ()
         elif message.kind == "progress":
-            node.run(core.on_progress(session, *body))
+            node.run(core.follower.on_progress(session, *body))
         elif message.kind == "diverge":
             node.run(core.on_divergence(session, *body))
         elif message.kind == "seed":

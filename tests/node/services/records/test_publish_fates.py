@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 from types import SimpleNamespace
+from unittest import mock
 
 import grpc
 import pytest
@@ -172,6 +173,22 @@ def test_calls_that_have_given_up_are_not_kept(in_batch):
         assert in_virtual_time(scene()) == 1
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("leader", [HERE, OTHER])
+def test_calls_that_wait_have_no_tasks_and_no_timers_of_their_own(leader):
+    async def scene():
+        node, loop = Node(leader), asyncio.get_running_loop()
+        node.is_connected = True
+        calls = [node.publish(b"v") for _ in range(100)]
+        with (
+            mock.patch.object(loop, "call_at", wraps=loop.call_at) as timers,
+            mock.patch.object(loop, "create_task", wraps=loop.create_task) as tasks,
+        ):
+            assert await asyncio.gather(*calls) == [[0], *([offset] for offset in range(99))]
+        return timers.call_count, tasks.call_count
+
+    assert in_virtual_time(scene()) == (1, 1)
 
 
 @pytest.mark.parametrize("odd", [-1, -(2**63)])

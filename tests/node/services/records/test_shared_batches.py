@@ -1,7 +1,7 @@
 """Calls of Publish that share a batch, and what stays their own."""
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -9,7 +9,13 @@ from typing import Any
 import pytest
 
 from penstock.node.process.clock import loop_s
-from penstock.node.services.records.shared_batches import MAX_CALL_BYTES, PublishBatch, PublishBatchAccumulator
+from penstock.node.services.records.shared_batches import (
+    MAX_CALL_BYTES,
+    NEAR_S,
+    PublishBatch,
+    PublishBatchAccumulator,
+    Published,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import PartitionInfo, TopicConfig, TopicInfo
@@ -30,9 +36,8 @@ class Log:
         self.end = 0
         self.shared = PublishBatchAccumulator(self.append)
 
-    async def append(self, batch: PublishBatch) -> Sequence[pb.PublishedRecord]:
-        request = batch.take()
-        values = [record.value for record in request.records]
+    async def append(self, batch: PublishBatch) -> Published:
+        values = [record.value for record in batch.take()]
         self.batches.append(values)
         self.answers.append(asyncio.get_running_loop().create_future())
         await self.answers[-1]
@@ -40,17 +45,20 @@ class Log:
             if value in self.refused:
                 raise self.refused[value]
         first, self.end = self.end, self.end + len(values)
-        return [pb.PublishedRecord(partition=request.partition, offset=first + i) for i in range(len(values))]
+        return Published(first, duplicate=False)
 
-    def publish(self, *values: bytes, topic: TopicInfo = TOPIC, **fields: Any) -> "asyncio.Task[Any]":
+    def publish(
+        self, *values: bytes, topic: TopicInfo = TOPIC, deadline: float | None = None, **fields: Any
+    ) -> "asyncio.Task[Any]":
         request = pb.PublishRequest(
             topic="t", records=[pb.PublishRecord(value=value) for value in values], **{"partition": 0, **fields}
         )
-        return asyncio.ensure_future(self._offsets(request, topic, loop_s() + 60))
+        return asyncio.ensure_future(self._offsets(request, topic, deadline or loop_s() + 600))
 
     async def _offsets(self, request: pb.PublishRequest, topic: TopicInfo, deadline: float) -> list[int]:
-        records = await self.shared.publish(PublishBatch(request, topic, deadline), request.ByteSize())
-        return [record.offset for record in records]
+        own = PublishBatch(request, request.records[:], request.ByteSize(), topic, deadline)
+        first = (await self.shared.publish(own)).base_offset
+        return list(range(first, first + len(request.records)))
 
     async def answer(self) -> None:
         """Answer what is under way."""
@@ -155,23 +163,28 @@ async def test_a_caller_that_leaves_takes_only_its_own_records_along() -> None:
     assert await calls[2] == [0]
 
 
-class Timers(list[Any]):
-    """Deadlines that pass when the test says so."""
+class Timers(dict[object, tuple[float, Any]]):
+    """Timers that are set, and a time that passes when the test says so."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         super().__init__()
         monkeypatch.setattr(asyncio.get_running_loop(), "call_at", self.call_at)
 
-    def call_at(self, _: float, callback: Any, *arguments: Any) -> Any:
-        self.append(lambda: callback(*arguments))
-        return SimpleNamespace(cancel=lambda: None)
+    def call_at(self, when: float, callback: Any, *arguments: Any) -> Any:
+        key = object()
+        self[key] = when, lambda: callback(*arguments)
+        return SimpleNamespace(cancel=lambda: self.pop(key, None))
+
+    def pass_until(self, now: float) -> None:
+        while self and self[key := min(self, key=lambda key: self[key][0])][0] <= now:
+            self.pop(key)[1]()
 
 
 async def test_a_call_that_waits_too_long_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     log, timers = Log(), Timers(monkeypatch)
-    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    calls = [log.publish(b"a"), log.publish(b"b", deadline=1.01), log.publish(b"c")]
     await settled()
-    timers[0]()
+    timers.pass_until(1.01)
     assert await refusal(calls[1]) is Reason.OVERLOADED
     await log.answer()
     assert log.batches == [[b"a"], [b"c"]]
@@ -181,13 +194,53 @@ async def test_a_call_that_waits_too_long_is_not_sent(monkeypatch: pytest.Monkey
 
 async def test_the_deadline_of_a_call_that_was_sent_leaves_its_outcome_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     log, timers = Log(), Timers(monkeypatch)
-    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    calls = [log.publish(b"a"), log.publish(b"b", deadline=1.01), log.publish(b"c")]
     await log.answer()
     assert log.batches == [[b"a"], [b"b", b"c"]]
-    timers[0]()
+    timers.pass_until(1.01)
     assert await refusal(calls[1]) is Reason.OUTCOME_UNKNOWN
     await log.answer()
     assert await calls[2] == [2]
+
+
+async def test_calls_that_share_a_timer_end_each_at_its_own_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, timers = Log(), Timers(monkeypatch)
+    deadlines = [1 + NEAR_S * share for share in (0.75, 0.0, 0.25, 0.25, 0.5)]
+    first, calls = log.publish(b"a"), [log.publish(b"b", deadline=deadline) for deadline in deadlines]
+    await settled()
+    assert len(timers) == 1
+    for now in sorted({*deadlines, *(deadline - 0.001 for deadline in deadlines)}):
+        timers.pass_until(now)
+        await settled()
+        assert [call.done() for call in calls] == [deadline <= now for deadline in deadlines]
+    assert [await refusal(call) for call in calls] == [Reason.OVERLOADED] * len(calls)
+    await log.answer()
+    assert (await first, log.batches) == ([0], [[b"a"]])
+
+
+async def test_no_timer_outlasts_the_calls_however_they_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, timers = Log(), Timers(monkeypatch)
+    log.refused[b"wrong"] = PenstockError(Reason.KEY_REQUIRED, "record 0 has no key")
+    values = b"first", b"leaves the queue", b"leaves the batch", b"wrong", b"right"
+    calls = [log.publish(value, deadline=1 + number) for number, value in enumerate(values)]
+    await settled()
+    calls[1].cancel()
+    await log.answer()
+    calls[2].cancel()
+    assert len(timers) == 2
+    await log.answer()
+    await log.answer()
+    await asyncio.gather(*calls, return_exceptions=True)
+    assert (calls[4].result(), timers) == ([1], {})
+
+
+async def test_who_leaves_a_batch_that_is_under_way_does_not_shift_the_offsets_of_others() -> None:
+    log = Log()
+    calls = [log.publish(b"a"), log.publish(b"b", b"c"), log.publish(b"d")]
+    await log.answer()
+    calls[1].cancel()
+    await log.answer()
+    assert await calls[2] == [3]
 
 
 async def test_a_new_leader_is_not_kept_waiting_by_the_former_one() -> None:

@@ -8,9 +8,11 @@ from collections.abc import AsyncIterator, Callable
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from penstock.node.services.rpc import server as module
 from penstock.node.services.rpc.server import PUBLIC_SERVICES, GrpcHealthStatus, new_server
+from tests.nghttp2 import LIBRARIES
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 4, 6, 7, 8
@@ -34,9 +36,14 @@ async def answer(reader: asyncio.StreamReader) -> bytes:
             return payload
 
 
-async def test_pings_that_come_at_once_do_not_end_a_connection() -> None:
+@pytest.fixture(params=LIBRARIES)
+def on_loop(request: pytest.FixtureRequest) -> bool:
+    return request.param == "nghttp2"
+
+
+async def test_pings_that_come_at_once_do_not_end_a_connection(on_loop: bool) -> None:
     """So an idle client that checks its connection keeps it. The chaos suite found this."""
-    server = new_server()
+    server = new_server(on_loop=on_loop)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -54,7 +61,7 @@ Start = Callable[..., "contextlib.AbstractAsyncContextManager[int]"]
 
 
 @pytest.fixture
-def limited(monkeypatch: pytest.MonkeyPatch) -> Start:
+def limited(monkeypatch: pytest.MonkeyPatch, on_loop: bool) -> Start:
     """Start a server, with lower limits for those that it has. Returns its port."""
 
     @contextlib.asynccontextmanager
@@ -62,7 +69,7 @@ def limited(monkeypatch: pytest.MonkeyPatch) -> Start:
         options = [(name, lower.get(name.removeprefix("grpc."), value)) for name, value in module.SERVER_OPTIONS]
         assert {f"grpc.{name}" for name in lower} <= dict(options).keys()
         monkeypatch.setattr(module, "SERVER_OPTIONS", tuple(options))
-        server = new_server()
+        server = new_server(on_loop=on_loop)
         server.add_generic_rpc_handlers(handlers)
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
@@ -121,8 +128,8 @@ async def test_a_client_that_reads_nothing_is_sent_little_and_dropped(limited: S
 
 
 @pytest.mark.skipif(not hasattr(health_pb2, "HealthListRequest"), reason="this version of the library has no List")
-async def test_the_health_of_all_services_is_listed() -> None:
-    server, health = new_server(), GrpcHealthStatus()
+async def test_the_health_of_all_services_is_listed(on_loop: bool) -> None:
+    server, health = new_server(on_loop=on_loop), GrpcHealthStatus()
     health.register(server)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -138,5 +145,19 @@ async def test_the_health_of_all_services_is_listed() -> None:
                 assert {name: found.status for name, found in response.statuses.items()} == dict.fromkeys(
                     ("", *PUBLIC_SERVICES), expected
                 )
+    finally:
+        await server.stop(None)
+
+
+async def test_reflection_lists_the_services(on_loop: bool) -> None:
+    server = new_server(on_loop=on_loop)
+    GrpcHealthStatus().register(server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            ask = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo
+            (answer,) = [one async for one in ask([reflection_pb2.ServerReflectionRequest(list_services="")])]
+        assert {service.name for service in answer.list_services_response.service} > set(PUBLIC_SERVICES)
     finally:
         await server.stop(None)

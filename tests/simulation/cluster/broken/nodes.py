@@ -14,6 +14,7 @@ from penstock.node.requests.locator import PartitionLocator
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import DropLog
+from penstock.v1.common_pb2 import ACKS_LEADER
 
 END_OF_TIME = 1 << 60
 
@@ -30,12 +31,11 @@ class FormerReplicasCount(LeaderCore):
         return []
 
     def _expand(self) -> Outputs:
-        view = self._view
-        self._view = view._replace(replicas=(*view.replicas, -1))
+        self._is_isr_full = False
         try:
             return super()._expand()
         finally:
-            self._view = view
+            self._review()
 
 
 _propose = ReplicaManager.propose
@@ -99,9 +99,12 @@ def always(*_: Any, **__: Any) -> bool:
 # ---- partitions
 
 
-def wait_for_local_commit(self: Partition, request: AppendRequest, last_offset: int, item: Any) -> None:
+_append_batch = Partition.append_batch
+
+
+def wait_for_local_commit(self: Partition, request: AppendRequest, done: Any) -> None:
     """acks=all is answered as acks=leader is."""
-    self._local.add_waiter(last_offset + 1, request.deadline_ms, item)
+    _append_batch(self, request if request.header.transactional else request._replace(acks=ACKS_LEADER), done)
 
 
 def finish_all_well(self: Partition, reason: Reason, text: str) -> None:
@@ -119,9 +122,6 @@ def readable_to_the_log_end(self: Partition, request: PartitionReadRequest) -> i
     _readable_end(self, request)
     log = self.shell.leading().log
     return log.durable_end if request.offset < log.durable_end else None
-
-
-_append = Partition.append_batch
 
 
 _leader_of = PartitionLocator.leader_of

@@ -1,0 +1,279 @@
+"""One HTTP/2 connection on the event loop: moves bytes between its transport and nghttp2, and notices silence.
+
+Frames are taken from nghttp2 only while the transport has room, so a peer that does not read holds writers back.
+Reading never pauses: the windows of streams limit what arrives. Each stream hears of its end exactly once, unless it
+has left by itself. Loop thread only.
+"""
+
+import asyncio
+import contextlib
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any, NamedTuple, Protocol, cast
+
+from penstock import _system
+
+HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY = range(9)
+"""The kinds of events, as in compiled_session.c."""
+FULL_OUTPUT_BYTES = 256 << 10
+"""If `output` returns less, nothing is left."""
+LINGER_S = 1.0
+"""How long the peer has to take the last frames of a connection that is closed."""
+LAST_LOOK_S = 0.1
+"""Added to a wait for the peer that has run out. If this process has stood still, the answer may be there, unread."""
+
+
+class ErrorCode(IntEnum):
+    """The codes of RST_STREAM that have a meaning here (RFC 9113, 7)."""
+
+    NO_ERROR = 0
+    REFUSED_STREAM = 7
+    CANCEL = 8
+    ENHANCE_YOUR_CALM = 11
+    INADEQUATE_SECURITY = 12
+
+
+class ConnectionLimits(NamedTuple):
+    """What one end of a connection allows the other."""
+
+    window_bytes: int
+    """Of each stream."""
+    frame_bytes: int
+    header_list_bytes: int
+    streams: int
+    """That a client may have open."""
+    greeting_s: float
+    """Until the peer's SETTINGS are there."""
+    keepalive_s: float
+    """A ping is sent when nothing has arrived for so long."""
+    ping_timeout_s: float
+    unacknowledged_ms: int
+    """The socket's TCP_USER_TIMEOUT, where there is one."""
+
+
+class StreamListener(Protocol):
+    """Who hears what happens on a stream."""
+
+    def on_headers(self, block: bytes, is_last: bool) -> None:
+        """A header block has arrived."""
+
+    def on_data(self, data: bytes) -> None:
+        """Data has arrived. Its part of the window stays taken until it is consumed."""
+
+    def on_end(self) -> None:
+        """The peer has sent all its data."""
+
+    def on_sent(self) -> None:
+        """The data that was watched is with the transport."""
+
+    def on_closed(self, code: int) -> None:
+        """Both sides have ended the stream, or one has reset it."""
+
+    def on_lost(self, reason: str) -> None:
+        """The connection has ended."""
+
+
+class Http2Connection(asyncio.Protocol, ABC):
+    """Either end of a connection. `load_nghttp2` must have succeeded."""
+
+    def __init__(self, limits: ConnectionLimits, *, is_server: bool) -> None:
+        from penstock.node.network.http2.compiled_session import Session  # noqa: PLC0415  it is optional
+
+        self.loop = asyncio.get_running_loop()
+        self.limits = limits
+        self._events: list[tuple[int, int, Any]] = []
+        self.session = Session(self._events, is_server, limits[:4])
+        self.streams: dict[int, StreamListener] = {}
+        self.held_bytes = 0
+        """What the streams have received and not passed on. They count it themselves."""
+        self.is_open = False
+        self.gone: asyncio.Future[None] = self.loop.create_future()
+        """Done when the socket is closed."""
+        self.transport: asyncio.Transport
+        self._is_greeted = self._is_paused = self._is_dispatching = False
+        self._heard_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        """For the greeting, the next ping, its answer, or the end of lingering."""
+
+    # ---- what differs between server and client
+
+    @abstractmethod
+    def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
+        """A header block has arrived for a stream that nobody listens to."""
+
+    @abstractmethod
+    def on_signal(self, kind: int) -> None:
+        """The first SETTINGS, a PING_ACK or a GOAWAY has arrived."""
+
+    @abstractmethod
+    def on_ended(self, reason: str) -> None:
+        """The connection takes no more streams, and its streams are about to hear so."""
+
+    # ---- the transport's calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Greet the peer."""
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
+        self.is_open = True
+        with contextlib.suppress(OSError):  # the connection has ended already, which the transport will tell
+            _tune(transport.get_extra_info("socket"), self.limits)
+        self._expect(self.limits.greeting_s, "handshake timeout")
+        self.flush()
+
+    def data_received(self, data: bytes) -> None:
+        """Tell the streams what has arrived, and send what follows from it."""
+        if not self.is_open:
+            return
+        self._heard_s = self.loop.time()
+        try:
+            self.session.receive(data)
+        except ConnectionError as error:
+            self.close(f"the peer has broken the rules of HTTP/2: {error}")
+            return
+        self._dispatch()
+        self.flush()
+        self._close_if_over()
+
+    def pause_writing(self) -> None:
+        """The transport is full."""
+        self._is_paused = True
+
+    def resume_writing(self) -> None:
+        """It has room again."""
+        self._is_paused = False
+        self.loop.call_soon(self._resume)  # not from within the transport's own writing
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End all streams."""
+        self._end("Socket closed" if exc is None else f"Socket closed: {exc}")
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self.gone.done():
+            self.gone.set_result(None)
+
+    # ---- sending
+
+    def flush(self) -> None:
+        """Write what nghttp2 has to send, as far as the transport has room. Streams may hear of their end meanwhile."""
+        while self.is_open and not self._is_paused and not self.transport.is_closing():
+            try:
+                data = self.session.output()
+            except ConnectionError as error:
+                self.abort(f"HTTP/2 has failed: {error}")
+                return
+            if data:
+                self.transport.write(data)
+            if len(data) < FULL_OUTPUT_BYTES:
+                break
+        if self._events and not self._is_dispatching:
+            self._dispatch()
+            self._close_if_over()
+
+    def _resume(self) -> None:
+        self.flush()
+        self._close_if_over()
+
+    def _dispatch(self) -> None:
+        """Events that come about meanwhile join the list."""
+        self._is_dispatching = True
+        try:
+            for kind, number, value in self._events:
+                stream = self.streams.get(number)
+                if stream is None:
+                    self._on_other(kind, number, value)
+                elif kind == DATA:
+                    stream.on_data(value)
+                elif kind <= LAST_HEADERS:
+                    stream.on_headers(value, kind == LAST_HEADERS)
+                elif kind == END:
+                    stream.on_end()
+                elif kind == CLOSED:
+                    del self.streams[number]
+                    stream.on_closed(value)
+                else:
+                    stream.on_sent()
+        except BaseException:
+            self.abort("an event of HTTP/2 could not be handled")  # the following ones are lost
+            raise
+        finally:
+            self._events.clear()
+            self._is_dispatching = False
+
+    def _on_other(self, kind: int, number: int, value: Any) -> None:
+        if not self.is_open:
+            return
+        if kind <= LAST_HEADERS:
+            self.on_new_stream(number, value, kind == LAST_HEADERS)
+        elif kind == (PING_ACK if self._is_greeted else SETTINGS):
+            self._is_greeted = True
+            self._set_timer(self.limits.keepalive_s, self._keep_alive)
+            self.on_signal(kind)
+        elif kind == GOAWAY:
+            self.on_signal(kind)
+
+    # ---- silence
+
+    def _set_timer(self, delay_s: float, callback: Callable[..., None], *arguments: object) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self.loop.call_later(delay_s, callback, *arguments)
+
+    def _expect(self, within_s: float, reason: str) -> None:
+        self._set_timer(within_s, self._set_timer, LAST_LOOK_S, self._give_up, reason)
+
+    def _keep_alive(self) -> None:
+        left_s = self._heard_s + self.limits.keepalive_s - self.loop.time()
+        if left_s > 0:
+            self._set_timer(left_s, self._keep_alive)
+            return
+        self._expect(self.limits.ping_timeout_s, "ping timeout")
+        self.session.ping()
+        self.flush()
+
+    def _give_up(self, reason: str) -> None:
+        self.session.goaway(reason.encode())
+        self.flush()
+        self.close(reason)
+
+    # ---- the end
+
+    def close(self, reason: str) -> None:
+        """End all streams now, and the connection when the peer has what was written, at the latest after LINGER_S."""
+        if not self.is_open:
+            return
+        self._end(reason)
+        self._set_timer(LINGER_S, self.transport.abort)
+        if self.transport.is_closing():
+            return
+        if not self.transport.can_write_eof():
+            self.transport.close()
+            return
+        with contextlib.suppress(OSError):  # a socket that is closed while bytes arrive drops what it has not sent
+            self.transport.write_eof()
+
+    def abort(self, reason: str) -> None:
+        """End all streams and the connection now."""
+        self._end(reason)
+        if not self.gone.done():
+            self.transport.abort()
+
+    def _close_if_over(self) -> None:
+        if self.session.is_over():
+            self.close("the connection has ended with GOAWAY")
+
+    def _end(self, reason: str) -> None:
+        if not self.is_open:
+            return
+        self.is_open = False
+        self.on_ended(reason)
+        while self.streams:
+            self.streams.pop(next(iter(self.streams))).on_lost(reason)
+
+
+def _tune(connection: socket.socket | None, limits: ConnectionLimits) -> None:
+    if connection is None:
+        return
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    _system.limit_unacknowledged(connection, limits.unacknowledged_ms)

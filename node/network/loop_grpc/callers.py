@@ -1,0 +1,43 @@
+"""Says who is at the other end of a connection, as grpcio does in `context.peer()` and `context.auth_context()`."""
+
+import asyncio
+import ssl
+from typing import Any
+from urllib.parse import quote
+
+from penstock.node.network.addresses import address_of
+from penstock.node.network.loop_grpc.served_call import Caller
+from penstock.node.network.tls.subject import PEM_KEY
+from penstock.protocol.address import unmapped
+
+_NAMES = frozenset({"DNS", "URI", "email", "IP Address"})
+"""The kinds of alternative names that grpcio tells."""
+
+
+def address_uri(host: str, port: int) -> str:
+    """Return gRPC's name of an IP address with a port: ipv4:127.0.0.1:5000, ipv6:%5B::1%5D:5000."""
+    host = unmapped(host)
+    return f"ipv6:{quote(f'[{host}]', ':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"
+
+
+def caller_of(transport: asyncio.BaseTransport, *, is_secure: bool) -> Caller:
+    """Return the client of a connection. `is_secure`: the server's own handshake has checked its certificate."""
+    address = transport.get_extra_info("peername")  # None if it has gone already
+    peer = "unknown" if address is None else address_uri(*address[:2])
+    if not is_secure:
+        return Caller(peer, {"transport_security_type": [b"insecure"], "security_level": [b"TSI_SECURITY_NONE"]})
+    shown = {"transport_security_type": [b"ssl"], "security_level": [b"TSI_PRIVACY_AND_INTEGRITY"]}
+    return Caller(peer, shown | _certificate(transport.get_extra_info("ssl_object")))
+
+
+def _certificate(connection: ssl.SSLObject) -> dict[str, list[bytes]]:
+    der = connection.getpeercert(binary_form=True)
+    if der is None:
+        return {}
+    parsed: Any = connection.getpeercert()
+    names = [
+        (address_of(name.strip()) or name if kind == "IP Address" else name).encode()
+        for kind, name in parsed.get("subjectAltName", ())
+        if kind in _NAMES
+    ]
+    return {PEM_KEY: [ssl.DER_cert_to_PEM_cert(der).encode()], "x509_subject_alternative_name": names}

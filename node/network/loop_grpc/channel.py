@@ -1,0 +1,316 @@
+"""A gRPC channel on the event loop: one connection to one address, made when a call needs it.
+
+Its states are those of gRPC. After a failed attempt it stays in TRANSIENT_FAILURE, and tries again with growing pauses
+until it is connected; calls fail at once meanwhile, unless they have `wait_for_ready`. A connection that ends leaves it
+IDLE. The texts of failures are grpcio's, because callers read them. Loop thread only.
+"""
+
+import asyncio
+import random
+import socket
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Self
+
+import grpc
+
+from penstock.node.network.addresses import address_of
+from penstock.node.network.http2.connection import GOAWAY, SETTINGS, ConnectionLimits, Http2Connection
+from penstock.node.network.loop_grpc.callers import address_uri
+from penstock.node.network.loop_grpc.calls import ClientCall, Codec
+from penstock.node.network.loop_grpc.dialing import Place, connect, look_up
+from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
+from penstock.node.network.loop_grpc.options import limits_of
+from penstock.node.network.tls.names import is_valid_for
+from penstock.protocol.address import Address
+from penstock.protocol.keepalive import ChannelOptions
+
+State = grpc.ChannelConnectivity
+
+RESOLVE_S = 10.0
+"""Longest wait for the addresses of a name."""
+RESOLVE_KNOWN_S = 0.25
+"""The same, as long as the addresses that it had before have not failed."""
+GREETING_S = 3.0
+"""For TLS and the server's SETTINGS, once TCP has connected. They take several turns of a loop that may be busy."""
+BACKOFF_FACTOR = 1.6
+BACKOFF_JITTER = 0.2
+LAST_STREAM = (1 << 31) - 1
+"""HTTP/2 has no higher number, so further calls get a new connection."""
+CLOSED = "Channel is closed."
+
+
+class _ConnectError(Exception):
+    """An attempt to connect has failed. The message is for the calls."""
+
+
+class LoopChannel:
+    """A channel with what nodes and generated stubs use of grpc.aio.Channel."""
+
+    def __init__(self, address: Address, tls: ssl.SSLContext | None, options: ChannelOptions) -> None:
+        self._address, self._tls, self._limits = address, tls, limits_of(options)
+        self._state = State.IDLE
+        self._changed = asyncio.Event()  # another one for each state
+        self._failure = ""
+        self._current: _ClientConnection | None = None  # exactly while READY
+        self._connections: set[_ClientConnection] = set()  # also those that only finish their calls
+        self._connecting: asyncio.Task[None] | None = None
+        self._calls: set[ClientCall] = set()
+        self._waiting: dict[ClientCall, bool] = {}  # for a connection; and whether beyond a failed attempt
+        self._places: list[Place] = []
+        self._resolved_s = 0.0
+        self.unary_unary = self.unary_stream = partial(self._method, self._call_with_request)
+        self.stream_unary = self.stream_stream = partial(self._method, self._call_with_stream)
+        self._authority = str(address)
+
+    # ---- calls
+
+    def _method(
+        self,
+        call: Callable[..., ClientCall],
+        method: str,
+        request_serializer: Callable[[Any], bytes] | None = None,
+        response_deserializer: Callable[[bytes], Any] | None = None,
+        _registered_method: bool = False,
+    ) -> Callable[..., ClientCall]:
+        block = request_block(self._authority, method, is_secure=self._tls is not None)
+        return partial(call, block, Codec(request_serializer, response_deserializer))
+
+    def _call_with_request(self, block: bytes, codec: Codec, request: Any, **options: Any) -> ClientCall:
+        return self._call(block, codec, lambda call: call.send_only(request), **options)
+
+    def _call_with_stream(self, block: bytes, codec: Codec, request_iterator: Any = None, **options: Any) -> ClientCall:
+        def prepare(call: ClientCall) -> None:
+            if request_iterator is not None:
+                call.send_all(request_iterator)
+
+        return self._call(block, codec, prepare, **options)
+
+    def _call(
+        self,
+        block: bytes,
+        codec: Codec,
+        prepare: Callable[[ClientCall], None],
+        *,
+        timeout: float | None = None,
+        metadata: Pairs | None = None,
+        wait_for_ready: bool | None = None,
+    ) -> ClientCall:
+        self._check_open()
+        call = ClientCall(self._limits, codec, block + metadata_block(metadata or ()), timeout)
+        prepare(call)
+        self._calls.add(call)
+        call.add_done_callback(self._on_call_end)
+        if self._current is not None:
+            self._open(call, self._current)
+        elif self._state is State.TRANSIENT_FAILURE and not wait_for_ready:  # later, so that `write` tells why
+            asyncio.get_running_loop().call_soon(call.fail, Code.UNAVAILABLE, self._failure)
+        else:
+            self._waiting[call] = bool(wait_for_ready)
+            self._connect_if_idle()
+        return call
+
+    def _open(self, call: ClientCall, connection: "_ClientConnection") -> None:
+        if call.open(connection) >= LAST_STREAM:
+            self._retire(connection)
+
+    def _on_call_end(self, call: ClientCall) -> None:
+        self._calls.discard(call)
+        self._waiting.pop(call, None)
+        if len(self._connections) > (self._current is not None):
+            self._close_retired()
+
+    # ---- state
+
+    def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
+        """Return the state, from before any attempt that this begins."""
+        state = self._state
+        if try_to_connect:
+            self._connect_if_idle()
+        return state
+
+    async def wait_for_state_change(self, last_observed_state: grpc.ChannelConnectivity) -> None:
+        """Return when the state is another one. Raises grpc.aio.UsageError if the channel is closed."""
+        self._check_open()
+        if self._state is last_observed_state:
+            await self._changed.wait()
+
+    async def channel_ready(self) -> None:
+        """Wait until the channel is connected. Raises grpc.aio.UsageError if it is closed."""
+        while (state := self.get_state(try_to_connect=True)) is not State.READY:
+            await self.wait_for_state_change(state)
+
+    def _check_open(self) -> None:
+        if self._state is State.SHUTDOWN:
+            raise grpc.aio.UsageError(CLOSED)
+
+    def _enter(self, state: grpc.ChannelConnectivity) -> None:
+        if state is not self._state and self._state is not State.SHUTDOWN:
+            self._state = state
+            self._changed.set()
+            self._changed = asyncio.Event()
+
+    # ---- connecting
+
+    def _connect_if_idle(self) -> None:
+        if self._state is State.IDLE:
+            self._enter(State.CONNECTING)
+            self._connecting = asyncio.get_running_loop().create_task(self._connect())
+
+    async def _connect(self) -> None:
+        loop, backoff_s = asyncio.get_running_loop(), self._limits.first_backoff_s
+        while True:
+            next_s = loop.time() + backoff_s * random.uniform(1 - BACKOFF_JITTER, 1 + BACKOFF_JITTER)  # noqa: S311  no secret
+            try:
+                connection = await self._attempt(max(self._limits.connect_s, backoff_s))
+                break
+            except _ConnectError as error:
+                self._on_failure(str(error))
+            await asyncio.sleep(next_s - loop.time())
+            backoff_s = min(backoff_s * BACKOFF_FACTOR, self._limits.last_backoff_s)
+        self._current, self._connecting = connection, None
+        self._connections.add(connection)
+        connection.gone.add_done_callback(lambda _: self._connections.discard(connection))
+        self._enter(State.READY)
+        while self._waiting and self._current is connection:
+            call = next(iter(self._waiting))
+            del self._waiting[call]
+            self._open(call, connection)
+
+    def _on_failure(self, text: str) -> None:
+        self._failure = text
+        self._enter(State.TRANSIENT_FAILURE)
+        for call in [call for call, is_patient in self._waiting.items() if not is_patient]:
+            call.fail(Code.UNAVAILABLE, text)
+
+    async def _attempt(self, connect_s: float) -> "_ClientConnection":
+        """Try each address in turn. Raises _ConnectError."""
+        last = ""
+        for place in await self._resolve():
+            try:
+                return await self._greet(await connect(place, connect_s))
+            except OSError as error:
+                last = f"{address_uri(*place.address[:2])}: Failed to connect to remote host: {error.strerror}"
+            except _ConnectError as error:
+                last = f"{address_uri(*place.address[:2])}: {error}"
+        raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last}")
+
+    async def _resolve(self) -> list[Place]:
+        """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
+
+        If that fails, its former addresses stay in use, as in grpcio: nodes outlast their name servers.
+        """
+        loop, (host, port) = asyncio.get_running_loop(), self._address
+        if "%" not in host and (literal := address_of(host)) is not None:
+            return [Place(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
+        if not self._places or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
+            is_known = self._places and self._state is not State.TRANSIENT_FAILURE
+            try:
+                async with asyncio.timeout(RESOLVE_KNOWN_S if is_known else RESOLVE_S):
+                    self._places = await look_up(self._address)
+            except (OSError, UnicodeError) as error:
+                if self._places:
+                    return self._places
+                raise _ConnectError(
+                    f"DNS resolution failed for {self._address}: {str(error) or 'timed out'}"
+                ) from error
+            self._resolved_s = loop.time()
+        return self._places
+
+    async def _greet(self, connected: socket.socket) -> "_ClientConnection":
+        """Begin TLS and HTTP/2, and wait for the server's SETTINGS. Raises _ConnectError."""
+        connection = _ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
+        tls: dict[str, Any] = {}
+        if self._tls is not None:
+            name = self._address.host.removesuffix(".")  # RFC 6066, 3
+            tls = {"ssl": self._tls, "server_hostname": name, "ssl_handshake_timeout": GREETING_S}
+        try:
+            transport, _ = await connection.loop.create_connection(lambda: connection, sock=connected, **tls)
+            if tls and not is_valid_for(transport.get_extra_info("peercert") or {}, self._address.host):
+                connection.abort(f"Peer name {self._address.host} is not in peer certificate")
+            await connection.settled.wait()
+        except OSError as error:
+            raise _ConnectError(f"Tls handshake failed: {str(error) or type(error).__name__}") from error
+        except asyncio.CancelledError:
+            if connection.is_open:
+                connection.abort(CLOSED)
+            raise
+        if connection.refusal:
+            connection.abort(connection.refusal)
+            raise _ConnectError(connection.refusal)
+        return connection
+
+    def _retire(self, connection: "_ClientConnection") -> None:
+        """Begin no more calls on a connection."""
+        if connection is self._current:
+            self._current = None
+            self._enter(State.IDLE)
+            if self._waiting:
+                self._connect_if_idle()
+            self._close_retired()
+
+    def _close_retired(self) -> None:
+        for connection in list(self._connections):
+            if connection is not self._current and not connection.streams:
+                connection.close("the connection is not needed any more")
+
+    # ---- the end
+
+    async def close(self, grace: float | None = None) -> None:
+        """Begin no more calls, and cancel those that have not ended after `grace` seconds. None: at once."""
+        self._enter(State.SHUTDOWN)
+        try:
+            if grace and self._calls:
+                await asyncio.wait([_end_of(call) for call in self._calls], timeout=grace)
+        finally:
+            for call in list(self._calls):
+                call.cancel()
+            ending = [connection.gone for connection in self._connections]
+            if self._connecting is not None:
+                self._connecting.cancel()
+                ending.append(self._connecting)
+            for connection in list(self._connections):
+                connection.abort(CLOSED)
+        if ending:
+            await asyncio.wait(ending)  # a turn of the loop: nothing here waits for the peer
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+def _end_of(call: ClientCall) -> "asyncio.Future[None]":
+    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    call.add_done_callback(lambda _: ended.set_result(None))
+    return ended
+
+
+class _ClientConnection(Http2Connection):
+    """The connection to a server."""
+
+    def __init__(self, limits: ConnectionLimits, retire: Callable[["_ClientConnection"], None]) -> None:
+        super().__init__(limits, is_server=False)
+        self._retire = retire
+        self.settled = asyncio.Event()
+        """Set when the server has greeted, or will not."""
+        self.refusal = ""
+        """Why it takes no calls. Empty: it does, or may."""
+
+    def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
+        """The answer to a call that has ended is of no use."""
+
+    def on_signal(self, kind: int) -> None:
+        """The server has greeted, or goes away."""
+        if kind == SETTINGS:
+            self.settled.set()
+        elif kind == GOAWAY:
+            self.on_ended("GOAWAY received")
+
+    def on_ended(self, reason: str) -> None:
+        """Tell the channel."""
+        self.refusal = self.refusal or reason
+        self.settled.set()
+        self._retire(self)

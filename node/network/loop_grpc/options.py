@@ -1,0 +1,80 @@
+"""Reads grpcio's channel options, so that one list of them sets the limits of both implementations."""
+
+from typing import NamedTuple
+
+from penstock.node.network.http2.connection import ConnectionLimits
+from penstock.protocol.keepalive import ChannelOptions
+
+DEFAULTS = {
+    "grpc.http2.lookahead_bytes": 4 << 20,
+    "grpc.http2.max_frame_size": 16 << 10,
+    "grpc.absolute_max_metadata_size": 16 << 10,
+    "grpc.max_concurrent_streams": 1_000,
+    "grpc.server_handshake_timeout_ms": 120_000,
+    "grpc.keepalive_time_ms": 7_200_000,
+    "grpc.http2.ping_timeout_ms": 60_000,
+    "grpc.keepalive_timeout_ms": 20_000,
+    "grpc.max_send_message_length": (1 << 31) - 1,
+    "grpc.max_receive_message_length": 4 << 20,
+    "grpc.max_allowed_incoming_connections": 10_000,
+    "grpc.initial_reconnect_backoff_ms": 1_000,
+    "grpc.max_reconnect_backoff_ms": 120_000,
+    "grpc.min_reconnect_backoff_ms": 20_000,
+    "grpc.dns_min_time_between_resolutions_ms": 30_000,
+}
+ALWAYS = {
+    "grpc.so_reuseport": 0,
+    "grpc.http2.bdp_probe": 0,
+    "grpc.http2.max_ping_strikes": 0,
+    "grpc.http2.max_pings_without_data": 0,
+    "grpc.keepalive_permit_without_calls": 1,
+    "grpc.use_local_subchannel_pool": 1,
+    "grpc.enable_http_proxy": 0,
+}
+"""What cannot be otherwise here."""
+HELD_MESSAGES = 4
+"""A connection holds at most so many times the largest message, of what has arrived and is not read yet."""
+
+
+class GrpcLimits(NamedTuple):
+    """The limits of a server or a channel."""
+
+    connection: ConnectionLimits
+    send_bytes: int
+    receive_bytes: int
+    held_bytes: int
+    connections: int
+    first_backoff_s: float
+    last_backoff_s: float
+    connect_s: float
+    resolve_again_s: float
+
+
+def limits_of(options: ChannelOptions) -> GrpcLimits:
+    """Return what the options mean. Raises ValueError for one that would have no effect."""
+    given = DEFAULTS | dict(options)
+    fixed = ALWAYS | {"grpc.max_metadata_size": given["grpc.absolute_max_metadata_size"]}
+    for name, value in options:
+        if name not in DEFAULTS and fixed.get(name) != value:
+            raise ValueError(f"gRPC on the event loop does not have the option {name} = {value}")
+    connection = ConnectionLimits(
+        window_bytes=given["grpc.http2.lookahead_bytes"],
+        frame_bytes=given["grpc.http2.max_frame_size"],
+        header_list_bytes=given["grpc.absolute_max_metadata_size"],
+        streams=given["grpc.max_concurrent_streams"],
+        greeting_s=given["grpc.server_handshake_timeout_ms"] / 1000,
+        keepalive_s=given["grpc.keepalive_time_ms"] / 1000,
+        ping_timeout_s=given["grpc.http2.ping_timeout_ms"] / 1000,
+        unacknowledged_ms=given["grpc.keepalive_timeout_ms"],
+    )
+    return GrpcLimits(
+        connection,
+        send_bytes=given["grpc.max_send_message_length"],
+        receive_bytes=given["grpc.max_receive_message_length"],
+        held_bytes=HELD_MESSAGES * max(given["grpc.max_receive_message_length"], connection.window_bytes),
+        connections=given["grpc.max_allowed_incoming_connections"],
+        first_backoff_s=given["grpc.initial_reconnect_backoff_ms"] / 1000,
+        last_backoff_s=given["grpc.max_reconnect_backoff_ms"] / 1000,
+        connect_s=given["grpc.min_reconnect_backoff_ms"] / 1000,
+        resolve_again_s=given["grpc.dns_min_time_between_resolutions_ms"] / 1000,
+    )

@@ -1,0 +1,319 @@
+"""A gRPC server on the event loop: its ports and connections, which calls it takes, and how it stops.
+
+Loop thread only.
+"""
+
+import asyncio
+import contextvars
+import socket
+import ssl
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+import grpc
+
+from penstock.node.network.http2.connection import LINGER_S, PING_ACK, ErrorCode, Http2Connection
+from penstock.node.network.loop_grpc.callers import caller_of
+from penstock.node.network.loop_grpc.headers import (
+    RESPONSE,
+    CallError,
+    Code,
+    Request,
+    read_request,
+    split_timeout,
+    status_block,
+)
+from penstock.node.network.loop_grpc.options import limits_of
+from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
+from penstock.node.network.tls.port import BACKLOG, SHUTDOWN_S, ConnectionAcceptor, ListeningPort, listening_sockets
+from penstock.node.network.tls.protocol_detection import DetectedProtocol
+from penstock.protocol.address import Address, unmapped
+from penstock.protocol.keepalive import ChannelOptions
+
+HANDLERS_PER_STREAM = 2
+"""Handlers of a connection, for each stream that it may have: those of cancelled calls need a while to end."""
+KNOWN_REQUESTS = 16
+KNOWN_REQUEST_BYTES = 1_024
+"""A connection remembers what so many header blocks of up to this size mean."""
+HANDLERS_END_S = 5.0
+"""How long a server that stops waits for the handlers that it has cancelled."""
+STOPPED = "Cancelling all calls"
+NOT_GRPC = b"This port serves gRPC.\n"
+
+
+class ServerTls(NamedTuple):
+    """The TLS of a server."""
+
+    context: Callable[[], ssl.SSLContext]
+    """For the next handshake."""
+    plaintext: bool
+    """Whether clients without TLS are served too."""
+
+
+class LoopServer(grpc.aio.Server):
+    """A server with the interface of grpc.aio's. All its handlers are coroutines or asynchronous generators."""
+
+    def __init__(self, interceptors: Sequence[grpc.aio.ServerInterceptor], options: ChannelOptions) -> None:
+        self.limits = limits_of(options)
+        self.connections: set[_ServerConnection] = set()
+        self.handlers: set[asyncio.Task[None]] = set()
+        self.context = contextvars.copy_context()
+        """Each handler starts with a copy, whatever has accepted its connection."""
+        self.find: FindHandler = self._find
+        for interceptor in reversed(interceptors):
+            self.find = partial(interceptor.intercept_service, self.find)
+        self.is_serving = False
+        self._services: list[grpc.GenericRpcHandler] = []
+        self._tls: ServerTls | None = None
+        self._sockets: list[socket.socket] = []  # that are not served yet
+        self._acceptors: list[ConnectionAcceptor] = []
+        self._ports: list[ListeningPort] = []
+        self._stopped = asyncio.Event()
+
+    # ---- services
+
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
+        """Serve these too. The first that knows a method has it."""
+        self._services.extend(generic_rpc_handlers)
+
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
+        """Do nothing. Generated code adds each of these as a generic handler too."""
+
+    async def _find(self, details: grpc.HandlerCallDetails) -> Any:
+        return next((found for service in self._services if (found := service.service(details)) is not None), None)
+
+    # ---- ports
+
+    def listen(self, address: Address, tls: ServerTls | None = None) -> None:
+        """Take a port, which is served from `start` on. All ports have the same TLS. Raises OSError.
+
+        As with grpcio, 0.0.0.0 stands for the addresses of IPv6 too.
+        """
+        self._tls = tls
+        address = address._replace(host="::" if address.is_wildcard else unmapped(address.host))
+        if tls is None:
+            self._sockets += listening_sockets(address)
+        else:
+            self._acceptors.append(ConnectionAcceptor(address, self._begin))
+
+    def add_insecure_port(self, address: str) -> int:
+        """Take a port without TLS, and return its number. 0 in the address: any. Raises OSError."""
+        host, _, port = address.rpartition(":")
+        self.listen(Address(host.strip("[]"), int(port)))
+        return int(self._sockets[-1].getsockname()[1])
+
+    def add_secure_port(self, address: str, server_credentials: grpc.ServerCredentials) -> int:
+        """Raise grpc.aio.UsageError: only grpcio can read its credentials. `listen` takes a context."""
+        raise grpc.aio.UsageError(f"{address} cannot be served with {type(server_credentials).__name__}")
+
+    async def start(self) -> None:
+        """Serve the ports."""
+        loop = asyncio.get_running_loop()
+        self.is_serving = True
+        while self._sockets:
+            new = partial(_ServerConnection, self)
+            self._ports.append(await loop.create_server(new, sock=self._sockets.pop(), backlog=BACKLOG))
+        for acceptor in self._acceptors:
+            acceptor.start()
+
+    async def _begin(self, connection: socket.socket, opening: DetectedProtocol) -> None:
+        if opening is not DetectedProtocol.PLAIN:
+            await self.take_socket(connection)
+        elif self._takes_plaintext:
+            await asyncio.get_running_loop().connect_accepted_socket(partial(_ServerConnection, self), connection)
+        else:
+            raise ConnectionRefusedError("it uses no TLS")
+
+    @property
+    def _takes_plaintext(self) -> bool:
+        return self._tls is None or self._tls.plaintext
+
+    async def take_socket(self, connection: socket.socket) -> None:
+        """Serve a connection that begins with TLS, and of which nothing was read. Raises OSError."""
+        if self._tls is None:
+            raise ConnectionRefusedError("it uses TLS")
+        await asyncio.get_running_loop().connect_accepted_socket(
+            partial(_ServerConnection, self, is_secure=True),
+            connection,
+            ssl=self._tls.context(),
+            ssl_handshake_timeout=self.limits.connection.greeting_s,
+            ssl_shutdown_timeout=SHUTDOWN_S,
+        )
+
+    def take_transport(self, transport: asyncio.Transport, begun: bytes) -> None:
+        """Serve a connection of another port, of which these bytes were read.
+
+        It counts as one without TLS: that port's handshake has not checked what this server's does.
+        """
+        if not self._takes_plaintext:
+            transport.abort()
+            return
+        connection = _ServerConnection(self)
+        transport.set_protocol(connection)
+        connection.connection_made(transport)
+        connection.data_received(begun)
+        if not transport.is_closing():
+            transport.resume_reading()
+
+    # ---- the end
+
+    async def stop(self, grace: float | None) -> None:
+        """Take no more calls, and cancel those that have not ended after `grace` seconds. None: at once."""
+        self.is_serving = False
+        ports: list[ListeningPort] = [*self._sockets, *self._acceptors, *self._ports]
+        for port in ports:
+            port.close()
+        self._sockets, self._acceptors, self._ports = [], [], []
+        try:
+            if grace:
+                for connection in list(self.connections):
+                    connection.drain()
+                await _wait([connection.gone for connection in self.connections], grace)
+            for connection in list(self.connections):
+                connection.cancel_all()
+            await _wait([connection.gone for connection in self.connections], LINGER_S)
+        finally:
+            for connection in list(self.connections):
+                connection.abort(STOPPED)
+            self._stopped.set()
+        await _wait(self.handlers - {asyncio.current_task()}, HANDLERS_END_S)
+
+    async def wait_for_termination(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109  grpc.aio's interface
+        """Wait until the server has stopped. Return whether the time was over before."""
+        try:
+            await asyncio.wait_for(self._stopped.wait(), timeout)
+        except TimeoutError:
+            return True
+        return False
+
+
+async def _wait(futures: Iterable["asyncio.Future[None]"], timeout_s: float) -> None:
+    if pending := set(futures):
+        await asyncio.wait(pending, timeout=timeout_s)
+
+
+class _ServerConnection(Http2Connection):
+    """The connection of one client."""
+
+    def __init__(self, server: LoopServer, *, is_secure: bool = False) -> None:
+        super().__init__(server.limits.connection, is_server=True)
+        self._server = server
+        self._is_secure = is_secure
+        self._caller: Caller
+        self._known: dict[bytes, Request] = {}
+        self._handler_count = 0
+        self._is_draining = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Greet the client, or close the connection if the server has too many or has stopped."""
+        server = self._server
+        if not server.is_serving or len(server.connections) >= server.limits.connections:
+            transport.close()
+            return
+        server.connections.add(self)
+        self._caller = caller_of(transport, is_secure=self._is_secure)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Make room for another one."""
+        self._server.connections.discard(self)
+        super().connection_lost(exc)
+
+    def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
+        """Begin a call, or refuse it."""
+        if not block.startswith(b"\n:"):  # trailers of a stream that this side has left
+            return
+        if self._handler_count >= HANDLERS_PER_STREAM * self.limits.streams:
+            self.session.reset(number, ErrorCode.REFUSED_STREAM)
+            return
+        try:
+            block, timeout_s = split_timeout(block)
+            request = self._known.get(block) or self._read(block)
+        except CallError as error:
+            self.session.respond(number, RESPONSE + status_block(error.code, error.details), True)  # noqa: FBT003  compiled: no keywords
+            return
+        if request.http_status == 200:
+            self._serve(number, request, timeout_s)
+        else:
+            self.streams[number] = _OtherRequest(self, number, request.http_status)
+        if is_last:
+            self.streams[number].on_end()
+
+    def _read(self, block: bytes) -> Request:
+        request = read_request(block)
+        if len(block) <= KNOWN_REQUEST_BYTES:
+            if len(self._known) >= KNOWN_REQUESTS:
+                self._known.clear()
+            self._known[block] = request
+        return request
+
+    def _serve(self, number: int, request: Request, timeout_s: float | None) -> None:
+        server = self._server
+        call = ServedCall(server.limits, request, self._caller)
+        call.open(self, number, timeout_s)
+        call.task = task = self.loop.create_task(call.serve(server.find), context=server.context.copy())
+        self._handler_count += 1
+        server.handlers.add(task)
+        task.add_done_callback(self._on_handler_end)
+
+    def _on_handler_end(self, task: "asyncio.Task[None]") -> None:
+        self._handler_count -= 1
+        self._server.handlers.discard(task)
+
+    def drain(self) -> None:
+        """Take only the calls that are on their way, and close when all have ended (RFC 9113, 6.8)."""
+        self._is_draining = True
+        self.session.announce_goaway()
+        self.flush()
+        self.session.ping()  # it would overtake a GOAWAY that waits in nghttp2
+        self.flush()
+
+    def on_signal(self, kind: int) -> None:
+        """When the client has answered the ping, it knows that this side goes away."""
+        if kind == PING_ACK and self._is_draining:
+            self._is_draining = False
+            self.session.goaway(b"")
+
+    def cancel_all(self) -> None:
+        """End all calls, and close. One that is held up ends with the connection: a reset would say CANCELLED."""
+        self.session.goaway(STOPPED.encode())
+        for number, stream in list(self.streams.items()):
+            if isinstance(stream, ServedCall) and not self.session.watch_unsent(number):
+                stream.fail(Code.UNAVAILABLE, STOPPED)
+        self.flush()
+        self.close(STOPPED)
+        if not self.transport.is_closing():
+            self.transport.close()  # without waiting for the client's end
+
+    def on_ended(self, reason: str) -> None:
+        """Nobody else needs to know."""
+
+
+class _OtherRequest:
+    """A request of HTTP that is no call. Its body is dropped, and then it is told so."""
+
+    def __init__(self, connection: Http2Connection, number: int, status: int) -> None:
+        self._session, self._number, self._status = connection.session, number, status
+
+    def on_headers(self, block: bytes, is_last: bool) -> None:
+        del block
+        if is_last:
+            self.on_end()
+
+    def on_data(self, data: bytes) -> None:
+        self._session.consume(self._number, len(data))
+
+    def on_end(self) -> None:
+        self._session.respond(self._number, b"\n:status\0%d\ncontent-type\0text/plain" % self._status, False)  # noqa: FBT003  compiled: no keywords
+        self._session.send(self._number, b"", NOT_GRPC)
+        self._session.end(self._number)
+
+    def on_sent(self) -> None:
+        """Nobody waits for it."""
+
+    def on_closed(self, code: int) -> None:
+        """It holds nothing."""
+
+    def on_lost(self, reason: str) -> None:
+        """It holds nothing."""

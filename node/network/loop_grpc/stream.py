@@ -1,0 +1,179 @@
+"""The messages of one call in both directions, with flow control: what a server's and a client's calls have in common.
+
+The peer gets window back only for what a reader has asked for, and a write returns only when its message is with the
+transport. Neither keeps the loop for long, however much is ready. Loop thread only.
+"""
+
+import asyncio
+from abc import ABC, abstractmethod
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+
+from penstock.node.network.http2.connection import Http2Connection
+from penstock.node.network.loop_grpc.headers import CallError, Code
+from penstock.node.network.loop_grpc.messages import PREFIX, PREFIX_BYTES, Inbox, decompress
+from penstock.node.network.loop_grpc.options import GrpcLimits
+
+TURN_BYTES = 256 << 10
+"""A task that has read or written so much without waiting lets the others run."""
+MESSAGE_COST_BYTES = TURN_BYTES // 16
+"""What each message counts for beyond its size."""
+WINDOW_STEPS = 16
+"""The window is given back in so many steps."""
+LOOP_DECOMPRESS_BYTES = 256 << 10
+"""Larger messages are decompressed by a thread."""
+
+_decompressor = ThreadPoolExecutor(1, "grpc-decompress")
+"""Its thread starts with the first such message."""
+
+
+class MessageStream(ABC):
+    """A call's stream of HTTP/2."""
+
+    def __init__(self, limits: GrpcLimits) -> None:
+        self._limits = limits
+        self._connection: Http2Connection | None = None
+        """None: the stream is not open yet, or not any more."""
+        self._number = 0
+        self._inbox = Inbox(limits.receive_bytes)
+        self._encoding = b""
+        self._has_all = False
+        """Nothing more will arrive."""
+        self._held_bytes = 0  # this stream's part of the connection's
+        self._reader: asyncio.Future[None] | None = None
+        self._sending: asyncio.Event | None = None  # while a message waits for room
+        self._read_bytes = self._written_bytes = 0  # since the last wait
+
+    @abstractmethod
+    def fail(self, code: grpc.StatusCode, details: str) -> None:
+        """End the call now, at both ends, unless it has ended. What has arrived is dropped."""
+
+    @abstractmethod
+    def _overflow_code(self) -> grpc.StatusCode:
+        """Return the status for a call whose connection holds too much."""
+
+    def _attach(self, connection: Http2Connection, number: int) -> None:
+        self._connection, self._number = connection, number
+
+    def _detach(self) -> None:
+        """Leave the connection, and wake who waits for it."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.streams.pop(self._number, None)
+            connection.held_bytes -= self._held_bytes
+        self.on_sent()
+        self._end_reading()
+
+    def _drop_unread(self) -> None:
+        self._inbox = Inbox(0)
+        self._release(self._held_bytes)
+        self._end_reading()
+
+    # ---- reading
+
+    def on_data(self, data: bytes) -> None:
+        """See StreamListener."""
+        connection = self._connection
+        if connection is None or self._has_all:
+            return
+        self._inbox.add(data)
+        self._held_bytes += len(data)
+        connection.held_bytes += len(data)
+        if connection.held_bytes > self._limits.held_bytes:
+            self.fail(self._overflow_code(), f"the connection has more than {self._limits.held_bytes} unread bytes")
+        elif (reader := self._reader) is not None and not reader.done():
+            reader.set_result(None)
+
+    def _end_reading(self) -> None:
+        self._has_all = True
+        if (reader := self._reader) is not None and not reader.done():
+            reader.set_result(None)
+
+    async def _receive(self) -> bytes | None:
+        """Return the next message. None: there is none, or the call has failed."""
+        if self._read_bytes > TURN_BYTES:
+            self._read_bytes = 0
+            await asyncio.sleep(0)
+        try:
+            while (message := self._take()) is None:
+                if self._has_all:
+                    return None
+                if self._reader is not None and not self._reader.done():
+                    raise grpc.aio.UsageError("another task reads from this call")
+                self._reader, self._read_bytes = asyncio.get_running_loop().create_future(), 0
+                await self._reader
+            plain = await self._decompress(message) if self._inbox.is_compressed else message
+        except CallError as error:
+            self.fail(error.code, error.details)
+            return None
+        self._release(len(message) + PREFIX_BYTES)
+        self._read_bytes += len(plain) + MESSAGE_COST_BYTES
+        return plain
+
+    def _take(self) -> bytes | None:
+        inbox, connection = self._inbox, self._connection
+        message = inbox.take()
+        if message is None and self._has_all and not inbox.is_empty:  # a status that tells why stays
+            raise CallError(Code.INTERNAL, "the stream has ended in the middle of a message")
+        if connection is not None and inbox.taken_bytes * WINDOW_STEPS >= connection.limits.window_bytes:
+            connection.session.consume(self._number, inbox.taken_bytes)
+            inbox.taken_bytes = 0
+            connection.flush()
+        return message
+
+    def _release(self, size: int) -> None:
+        size = min(size, self._held_bytes)  # all was released if the call has failed meanwhile
+        self._held_bytes -= size
+        if self._connection is not None:
+            self._connection.held_bytes -= size
+
+    async def _decompress(self, message: bytes) -> bytes:
+        most, plain = self._limits.receive_bytes, None
+        if len(message) <= LOOP_DECOMPRESS_BYTES:
+            plain = decompress(message, self._encoding, min(most, LOOP_DECOMPRESS_BYTES))
+        if plain is None:
+            loop = asyncio.get_running_loop()
+            plain = await loop.run_in_executor(_decompressor, decompress, message, self._encoding, most)
+        if plain is None:
+            raise CallError(Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({most}) when decompressed")
+        return plain
+
+    # ---- writing
+
+    def _submit(self, connection: Http2Connection, message: bytes) -> bool:
+        """Hand a message to nghttp2, which has no other one of this stream. False: the call has failed."""
+        if len(message) > self._limits.send_bytes:
+            text = f"Sent message larger than max ({len(message)} vs. {self._limits.send_bytes})"
+            self.fail(Code.RESOURCE_EXHAUSTED, text)
+            return False
+        connection.session.send(self._number, PREFIX.pack(0, len(message)), message)
+        return True
+
+    async def _send(self, message: bytes) -> bool:
+        """Send a message. False: the call has ended before all of it was sent."""
+        while self._sending is not None:
+            await self._sending.wait()
+        connection = self._connection
+        if connection is None or not self._may_send() or not self._submit(connection, message):
+            return False
+        connection.flush()
+        if self._connection is not None and connection.session.watch_unsent(self._number):
+            self._sending, self._written_bytes = asyncio.Event(), 0
+            await self._sending.wait()
+            return self._connection is not None
+        self._written_bytes += len(message) + MESSAGE_COST_BYTES
+        if self._written_bytes > TURN_BYTES:
+            self._written_bytes = 0
+            await asyncio.sleep(0)
+        return True
+
+    @abstractmethod
+    def _may_send(self) -> bool:
+        """Return whether this side has not ended its messages."""
+
+    def on_sent(self) -> None:
+        """See StreamListener."""
+        if self._sending is not None:
+            self._sending.set()
+            self._sending = None

@@ -1,0 +1,39 @@
+"""Nodes whose gRPC is by different libraries form one cluster, and each says which it uses."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from penstock.client import Admin, Producer
+from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
+from tests.cluster.conftest import CALM
+from tests.cluster.reading import healthy, read_all
+from tests.cluster.writing import Writer, check
+from tests.nghttp2 import needs_nghttp2
+from tests.nodes import formatted, running
+
+SAID = {1: "on the event loop, with nghttp2 1.", 2: "as grpc_library says", 3: "for lack of nghttp2: Penstock runs"}
+
+
+@pytest.mark.long
+@needs_nghttp2
+async def test_by_default_by_the_setting_and_for_lack_of_the_library(tmp_path):
+    plan = make_plan(free_ports(6), limits=CALM)
+    nodes = (*plan.nodes[:2], replace(plan.nodes[2], wrapper=("env", "PENSTOCK_PURE=1")))
+    with running(formatted(tmp_path / "cluster", replace(plan, nodes=nodes))) as cluster:
+        cluster.kill(2)
+        settings = cluster.node_dir(2) / "node.toml"
+        settings.write_text(f'grpc_library = "grpcio"\n{settings.read_text()}')
+        await asyncio.to_thread(cluster.start)
+        await asyncio.to_thread(cluster.wait_serving)
+        await healthy(cluster)
+        async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:
+            await admin.create_topic("mixed", assignments=[[1, 2, 3], [2, 1, 3], [3, 1, 2]])
+            writer = Writer(producer, "mixed")
+            await writer.more(300)
+            await writer.stop()
+        check(writer, await read_all(cluster.bootstrap, "mixed"))
+        for node_id, text in SAID.items():
+            assert text in cluster.log_path(node_id).read_text().rpartition("gRPC runs ")[2].partition("\n")[0]

@@ -1,0 +1,233 @@
+"""The channel on the event loop: names, silent and strange servers, and connections that are used up."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+import trustme
+from cryptography import x509
+
+from penstock.client.local.ports import free_ports
+from penstock.node.cluster.peers import channel_to
+from penstock.node.network.loop_grpc import channel as module
+from penstock.node.network.tls.credentials import InterNodeTls
+from penstock.node.services.rpc.server import GrpcListener, new_server
+from penstock.node.settings.tls import PeerTlsSettings
+from penstock.protocol.address import Address
+from penstock.protocol.connecting import plain_reason
+from tests.certificates import Authority
+from tests.nghttp2 import LIBRARIES, needs_nghttp2
+from tests.node.network.loop_grpc import ends
+from tests.node.network.loop_grpc.ends import RawClient, code_of, frame, serving
+
+pytestmark = needs_nghttp2
+Code = grpc.StatusCode
+State = grpc.ChannelConnectivity
+
+
+@contextlib.asynccontextmanager
+async def answering(greeting: bytes, answer: bytes, library: str = "nghttp2", **given: int) -> AsyncIterator[Any]:
+    """Return a channel to a server that sends these frames at once, those for the first call, and nothing else."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writers.append(writer)
+        writer.write(greeting)
+        with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+            await reader.readexactly(len(ends.PREFACE))
+            if await RawClient(reader, writer).next(ends.HEADERS):
+                writer.write(answer)
+
+    writers: list[asyncio.StreamWriter] = []
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    address = Address(*server.sockets[0].getsockname())
+    try:
+        async with asyncio.timeout(ends.WAIT_S):
+            async with channel_to(address, None, ends.options(**given), on_loop=library == "nghttp2") as channel:
+                yield channel
+    finally:
+        server.close()
+        for writer in writers:
+            writer.transport.abort()
+
+
+GREETING = frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK)
+LAST = ends.END_HEADERS | ends.END_STREAM
+
+
+def _status(number: int) -> bytes:
+    return frame(ends.HEADERS, b"\0" + ends.text(b":status") + ends.text(b"%d" % number), LAST, 1)
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [
+        (_status(503), Code.UNAVAILABLE),
+        (_status(404), Code.UNIMPLEMENTED),
+        (frame(ends.RST_STREAM, (8).to_bytes(4), 0, 1), Code.CANCELLED),
+        (frame(ends.RST_STREAM, (2).to_bytes(4), 0, 1), Code.INTERNAL),
+    ],
+    ids=["503", "404", "cancel", "error"],
+)
+async def test_an_answer_without_a_status_gets_one(library: str, answer: bytes, code: grpc.StatusCode) -> None:
+    async with answering(GREETING, answer, library, min_reconnect_backoff_ms=60_000) as channel:
+        assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is code
+
+
+async def test_a_call_that_goaway_has_overtaken_is_unavailable() -> None:
+    async with answering(GREETING, frame(ends.GOAWAY, bytes(8))) as channel:
+        assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
+        assert channel.get_state() is State.IDLE
+
+
+async def test_a_server_that_answers_no_ping_is_given_up() -> None:
+    async with answering(GREETING, b"", keepalive_time_ms=50, http2__ping_timeout_ms=50) as channel:
+        call = channel.unary_unary("/t.T/Echo")(b"")
+        assert (await call.code(), await call.details()) == (Code.UNAVAILABLE, "ping timeout")
+        assert channel.get_state() is State.IDLE
+
+
+@pytest.mark.parametrize("greeting", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
+async def test_a_server_that_does_not_greet_is_not_connected(greeting: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "GREETING_S", 0.05)
+    async with answering(greeting, b"") as channel:
+        assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
+        assert channel.get_state() is State.TRANSIENT_FAILURE
+
+
+async def test_a_name_is_looked_up() -> None:
+    async with serving() as served, channel_to(Address("localhost", served.address.port), on_loop=True) as channel:
+        assert await channel.unary_unary("/t.T/Echo")(b"here", wait_for_ready=True) == b"here"
+
+
+async def test_a_name_that_cannot_be_looked_up_says_so() -> None:
+    async with channel_to(Address("no..name", 1), on_loop=True) as channel:  # refused before any server is asked
+        call = channel.unary_unary("/t.T/Echo")(b"")
+        assert await call.code() is Code.UNAVAILABLE
+        assert plain_reason(await call.details()) == "the name of the host is unknown here"
+
+
+async def test_names_without_an_answer_hold_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, answer, real = [], threading.Event(), socket.getaddrinfo
+
+    def slow(host: str, *more: Any, **named: Any) -> Any:
+        if ".." not in host:
+            return real(host, *more, **named)
+        asked.append(host)
+        answer.wait(ends.WAIT_S)
+        raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    monkeypatch.setattr(socket, "getaddrinfo", slow)
+    names = [f"node..{number}" for number in range(8)]  # not even the real function would ask a server for them
+    async with serving() as served, contextlib.AsyncExitStack() as stack:
+        stack.callback(answer.set)
+        addresses = [Address(name, served.address.port) for name in (*names, *names, "localhost")]
+        channels = [await stack.enter_async_context(channel_to(address, on_loop=True)) for address in addresses]
+        *stuck, last = (channel.unary_unary("/t.T/Echo")(b"here", wait_for_ready=True) for channel in channels)
+        assert await last == b"here"
+        assert not any(call.done() for call in stuck)
+        assert len(asked) == len(set(asked))
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_a_channel_connects_again_while_no_name_server_answers(
+    is_silent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer, real = threading.Event(), socket.getaddrinfo
+
+    def failing(*_: Any, **__: Any) -> Any:
+        answer.wait(ends.WAIT_S if is_silent else 0)
+        raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    monkeypatch.setattr(module, "RESOLVE_S", 2 * ends.WAIT_S)
+    async with serving() as served, contextlib.AsyncExitStack() as stack:
+        stack.callback(answer.set)
+        monkeypatch.setattr(socket, "getaddrinfo", lambda _, *more, **named: real("127.0.0.1", *more, **named))
+        channel = served.at("node..1").channel("nghttp2", dns_min_time_between_resolutions_ms=0)
+        echo = (await stack.enter_async_context(channel)).unary_unary("/t.T/Echo")
+        await echo(b"", wait_for_ready=True)
+        monkeypatch.setattr(socket, "getaddrinfo", failing)
+        for connection in list(served.server.connections):
+            connection.abort("it breaks")
+        await channel.wait_for_state_change(State.READY)
+        assert await echo(b"again") == b"again"
+
+
+@pytest.mark.parametrize(
+    ("host", "name", "is_accepted"),
+    [
+        ("N1.nodes.example", "n1.nodes.example", True),
+        ("n1.nodes.example.", "n1.nodes.example", True),
+        ("n1.nodes.example", "n1.nodes.example.", True),
+        ("n1.nodes.example.", "*.nodes.example", True),
+        ("n_1.my_nodes.example", "*.my_nodes.example", True),
+        ("127.0.0.1", "127.0.0.1", True),
+        ("n2.nodes.example", "n1.nodes.example", False),
+        ("nodes.example", "*.nodes.example", False),
+        ("a.n1.nodes.example", "*.nodes.example", False),
+        ("n1.nodes.example", "n*.nodes.example", False),
+        ("common", "n1.nodes.example", False),
+    ],
+)
+async def test_a_certificate_is_valid_for_the_hosts_that_grpcio_accepts(
+    host: str, name: str, is_accepted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *more, **named: real("127.0.0.1", *more, **named))
+    monkeypatch.setattr(trustme, "_identity_string_to_x509", x509.DNSName)  # exactly as it is written here
+    authority, address = Authority(tmp_path), Address("127.0.0.1", *free_ports(1))
+    files, service = authority.issue("common", name), ends.Service()
+    tls = InterNodeTls(PeerTlsSettings(files.certificate, files.key, authority.path))
+    server = new_server(on_loop=True)
+    server.add_generic_rpc_handlers((service.handler(),))
+    listener = GrpcListener(server, address, "listen.peer", tls)
+    await listener.start()
+    try:
+        options: Any = (("grpc.ssl_target_name_override", host), *ends.options(min_reconnect_backoff_ms=60_000))
+        async with (
+            channel_to(address._replace(host=host), tls.channel(), on_loop=True) as own,
+            channel_to(address, tls.channel(), options) as reference,
+        ):
+            for channel in (reference, own):
+                call = channel.unary_unary("/t.T/Echo")(b"", timeout=ends.WAIT_S, wait_for_ready=is_accepted)
+                assert await code_of(call) is (Code.OK if is_accepted else Code.UNAVAILABLE)
+        assert service.began == 2 * is_accepted
+    finally:
+        await listener.stop(None)
+
+
+async def test_a_connection_without_further_numbers_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "LAST_STREAM", 5)
+    async with serving() as served, served.channel("nghttp2") as channel:
+        calls = [channel.unary_unary("/t.T/Wait")(b"%d" % number) for number in range(8)]
+        await served.service.until(lambda: served.service.began == 8)
+        connections = list(served.server.connections)
+        assert sorted(len(connection.streams) for connection in connections) == [2, 3, 3]
+        used_up = [connection.gone for connection in connections if len(connection.streams) == 3]
+        served.service.go.set()
+        assert await asyncio.gather(*calls) == [b"%d" % number for number in range(8)]
+        await asyncio.wait(used_up)
+
+
+async def test_closing_gives_calls_their_time() -> None:
+    async with serving() as served:
+        channel = served.channel("nghttp2")
+        call = channel.unary_unary("/t.T/Wait")(b"in time")
+        closing = asyncio.create_task(channel.close(ends.WAIT_S))
+        await served.service.until(lambda: served.service.began == 1)
+        served.service.go.set()
+        assert await call == b"in time"
+        await closing
+
+
+@pytest.mark.parametrize("entry", [("X", "a"), ("a\nb", "a"), ("a", "a\n:path\0/other"), ("a", "ü")])
+async def test_metadata_cannot_add_header_fields(entry: tuple[str, str]) -> None:
+    async with serving() as served, served.channel("nghttp2") as channel:
+        with pytest.raises(ValueError, match="metadata"):
+            channel.unary_unary("/t.T/Echo")(b"", metadata=[entry])
