@@ -50,7 +50,11 @@ async def create_topic(admin: Admin, name: str, partitions: int) -> None:
 
 
 async def healthy(cluster: DevCluster, credentials: grpc.ChannelCredentials | None = None) -> None:
-    """Wait until every replica is in sync and every voter votes (again): all nodes say so, for one may be behind."""
+    """Wait until every replica is in sync and every voter votes (again): all nodes say so, for one may be behind.
+
+    A node may just have been started, and a new client gives up after a second of refused connections.
+    """
+    await asyncio.to_thread(cluster.wait_serving)
     for node in cluster.plan.nodes:
         async with Admin(node.client, credentials=credentials) as admin:
             while True:
