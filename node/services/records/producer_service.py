@@ -278,7 +278,7 @@ class ProduceStreamHandler:
         try:
             shared = self._check(request)
         except PenstockError as error:
-            shared = error
+            shared = error.with_traceback(None)  # which would be a cycle with this frame, and keep the request
         for item in request.batches:
             size = len(item.batch)
             self._in_flight += 1
