@@ -138,6 +138,9 @@ async def test_a_wrong_clock_of_the_controller_is_not_blamed_on_the_others(nodes
         disks.preload(2).clock.skew(0.0)
         while await find(admin, "CLOCK_OFF"):  # noqa: ASYNC110  as above
             await asyncio.sleep(POLL_S)
+        # Until its next heartbeat the controller counts the wrong clock, and two wrong ones are a majority.
+        await asyncio.to_thread(nodes.stop, [2])
+        nodes.start([2])
         await healthy(nodes)
         controller = (await admin.describe_cluster()).controller
         assert controller is not None

@@ -333,10 +333,15 @@ class Looking(Committer):
     def __init__(self, store: Store) -> None:
         super().__init__(store)
         self._watched = store
-        self.found_full = threading.Event()
+        self.has_looked, self.found_full = threading.Event(), threading.Event()
+
+    def sweep(self) -> bool:
+        """A checkpoint before the disk is filled would leave free pages, and so room for appends."""
+        return False
 
     def update_room(self) -> None:
         super().update_room()
+        self.has_looked.set()
         if self._watched.room.state is DiskSpaceState.FULL:
             self.found_full.set()
 
@@ -348,6 +353,8 @@ def test_the_writer_looks_by_itself(shared: Path) -> None:
         writer = Writer(committer, lambda _: None, lambda _: None)
         writer.start()
         try:
+            assert committer.has_looked.wait(60)
+            assert not committer.found_full.is_set()
             fill_disk(shared)
             assert committer.found_full.wait(60)
         finally:
