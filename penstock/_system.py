@@ -9,6 +9,7 @@ import ctypes
 import errno
 import mmap
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -348,6 +349,15 @@ def limit_unacknowledged(connection: socket.socket, timeout_ms: int) -> None:
     """Have a connection end when what it has sent is not acknowledged in time. Only Linux can. Raises OSError."""
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+
+
+def peer_has_closed(connection: socket.socket) -> bool:
+    """Whether the other side has closed a connection that has unread data. Only Linux tells."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    ends = select.poll()
+    ends.register(connection, select.POLLRDHUP)
+    return bool(ends.poll(0))
 
 
 def established_by_port() -> Counter[int] | None:

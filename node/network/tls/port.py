@@ -3,11 +3,11 @@
 import asyncio
 import contextlib
 import logging
-import select
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 
+from penstock._system import peer_has_closed
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.protocol_detection import DetectedProtocol, opening_of
 from penstock.node.process.clock import loop_s
@@ -155,7 +155,7 @@ class ConnectionAcceptor:
                     opening = await _opening(connection)
                 if opening is not None:
                     await self._wait_for_turn(connection)
-                    if opening is not DetectedProtocol.PLAIN and _has_left(connection):
+                    if opening is not DetectedProtocol.PLAIN and peer_has_closed(connection):
                         raise ConnectionAbortedError("it has not waited for the handshake")
                     await self._serve(connection, opening)
                     unserved.pop_all()
@@ -165,7 +165,7 @@ class ConnectionAcceptor:
     async def _wait_for_turn(self, connection: socket.socket) -> None:
         """Wait for a turn of the loop in which another connection may begin, or until the client has left."""
         if self._begun < BEGUN_PER_TURN:
-            if not _has_left(connection):
+            if not peer_has_closed(connection):
                 self._count_begun()
             return
         task, turn = cast("asyncio.Task[None]", asyncio.current_task()), asyncio.get_running_loop().create_future()
@@ -187,7 +187,7 @@ class ConnectionAcceptor:
         for turn, connection in reversed(self._waiting.values()):
             if turn.done():
                 continue
-            if _has_left(connection):
+            if peer_has_closed(connection):
                 turn.set_result(None)
             elif self._begun < BEGUN_PER_TURN:
                 turn.set_result(None)
@@ -202,15 +202,6 @@ async def _next_connection(port: socket.socket) -> tuple[socket.socket, Any]:
         return await asyncio.get_running_loop().sock_accept(port)
     connection.settimeout(0)
     return connection, address
-
-
-def _has_left(connection: socket.socket) -> bool:
-    """Whether the client has closed a connection that has unread data. Only Linux tells."""
-    if not hasattr(select, "POLLRDHUP"):
-        return False
-    ends = select.poll()
-    ends.register(connection, select.POLLRDHUP)
-    return bool(ends.poll(0))
 
 
 async def _opening(connection: socket.socket) -> DetectedProtocol | None:
