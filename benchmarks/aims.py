@@ -75,9 +75,9 @@ def _above(workload: str, system: str) -> Part:
     return replace(_ratio(workload, "records_s", system, 1.0, at_least=True), strict=True)
 
 
-def _senders(workload: str) -> list[Part]:
-    """Above Kafka synced, by both of Penstock's protocols."""
-    part = _above(workload, KAFKA)
+def _senders(workload: str, system: str = KAFKA) -> list[Part]:
+    """Above the other system, by both of Penstock's protocols."""
+    part = _above(workload, system)
     text = f"{part.text}, by Kafka's protocol"
     return [part, replace(part, text=text, figure=("penstock-kafka", workload, "records_s"))]
 
@@ -128,11 +128,13 @@ AIMS: dict[str, list[Part]] = {
     "one small batch in flight": [
         _ratio("series", "p50_ms", CEILING, 1.2, at_least=False),
         _ratio("series", "p99_ms", CEILING, 1.5, at_least=False),
-        _below("series", "p50_ms", KAFKA),
+        _ratio("series", "p50_ms", KAFKA, 0.5, at_least=False),
+        _ratio("series", "p50_ms", JETSTREAM, 1.0, at_least=False),
         _below("series", "p99_ms", JETSTREAM),
     ],
     "one small batch in flight to each of 1,000 partitions": [
-        _ratio("parallel-1000", "records_s", CEILING, 0.7, at_least=True),
+        _above("parallel-1000", KAFKA),
+        _above("parallel-1000", JETSTREAM),
         Part(
             "parallel-1000: µs of CPU of all nodes for each batch",
             (PRODUCT, "parallel-1000", "cpu_us"),
@@ -145,7 +147,7 @@ AIMS: dict[str, list[Part]] = {
         *_senders("senders-1"),
         *_senders("senders-32"),
         *_senders("senders-128"),
-        _above("senders-128", JETSTREAM),
+        *_senders("senders-128", JETSTREAM),
     ],
     "500 members that commit offsets, by Kafka's protocol": [
         replace(_with_kafkas_client("commits-500", "records_s", 1.0), text="commits-500: commits/s of Kafka synced"),

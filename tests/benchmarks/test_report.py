@@ -88,9 +88,10 @@ def test_kafka_is_taken_at_its_best_size_of_batches() -> None:
 
 def test_below_means_below() -> None:
     series = workload("series", "series")
-    runs = [run(system, "series", 1, us=2000) for system in ("penstock", "kafka-synced", "limit")]
+    runs = [run(system, "series", 1, us=2000) for system in ("penstock", "jetstream-synced", "limit")]
     judged = judge(Summary(results([series], runs)))
-    assert state(judged, "series: p50 of Kafka synced") == "not reached: 1.00 instead of below 1.00"
+    assert state(judged, "series: p99 of JetStream synced") == "not reached: 1.00 instead of below 1.00"
+    assert state(judged, "series: p50 of JetStream synced") == "reached: 1.00"
     assert state(judged, "series: p99 of the ceiling") == "reached: 1.00"
 
 
@@ -126,6 +127,7 @@ def test_senders_are_judged_by_both_protocols() -> None:
         "reached: 2.00",
         "not reached: 1.00 instead of above 1.00",
         "not reached: 0.50 instead of above 1.00",
+        "not reached: 0.25 instead of above 1.00",
     ]
 
 
