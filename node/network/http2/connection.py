@@ -23,6 +23,11 @@ LINGER_S = 1.0
 """How long the peer has to take the last frames of a connection that is closed."""
 LAST_LOOK_S = 0.1
 """Added to a wait for the peer that has run out. If this process has stood still, the answer may be there, unread."""
+PING_ACK_DELAY_S = 0.1
+"""How long a server's answer to a ping waits for other frames to travel with, if its last write was small. gRPC for Go
+pings after each response to measure the bandwidth, which would double the writes of small calls and tell it nothing."""
+SMALL_WRITE_BYTES = 4_096
+_PING_ACK_HEADER, _PING_ACK_BYTES = b"\0\0\x08\x06\x01\0\0\0\0", 17  # RFC 9113, 6.7
 
 
 class ErrorCode(IntEnum):
@@ -96,6 +101,10 @@ class Http2Connection(asyncio.Protocol, ABC):
         self._heard_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
         """For the greeting, the next ping, its answer, or the end of lingering."""
+        self._is_server = is_server
+        self._written_bytes = 0  # by the last write
+        self._delayed: tuple[bytes, asyncio.TimerHandle] | None = None
+        """The answer to a ping that goes before whatever is written next."""
 
     # ---- what differs between server and client
 
@@ -133,7 +142,7 @@ class Http2Connection(asyncio.Protocol, ABC):
             self.close(f"the peer has broken the rules of HTTP/2: {error}")
             return
         self._dispatch()
-        self.flush()
+        self.flush(may_delay=self._is_server)
         self._close_if_over()
 
     def pause_writing(self) -> None:
@@ -155,7 +164,7 @@ class Http2Connection(asyncio.Protocol, ABC):
 
     # ---- sending
 
-    def flush(self) -> None:
+    def flush(self, *, may_delay: bool = False) -> None:
         """Write what nghttp2 has to send, as far as the transport has room. Streams may hear of their end meanwhile."""
         while self.is_open and not self._is_paused and not self.transport.is_closing():
             try:
@@ -163,13 +172,37 @@ class Http2Connection(asyncio.Protocol, ABC):
             except ConnectionError as error:
                 self.abort(f"HTTP/2 has failed: {error}")
                 return
+            if may_delay and len(data) == _PING_ACK_BYTES and self._delay(data):
+                break
             if data:
-                self.transport.write(data)
+                self._written_bytes = len(data)
+                self.transport.write(data if self._delayed is None else self._take_delayed() + data)
             if len(data) < FULL_OUTPUT_BYTES:
                 break
         if self._events and not self._is_dispatching:
             self._dispatch()
             self._close_if_over()
+
+    def _delay(self, frame: bytes) -> bool:
+        """Keep a frame back if it answers a ping, and may wait."""
+        if self._delayed is not None or self._written_bytes > SMALL_WRITE_BYTES:
+            return False
+        if not frame.startswith(_PING_ACK_HEADER):
+            return False
+        self._delayed = frame, self.loop.call_later(PING_ACK_DELAY_S, self._write_delayed)
+        return True
+
+    def _take_delayed(self) -> bytes:
+        delayed, self._delayed = self._delayed, None
+        if delayed is None:
+            return b""
+        delayed[1].cancel()
+        return delayed[0]
+
+    def _write_delayed(self) -> None:
+        frame = self._take_delayed()
+        if self.is_open and not self.transport.is_closing():
+            self.transport.write(frame)
 
     def _resume(self) -> None:
         self.flush()
@@ -267,6 +300,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         if not self.is_open:
             return
         self.is_open = False
+        self._take_delayed()
         self.on_ended(reason)
         while self.streams:
             self.streams.pop(next(iter(self.streams))).on_lost(reason)

@@ -8,11 +8,13 @@ import weakref
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
+from penstock.node.network.http2 import connection as http2
 from penstock.node.network.loop_grpc import server as module
 from penstock.node.network.loop_grpc.options import HELD_MESSAGES, limits_of
 from penstock.node.network.tls.credentials import ClientListenerTls
@@ -227,3 +229,34 @@ async def test_a_call_that_has_ended_is_freed_without_the_garbage_collector() ->
 def test_an_option_without_effect_is_refused(option: tuple[str, int]) -> None:
     with pytest.raises(ValueError, match=option[0]):
         limits_of((option,))
+
+
+async def test_the_answer_to_a_ping_travels_with_the_next_small_response(monkeypatch) -> None:
+    monkeypatch.setattr(http2, "PING_ACK_DELAY_S", 3_600)
+    async with serving() as served, raw_client(served.address) as client:
+        client.writer.write(ends.call(1, "Echo", ends.message(b"")))
+        await client.next(ends.DATA)
+        (connection,) = served.server.connections
+        spy = connection.transport = Mock(wraps=connection.transport)
+        client.writer.write(ends.frame(ends.PING, b"how fast") + ends.call(3, "Echo", ends.message(b"")))
+        assert (await client.next(ends.PING)).payload == b"how fast"
+        assert (await client.next(ends.DATA)).stream == 3
+        assert spy.write.call_count == 1
+
+
+async def test_a_ping_is_answered_at_once_after_a_large_response_or_another_ping(monkeypatch) -> None:
+    monkeypatch.setattr(http2, "PING_ACK_DELAY_S", 3_600)
+    async with serving() as served, raw_client(served.address) as client:
+        client.writer.write(ends.call(1, "Zeros", ends.message(b"10000")))
+        await client.next(ends.DATA)
+        assert await client.round_trip()
+        client.writer.write(ends.frame(ends.PING, b"it waits") + ends.call(3, "Wait", ends.message(b"")))
+        await served.service.until(lambda: served.service.began == 2)
+        client.writer.write(ends.frame(ends.PING, b"the next"))
+        assert [(await client.next(ends.PING)).payload for _ in range(2)] == [b"it waits", b"the next"]
+
+
+async def test_a_ping_is_answered_although_nothing_else_is_sent() -> None:
+    async with serving() as served, raw_client(served.address) as client:
+        await client.next(ends.SETTINGS)
+        assert [await client.round_trip() for _ in range(2)] == [True, True]
