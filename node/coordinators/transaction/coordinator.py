@@ -54,7 +54,7 @@ from penstock.node.partitions.transaction_ports import (
     TransactionRegistrationStatus,
 )
 from penstock.node.process.clock import monotonic_ms
-from penstock.protocol.count_limits import Count
+from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TRANSACTION_TIMEOUT_MS, MAX_TRANSACTIONAL_IDS
 from penstock.protocol.reasons import Reason
@@ -348,9 +348,11 @@ class TransactionCoordinator(BaseCoordinator):
         return self._core.unfinished() if self.state is CoordinatorState.ACTIVE else []
 
     def counts(self) -> list[Count]:
-        """Return how many ids there are. [] while this does not serve."""
+        """Return how many ids there are, and how large transactions get. [] while this does not serve."""
+        if self.state is not CoordinatorState.ACTIVE:
+            return []
         holder = f"the coordinator of partition {self.partition.key.partition} of {TRANSACTIONS_TOPIC}"
-        return [self._core.count(holder)] if self.state is CoordinatorState.ACTIVE else []
+        return [self._core.count(holder), self._core.largest(monotonic_ms())]
 
     def _summary(self, transactional_id: str, state: TransactionMetadata) -> pb.TransactionSummary:
         node = self._dependencies
@@ -463,7 +465,7 @@ class TransactionCoordinator(BaseCoordinator):
         record = self._core.build(transactional_id, self._dependencies.wall.now_ms())
         state = None if record is None else record.state
         if state is not None and state.state is TransactionPhase.ABORTING and state.cause == self._transitions.too_many:
-            advice = "commit more often, or divide the partitions among more producers"  # Kafka's clients hear no cause
+            advice = CountLimit.TRANSACTION_PARTITIONS.remedy  # Kafka's clients hear no cause
             LOG.warning("a transaction of %r is aborted, as %s: %s", transactional_id, state.cause, advice)
         return record
 

@@ -37,6 +37,7 @@ from penstock.node.coordinators.transaction.transitions import (
 from penstock.node.partitions.transaction_ports import Participant, TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.count_limits import Count, CountLimit, excess
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_TRANSACTION_PARTICIPANTS
 from penstock.protocol.reasons import Reason
 
 FIRST_PAUSE_MS = 100
@@ -52,6 +53,8 @@ WAITING_REQUESTS = 10_000
 """Requests without an answer; further ones are refused."""
 EXPIRED_AT_ONCE = 50
 """Ids that one check forgets. All coordinators of a node check in the same step of its event loop."""
+LARGEST_KEPT_MS = 600_000
+"""The largest transaction counts for this long: most are open for a moment only."""
 NOBODY = ""
 """Stands for the owner of producer ids that no transactional id has: it has expired, or has used them up."""
 
@@ -185,6 +188,8 @@ class TransactionCoordinatorCore:
         self._most_ids = most_ids
         self._active: dict[str, _TransactionalIdActivity] = {}
         self._requests = 0
+        self._largest = (0, "", 0)
+        """Of the recent transaction with the most participants: their number, its id, and until when it counts."""
 
     def begin(self, now_ms: int) -> list[Action]:
         """The table was loaded. Timeouts begin anew, and participants are told again."""
@@ -341,6 +346,8 @@ class TransactionCoordinatorCore:
         activity.is_end_unwritten = False
         if state is not None and state.state is TransactionPhase.OPEN and activity.opened != state.transaction:
             activity.opened, activity.since_ms = state.transaction, now_ms
+        if state is not None and (len(state.participants) >= self._largest[0] or now_ms >= self._largest[2]):
+            self._largest = (len(state.participants), transactional_id, now_ms + LARGEST_KEPT_MS)
         actions = list[Action]()
         if state is not None and state.is_decided:
             activity.markers = TransactionMarkerSender(state, self._is_deleted)
@@ -380,6 +387,14 @@ class TransactionCoordinatorCore:
     def count(self, holder: str) -> Count:
         """Return how many ids there are. `holder`: what this coordinator is called."""
         return Count(CountLimit.TRANSACTIONAL_IDS, len(self._table), self._most_ids, holder)
+
+    def largest(self, now_ms: int) -> Count:
+        """Return the most participants that a transaction has had lately."""
+        used, name, until_ms = self._largest
+        used = used if now_ms < until_ms else 0
+        return Count(
+            CountLimit.TRANSACTION_PARTITIONS, used, MAX_TRANSACTION_PARTICIPANTS, f"a transaction of {name!r}"
+        )
 
     def missing(self, transactional_id: str) -> dict[Participant, PenstockError | None]:
         """Return the participants that do not show the decision yet, and why."""

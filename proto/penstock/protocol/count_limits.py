@@ -38,6 +38,11 @@ class CountLimit(Enum):
         "end transactions sooner; `penstock transaction list --state open` shows them",
         True,
     )
+    TRANSACTION_PARTITIONS = (
+        "partitions and groups",
+        "commit more often, or divide the partitions among more producers",
+        False,
+    )
     GROUPS = (
         "groups",
         (

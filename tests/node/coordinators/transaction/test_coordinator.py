@@ -9,11 +9,12 @@ from typing import Any, cast
 import pytest
 
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.transaction import coordinator as coordinator_module
 from penstock.node.coordinators.transaction.coordinator import (
     TransactionCoordinator,
     TransactionCoordinatorDependencies,
 )
-from penstock.node.coordinators.transaction.core import EXPIRED_AT_ONCE
+from penstock.node.coordinators.transaction.core import EXPIRED_AT_ONCE, LARGEST_KEPT_MS
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.transaction_ports import (
@@ -141,6 +142,18 @@ async def test_the_log_names_a_transaction_with_too_many_partitions(caplog: pyte
             "commit more often, or divide the partitions among more producers"
         )
     ]
+
+
+async def test_the_largest_transaction_is_counted_for_a_while_after_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = await Node().active()
+    first = await node.init()
+    await asyncio.gather(*(node.coordinator.ask(first, one) for one in (P0, P1, GROUP)))
+    await node.end(first, ABORT)
+    await node.init()
+    assert str(node.coordinator.counts()[1]).startswith("a transaction of 'billing-1' has 3 of at most 1000 partitions")
+    later_ms = coordinator_module.monotonic_ms() + LARGEST_KEPT_MS
+    monkeypatch.setattr(coordinator_module, "monotonic_ms", lambda: later_ms)
+    assert node.coordinator.counts()[1].used == 0
 
 
 async def test_nothing_is_answered_before_the_log_is_read() -> None:
