@@ -8,6 +8,7 @@ Never commits a transaction. Starts no thread while the interpreter exits: Pytho
 | the interpreter exits, after its non-daemon threads | `flush_all` among the atexit handlers, `close_all` after them |
 | a child of multiprocessing returns, and calls os._exit | `close_all`, after its non-daemon threads |
 | multiprocessing terminates a daemonic child, as a Pool does | `close_all` for TERMINATED_S, then the signal ends it |
+| the same, and the program's handler raises while the child ends | `close_all` for TERMINATED_S, then the exception |
 | a worker process of Celery calls os._exit | `close_all`, at Celery's signal `worker_process_shutdown` |
 | uWSGI stops a worker | see the module `uwsgi` |
 """
@@ -24,6 +25,7 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Any
 
 from penstock.client.network import forks
@@ -162,21 +164,38 @@ def _watch_hosts() -> None:
         return
     if multiprocessing.current_process().daemon:
         _watch_termination()
-    if "multiprocessing" not in _watched and multiprocessing.get_start_method(allow_none=True) != "spawn":  # it exits
+        _watch_own_handler()
+    # A spawned child exits as a program does. A forked one may have chosen that method for children of its own.
+    is_spawned = (
+        multiprocessing.get_start_method(allow_none=True) == "spawn" and "--multiprocessing-fork" in sys.orig_argv
+    )
+    if "multiprocessing" not in _watched and not is_spawned:
         _watched.add("multiprocessing")
         util = importlib.import_module("multiprocessing.util")
         if util.is_exiting():
             _child_ends()
         else:
-            util.Finalize(None, _child_ends, exitpriority=-sys.maxsize)
+            util.Finalize(None, _child_returns, exitpriority=-sys.maxsize)
 
 
 def _celery_ends(**_: object) -> None:
     close_all()
 
 
+def _child_returns() -> None:
+    """The child's function has returned. Wait for its non-daemon threads here, since they may still send.
+
+    multiprocessing would do it next. But if a signal handler raises in that wait, as at Ctrl-C, it calls os._exit.
+    """
+    try:
+        if threading.main_thread().is_alive():  # newer Pythons have waited for them already
+            threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - it also ends the threads of executors
+    finally:
+        close_all()
+
+
 def _child_ends() -> None:
-    """The child's function has returned. Its non-daemon threads may still send, and the process waits for another."""
+    """The first producer was opened after the child's function had returned. The process waits for another thread."""
     main = threading.main_thread()
     if threading.current_thread() is main and not main.is_alive():  # newer Pythons have waited for them already
         close_all()
@@ -205,6 +224,34 @@ def _watch_termination() -> None:
         with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them
             threading.Thread(target=_await_termination, args=(reading,), name="penstock-exit", daemon=True).start()
             faulthandler.register(signal.SIGTERM, writing, all_threads=False)
+
+
+def _watch_own_handler() -> None:
+    handler = signal.getsignal(signal.SIGTERM)
+    if callable(handler) and handler is not _terminated and not isinstance(handler, _ProgramHandler):
+        with suppress(ValueError):  # only the main thread may
+            signal.signal(signal.SIGTERM, _ProgramHandler(handler))
+
+
+@dataclass(frozen=True, slots=True)
+class _ProgramHandler:
+    """The program's own handler of SIGTERM in a daemonic child, which has usually inherited it.
+
+    A Pool tells its workers to return, and terminates them at once. So the handler's sys.exit tends to come in the
+    middle of their end, where it would skip or interrupt the flush.
+    """
+
+    handler: Callable[[int, FrameType | None], object]
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        try:
+            self.handler(number, frame)
+        except BaseException:
+            is_about_to = frame is not None and frame.f_code.co_name == "_exit_function"
+            is_exiting = sys.modules["multiprocessing.util"].is_exiting()  # newer Pythons say so only after the threads
+            if is_about_to or is_exiting or not threading.main_thread().is_alive():
+                close_all(TERMINATED_S)
+            raise
 
 
 def _await_termination(reading: int) -> None:

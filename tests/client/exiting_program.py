@@ -23,6 +23,7 @@ import signal
 import threading
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 LATE: list[Callable[[], object]] = []
@@ -186,11 +187,14 @@ def ctrl_c_in_a_wait() -> None:
 # -- other processes
 
 
-def child(method: str, work: Callable[[], None] = never_closed) -> None:
+def child(
+    method: str, work: Callable[[], None] = never_closed, *, daemon: bool = False, exits_alike: bool = True
+) -> None:
     process = multiprocessing.get_context(method).Process(target=work)  # type: ignore[attr-defined]  # all have it
+    process.daemon = daemon
     process.start()
     process.join()
-    sys.exit(process.exitcode)
+    sys.exit(process.exitcode if exits_alike else 0)
 
 
 def child_spawn() -> None:
@@ -213,6 +217,31 @@ def pool() -> None:
 def pool_with_thread() -> None:
     with multiprocessing.get_context("fork").Pool(1) as workers:
         workers.apply(linger_in_worker, (send_in_thread,))
+
+
+def pool_with_handler() -> None:
+    """The worker inherits the handler. The signal comes when its function has returned, as it does in a Pool."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    child("fork", partial(signalled_at_the_end, signal.SIGTERM), daemon=True, exits_alike=False)
+
+
+def ctrl_c_at_the_end_of_a_child() -> None:
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell ignores it in the background
+    child("fork", partial(signalled_at_the_end, signal.SIGINT), exits_alike=False)
+
+
+def signalled_at_the_end(number: int) -> None:
+    never_closed()
+    threading._register_atexit(signal.raise_signal, number)  # type: ignore[attr-defined]  # as it waits for threads
+
+
+def child_that_spawns() -> None:
+    child("fork", choose_spawn)
+
+
+def choose_spawn() -> None:
+    multiprocessing.set_start_method("spawn", force=True)
+    never_closed()
 
 
 def send_in_thread() -> None:
