@@ -262,6 +262,12 @@ class BatchDispatcher:
         """Whether more waits for a node that asks the producer to slow down than it answers soon. For any thread."""
         return self._accumulator.used_bytes > self._full_at_bytes
 
+    def wait_for_window(self, take: Callable[[], None]) -> "asyncio.Future[None]":
+        """See WaitingSends.add_send. The timer reviews the window meanwhile, however long batches may linger."""
+        self.check_loop()
+        self._arm(self._next_expiry_ms)
+        return self.waiting_sends.add_send(take)
+
     async def wait_for_room(self) -> None:
         """Return when memory is free. Lets the event loop run in any case."""
         self.check_loop()
@@ -279,6 +285,7 @@ class BatchDispatcher:
     async def flush(self) -> None:
         """Return when all records that were sent before have a result."""
         self.check_loop()
+        self.waiting_sends.take_all()
         await self.held.handed_over()
         self._flush_open()
         await self._waits.results(self._accumulator.live)
@@ -517,6 +524,8 @@ class BatchDispatcher:
             self._next_expiry_ms = now_ms + EXPIRY_INTERVAL_MS
             self._expire(now_ms)
             self._review_windows(now_ms)
+            if self.waiting_sends:  # no record joins the batches that linger, and they may fill the window
+                self._flush_lanes(list(self._accumulator.lingering))
         if self._accumulator.live:
             self._arm(self._next_expiry_ms)
         due_ms = self._accumulator.next_due_ms()

@@ -313,6 +313,8 @@ class Producer(RecordSender[V, K]):
 
     async def _flush_and_end(self, timeout_s: float | None, occasion: str, spent_s: float = 0.0) -> str:
         """Return the occasion, and why records were left. `spent_s`: how much of the timeout is over."""
+        if timeout_s is not None and self._transactional_id is None:
+            self._dispatcher.waiting_sends.take_all()
         self._refuse_more()
         if self._transactional_id is not None:
             self._warn_of_transaction(occasion)
@@ -361,7 +363,8 @@ class Producer(RecordSender[V, K]):
         self._watch_loop()
 
     def _watch_loop(self) -> None:
-        self._loop_end = LoopShutdownTask(self._close_with_loop)
+        end = self._loop_end = LoopShutdownTask(self._close_with_loop)
+        self._dispatcher.waiting_sends.is_loop_ending = lambda: end.has_come
         self._session.restarts.watch(self._loop_end, self._watch_loop)
 
     async def _close_with_loop(self) -> None:

@@ -78,8 +78,7 @@ class RecordSender(Generic[V, K]):
         while True:
             try:
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
-                    dispatcher.check_loop()
-                    await dispatcher.waiting_sends.add_send(take)
+                    await dispatcher.wait_for_window(take)
                 else:
                     take()
             except BufferFullError:
@@ -180,7 +179,7 @@ class RecordSender(Generic[V, K]):
 
     async def _wait_as_send_does(self) -> None:
         """Wait until `must_wait` is over, or has lasted too long. For the blocking producer."""
-        await self._dispatcher.waiting_sends.add_send(lambda: None)
+        await self._dispatcher.wait_for_window(lambda: None)
 
     async def wait_for_room(self) -> None:
         """Wait until a part of the memory is free, and `must_wait` is over. Lets the event loop run in any case."""

@@ -5,8 +5,9 @@ calls would pass them, or have to queue behind each other for good.
 """
 
 import asyncio
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 
@@ -14,11 +15,13 @@ PATIENCE_MS = 10_000
 """Then a record is taken anyway: calls that never wait may keep the window full."""
 
 
-class WaitingSends(deque[tuple[Callable[[], None], "asyncio.Future[None]", float]]):
-    """The queue of waiting calls. It is the deque itself, so that asking whether any waits costs no call."""
+class WaitingSends(OrderedDict["asyncio.Future[None]", tuple[Callable[[], None], float]]):
+    """The queue of waiting calls. It is the dictionary itself, so that asking whether any waits costs no call."""
 
     def __init__(self, is_full: Callable[[], bool], now_ms: Callable[[], int]) -> None:
         super().__init__()
+        self.is_loop_ending: Callable[[], bool] = lambda: False
+        """The end of the loop cancels all calls. The program has not withdrawn their records, so they are taken."""
         self._is_full = is_full
         self._now_ms = now_ms
         self._is_due = False
@@ -26,7 +29,8 @@ class WaitingSends(deque[tuple[Callable[[], None], "asyncio.Future[None]", float
     def add_send(self, take: Callable[[], None]) -> "asyncio.Future[None]":
         """Call `take` in its turn, unless the future is cancelled before. The future gets its error."""
         taken = asyncio.get_running_loop().create_future()
-        self.append((partial(copy_context().run, take), taken, self._now_ms() + PATIENCE_MS))
+        self[taken] = partial(copy_context().run, take), self._now_ms() + PATIENCE_MS
+        taken.add_done_callback(self._withdraw)
         self.resume()
         return taken
 
@@ -34,17 +38,32 @@ class WaitingSends(deque[tuple[Callable[[], None], "asyncio.Future[None]", float
         """Soon take what may be taken. To be called when the window may have room, and as time passes."""
         if self and not self._is_due:
             self._is_due = True
-            self[0][1].get_loop().call_soon(self._take)
+            next(iter(self)).get_loop().call_soon(self._take_due)
 
-    def _take(self) -> None:
+    def take_all(self) -> None:
+        """Take all records now, whatever the window says: a flush includes the calls that came before it."""
+        while self:
+            self._take_first()
+
+    def _withdraw(self, taken: "asyncio.Future[None]") -> None:
+        if not self.is_loop_ending():
+            self.pop(taken, None)
+
+    def _take_due(self) -> None:
         self._is_due, now_ms = False, self._now_ms()
-        while self and (self[0][2] <= now_ms or not self._is_full()):
-            take, taken, _ = self.popleft()
-            if taken.cancelled():
-                continue
-            try:
-                take()
-            except Exception as error:  # noqa: BLE001  it is the caller's
-                taken.set_exception(error)
-            else:
-                taken.set_result(None)
+        while self and (next(iter(self.values()))[1] <= now_ms or not self._is_full()):
+            self._take_first()
+
+    def _take_first(self) -> None:
+        taken, (take, _) = self.popitem(last=False)
+        if taken.cancelled():
+            if self.is_loop_ending():
+                with suppress(Exception):  # the call would have raised it, or gone on waiting for memory
+                    take()
+            return
+        try:
+            take()
+        except Exception as error:  # noqa: BLE001  it is the caller's
+            taken.set_exception(error)
+        else:
+            taken.set_result(None)

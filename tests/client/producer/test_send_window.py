@@ -10,6 +10,7 @@ import pytest
 
 from penstock.client import ClientClosedError, Producer, blocking
 from penstock.client.blocking.record_sender import HANDOVER_RECORDS
+from penstock.client.producer import waiting_sends
 from penstock.client.producer.send_window import DRAIN_MS, LEAST_BYTES, MEMORY_MS, SendWindow
 from penstock.client.producer.waiting_sends import PATIENCE_MS
 from penstock.v1 import producer_service_pb2 as pb
@@ -171,3 +172,65 @@ def test_the_blocking_send_waits_and_its_send_nowait_has_the_whole_buffer(served
         finally:
             served.loop.call_soon_threadsafe(cluster.answer_gate.set)
         assert last.result().result().offset == FILLING + many
+
+
+async def test_a_flush_includes_the_sends_that_wait(cluster):
+    async with slowed_down(cluster) as (producer, _):
+        waiting = asyncio.create_task(producer.send("orders", b"before the flush"))
+        await until(lambda: bool(producer._dispatcher.waiting_sends))
+        flushing = asyncio.create_task(producer.flush())
+        await asyncio.sleep(0)
+        assert producer._dispatcher.unsettled_records() == FILLING + 1
+        cluster.answer_gate.set()
+        await flushing
+        assert (await waiting).done()
+
+
+async def test_closing_delivers_the_sends_that_wait(cluster):
+    async with slowed_down(cluster) as (producer, _):
+        sends = [asyncio.create_task(producer.send("orders", value)) for value in (b"first", b"given up", b"second")]
+        await until(lambda: len(producer._dispatcher.waiting_sends) == 3)
+        sends[1].cancel()
+    await asyncio.wait(sends)
+    assert small_values(cluster) == [b"first", b"second"]
+
+
+def test_the_end_of_the_loop_delivers_the_sends_that_wait(served, monkeypatch):
+    monkeypatch.setattr(waiting_sends, "PATIENCE_MS", 600_000)
+    cluster = served.cluster
+    served.run(asyncio.to_thread(cluster.create, "orders"))
+    cluster.hold_answers, cluster.says_while_holding = True, WAITS["overloaded"]
+
+    async def main():
+        producer = Producer(cluster.bootstrap(), request_timeout_ms=100_000)
+        await producer.open()
+        for _ in range(FILLING):
+            producer.send_nowait("orders", VALUE)
+        await until(producer.must_wait)
+        sends = [asyncio.create_task(producer.send("orders", value)) for value in (b"first", b"given up", b"second")]
+        await until(lambda: len(producer._dispatcher.waiting_sends) == 3)
+        sends[1].cancel()
+        await asyncio.wait([sends[1]])
+        sends[0].add_done_callback(lambda _: served.loop.call_soon_threadsafe(cluster.answer_gate.set))
+
+    asyncio.run(main())
+    assert small_values(cluster) == [b"first", b"second"]
+
+
+async def test_batches_do_not_linger_while_a_send_waits_for_them(cluster):
+    cluster.create("orders")
+    cluster.hold_answers, cluster.says_while_holding = True, WAITS["overloaded"]
+    producer = Producer(cluster.bootstrap(), linger_ms=60_000, batch_bytes=MIB, request_timeout_ms=100_000)
+    producer._dependencies = replace(producer._dependencies, clock=(clock := StillClock()))
+    async with producer:
+        first = asyncio.create_task(producer.send_and_wait("orders", b"first"))
+        await until(lambda: producer._dispatcher._full_at_bytes < BUFFER_BYTES)
+        cluster.answer_gate.set()
+        await first
+        while not producer.must_wait():
+            producer.send_nowait("orders", VALUE)
+        waiting = asyncio.create_task(producer.send("orders", b"late"))
+        await until(lambda: bool(producer._dispatcher.waiting_sends))
+        clock.skip(PATIENCE_MS // 10)
+        await until(waiting.done)
+    assert small_values(cluster) == [b"first", b"late"]
