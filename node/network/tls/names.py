@@ -19,10 +19,12 @@ def is_valid_for(certificate: Mapping[str, Any], host: str) -> bool:
 
     Nodes call each other with both libraries, so one certificate must do for both. OpenSSL's rules are narrower: they
     refuse a dot at the end, underscores in the reach of a wildcard, `*.example`, and an address written as a name.
+    The common name counts if no alternative name is that of a host, whatever other kinds there are.
     """
     alternatives = certificate.get("subjectAltName", ())
-    if (address := address_of(host)) is not None:
-        return any(kind in {"DNS", "IP Address"} and address_of(name.strip()) == address for kind, name in alternatives)
     common = [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]
-    names = [name for kind, name in alternatives if kind == "DNS"] if alternatives else common[:1]
+    names = [name for kind, name in alternatives if kind == "DNS"] or common[:1]
+    if (address := address_of(host)) is not None:
+        names += [name for kind, name in alternatives if kind == "IP Address"]
+        return any(address_of(name.strip()) == address for name in names)
     return is_named([host.removesuffix(".")], [name.removesuffix(".") for name in names])

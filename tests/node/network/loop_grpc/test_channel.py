@@ -5,6 +5,7 @@ import contextlib
 import socket
 import threading
 from collections.abc import AsyncIterator
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
@@ -173,16 +174,20 @@ async def test_a_channel_connects_again_while_no_name_server_answers(
         ("a.n1.nodes.example", "*.nodes.example", False),
         ("n1.nodes.example", "n*.nodes.example", False),
         ("common", "n1.nodes.example", False),
+        ("common", x509.IPAddress(IPv4Address("127.0.0.1")), True),
+        ("common", x509.UniformResourceIdentifier("spiffe://example/n1"), True),
+        ("other", x509.IPAddress(IPv4Address("127.0.0.1")), False),
     ],
 )
 async def test_a_certificate_is_valid_for_the_hosts_that_grpcio_accepts(
-    host: str, name: str, is_accepted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    host: str, name: Any, is_accepted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *more, **named: real("127.0.0.1", *more, **named))
-    monkeypatch.setattr(trustme, "_identity_string_to_x509", x509.DNSName)  # exactly as it is written here
+    alternative = x509.DNSName(name) if isinstance(name, str) else name  # exactly as it is written here
+    monkeypatch.setattr(trustme, "_identity_string_to_x509", lambda _: alternative)
     authority, address = Authority(tmp_path), Address("127.0.0.1", *free_ports(1))
-    files, service = authority.issue("common", name), ends.Service()
+    files, service = authority.issue("common", "replaced"), ends.Service()
     tls = InterNodeTls(PeerTlsSettings(files.certificate, files.key, authority.path))
     server = new_server(on_loop=True)
     server.add_generic_rpc_handlers((service.handler(),))

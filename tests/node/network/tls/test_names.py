@@ -19,3 +19,9 @@ def test_hosts_of_a_certificate() -> None:
     assert [host for host in hosts if is_valid_for(subject | {"subjectAltName": names}, host)] == ["one.example", "::1"]
     assert [host for host in hosts if is_valid_for(subject, host)] == ["common"]
     assert not any(is_valid_for({}, host) for host in hosts)
+
+
+def test_an_address_as_common_name_counts_without_names_of_hosts() -> None:
+    subject = {"subject": ((("commonName", "10.0.0.1"),),)}
+    assert is_valid_for(subject | {"subjectAltName": (("IP Address", "10.0.0.2"),)}, "10.0.0.1")
+    assert not is_valid_for(subject | {"subjectAltName": (("DNS", "one.example"),)}, "10.0.0.1")
