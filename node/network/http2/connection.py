@@ -24,10 +24,12 @@ LINGER_S = 1.0
 LAST_LOOK_S = 0.1
 """Added to a wait for the peer that has run out. If this process has stood still, the answer may be there, unread."""
 PING_ACK_DELAY_S = 0.1
-"""How long a server's answer to a ping waits for other frames to travel with, if its last write was small. gRPC for Go
-pings after each response to measure the bandwidth, which would double the writes of small calls and tell it nothing."""
+"""How long the answer to BANDWIDTH_PING waits for other frames to travel with, if the last write was small."""
 SMALL_WRITE_BYTES = 4_096
-_PING_ACK_HEADER, _PING_ACK_BYTES = b"\0\0\x08\x06\x01\0\0\0\0", 17  # RFC 9113, 6.7
+BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""gRPC for Go sends this after each response, without a timeout (`bdpPing`). Answering at once would double the writes
+of small calls, which tell it nothing of the bandwidth. Other pings may have a short timeout."""
+_BANDWIDTH_PING_ACK = b"\0\0\x08\x06\x01\0\0\0\0" + BANDWIDTH_PING  # RFC 9113, 6.7
 
 
 class ErrorCode(IntEnum):
@@ -101,10 +103,9 @@ class Http2Connection(asyncio.Protocol, ABC):
         self._heard_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
         """For the greeting, the next ping, its answer, or the end of lingering."""
-        self._is_server = is_server
         self._written_bytes = 0  # by the last write
-        self._delayed: tuple[bytes, asyncio.TimerHandle] | None = None
-        """The answer to a ping that goes before whatever is written next."""
+        self._delayed_ack: asyncio.TimerHandle | None = None
+        """Set while the answer to BANDWIDTH_PING waits. It goes before whatever is written next."""
 
     # ---- what differs between server and client
 
@@ -142,7 +143,7 @@ class Http2Connection(asyncio.Protocol, ABC):
             self.close(f"the peer has broken the rules of HTTP/2: {error}")
             return
         self._dispatch()
-        self.flush(may_delay=self._is_server)
+        self.flush()
         self._close_if_over()
 
     def pause_writing(self) -> None:
@@ -164,7 +165,7 @@ class Http2Connection(asyncio.Protocol, ABC):
 
     # ---- sending
 
-    def flush(self, *, may_delay: bool = False) -> None:
+    def flush(self) -> None:
         """Write what nghttp2 has to send, as far as the transport has room. Streams may hear of their end meanwhile."""
         while self.is_open and not self._is_paused and not self.transport.is_closing():
             try:
@@ -172,36 +173,28 @@ class Http2Connection(asyncio.Protocol, ABC):
             except ConnectionError as error:
                 self.abort(f"HTTP/2 has failed: {error}")
                 return
-            if may_delay and len(data) == _PING_ACK_BYTES and self._delay(data):
+            if data == _BANDWIDTH_PING_ACK and self._delayed_ack is None and self._written_bytes <= SMALL_WRITE_BYTES:
+                self._delayed_ack = self.loop.call_later(PING_ACK_DELAY_S, self._write_delayed)
                 break
             if data:
                 self._written_bytes = len(data)
-                self.transport.write(data if self._delayed is None else self._take_delayed() + data)
+                self.transport.write(data if self._delayed_ack is None else self._take_delayed() + data)
             if len(data) < FULL_OUTPUT_BYTES:
                 break
         if self._events and not self._is_dispatching:
             self._dispatch()
             self._close_if_over()
 
-    def _delay(self, frame: bytes) -> bool:
-        """Keep a frame back if it answers a ping, and may wait."""
-        if self._delayed is not None or self._written_bytes > SMALL_WRITE_BYTES:
-            return False
-        if not frame.startswith(_PING_ACK_HEADER):
-            return False
-        self._delayed = frame, self.loop.call_later(PING_ACK_DELAY_S, self._write_delayed)
-        return True
-
     def _take_delayed(self) -> bytes:
-        delayed, self._delayed = self._delayed, None
-        if delayed is None:
+        timer, self._delayed_ack = self._delayed_ack, None
+        if timer is None:
             return b""
-        delayed[1].cancel()
-        return delayed[0]
+        timer.cancel()
+        return _BANDWIDTH_PING_ACK
 
     def _write_delayed(self) -> None:
         frame = self._take_delayed()
-        if self.is_open and not self.transport.is_closing():
+        if not self.transport.is_closing():
             self.transport.write(frame)
 
     def _resume(self) -> None:

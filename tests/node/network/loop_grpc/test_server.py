@@ -231,32 +231,35 @@ def test_an_option_without_effect_is_refused(option: tuple[str, int]) -> None:
         limits_of((option,))
 
 
-async def test_the_answer_to_a_ping_travels_with_the_next_small_response(monkeypatch) -> None:
+BANDWIDTH_PING = frame(ends.PING, http2.BANDWIDTH_PING)
+
+
+async def test_the_answer_to_a_ping_for_bandwidth_travels_with_the_next_small_response(monkeypatch) -> None:
     monkeypatch.setattr(http2, "PING_ACK_DELAY_S", 3_600)
     async with serving() as served, raw_client(served.address) as client:
-        client.writer.write(ends.call(1, "Echo", ends.message(b"")))
+        client.writer.write(call(1, "Echo", message(b"")))
         await client.next(ends.DATA)
         (connection,) = served.server.connections
         spy = connection.transport = Mock(wraps=connection.transport)
-        client.writer.write(ends.frame(ends.PING, b"how fast") + ends.call(3, "Echo", ends.message(b"")))
-        assert (await client.next(ends.PING)).payload == b"how fast"
+        client.writer.write(BANDWIDTH_PING + call(3, "Echo", message(b"")))
+        assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
         assert (await client.next(ends.DATA)).stream == 3
         assert spy.write.call_count == 1
 
 
-async def test_a_ping_is_answered_at_once_after_a_large_response_or_another_ping(monkeypatch) -> None:
+async def test_other_pings_are_answered_at_once_and_so_is_one_after_a_large_response(monkeypatch) -> None:
     monkeypatch.setattr(http2, "PING_ACK_DELAY_S", 3_600)
     async with serving() as served, raw_client(served.address) as client:
-        client.writer.write(ends.call(1, "Zeros", ends.message(b"10000")))
-        await client.next(ends.DATA)
-        assert await client.round_trip()
-        client.writer.write(ends.frame(ends.PING, b"it waits") + ends.call(3, "Wait", ends.message(b"")))
-        await served.service.until(lambda: served.service.began == 2)
-        client.writer.write(ends.frame(ends.PING, b"the next"))
-        assert [(await client.next(ends.PING)).payload for _ in range(2)] == [b"it waits", b"the next"]
-
-
-async def test_a_ping_is_answered_although_nothing_else_is_sent() -> None:
-    async with serving() as served, raw_client(served.address) as client:
-        await client.next(ends.SETTINGS)
         assert [await client.round_trip() for _ in range(2)] == [True, True]
+        client.writer.write(call(1, "Zeros", message(b"10000")))
+        await client.next(ends.DATA)
+        client.writer.write(BANDWIDTH_PING)
+        assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
+
+
+async def test_a_ping_for_bandwidth_is_answered_although_nothing_else_is_sent() -> None:
+    async with serving() as served, raw_client(served.address) as client:
+        assert await client.round_trip()
+        for _ in range(2):
+            client.writer.write(BANDWIDTH_PING)
+            assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
