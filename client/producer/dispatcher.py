@@ -173,7 +173,9 @@ class BatchDispatcher:
         """A batch was filled, so the event loop should run. The producer clears the flag."""
         self.transaction: OngoingTransaction | None = None
         """With a transactional id: the transaction that records belong to now."""
-        self.waiting_sends = WaitingSends(self.is_window_full, session.clock.monotonic_ms)
+        self.waiting_sends = WaitingSends(
+            self.is_window_full, session.clock.monotonic_ms, lambda error: self.refuse(None, error)
+        )
         self._windows: dict[str, SendWindow] = {}
         """By address, as the streams."""
         self._full_at_bytes = sys.maxsize

@@ -10,25 +10,44 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from typing import Any
+
+from penstock.client.errors import BufferFullError
 
 PATIENCE_MS = 10_000
 """Then a record is taken anyway: calls that never wait may keep the window full."""
 
 
-class WaitingSends(OrderedDict["asyncio.Future[None]", tuple[Callable[[], None], float]]):
+class _Turn(asyncio.Future[None]):
+    """What a call waits for."""
+
+    is_withdrawn = False
+    """The program has cancelled it. The end of the loop does that while the loop does not run."""
+
+    def cancel(self, msg: Any = None) -> bool:
+        if not self.done():
+            self.is_withdrawn = self.get_loop().is_running()
+        return super().cancel(msg)
+
+
+class WaitingSends(OrderedDict[_Turn, tuple[Callable[[], None], float]]):
     """The queue of waiting calls. It is the dictionary itself, so that asking whether any waits costs no call."""
 
-    def __init__(self, is_full: Callable[[], bool], now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, is_full: Callable[[], bool], now_ms: Callable[[], int], lose: Callable[[BufferFullError], None]
+    ) -> None:
+        """`lose`: told of each record for which there is no memory at the end of the loop."""
         super().__init__()
         self.is_loop_ending: Callable[[], bool] = lambda: False
         """The end of the loop cancels all calls. The program has not withdrawn their records, so they are taken."""
         self._is_full = is_full
         self._now_ms = now_ms
+        self._lose = lose
         self._is_due = False
 
     def add_send(self, take: Callable[[], None]) -> "asyncio.Future[None]":
         """Call `take` in its turn, unless the future is cancelled before. The future gets its error."""
-        taken = asyncio.get_running_loop().create_future()
+        taken = _Turn()
         self[taken] = partial(copy_context().run, take), self._now_ms() + PATIENCE_MS
         taken.add_done_callback(self._withdraw)
         self.resume()
@@ -45,9 +64,14 @@ class WaitingSends(OrderedDict["asyncio.Future[None]", tuple[Callable[[], None],
         while self:
             self._take_first()
 
-    def _withdraw(self, taken: "asyncio.Future[None]") -> None:
-        if not self.is_loop_ending():
+    def _withdraw(self, taken: _Turn) -> None:
+        if not self._is_left_behind(taken):
             self.pop(taken, None)
+        while taken in self:  # before its caller runs again, which may send a last record
+            self._take_first()
+
+    def _is_left_behind(self, taken: _Turn) -> bool:
+        return taken.cancelled() and not taken.is_withdrawn and self.is_loop_ending()
 
     def _take_due(self) -> None:
         self._is_due, now_ms = False, self._now_ms()
@@ -57,9 +81,12 @@ class WaitingSends(OrderedDict["asyncio.Future[None]", tuple[Callable[[], None],
     def _take_first(self) -> None:
         taken, (take, _) = self.popitem(last=False)
         if taken.cancelled():
-            if self.is_loop_ending():
-                with suppress(Exception):  # the call would have raised it, or gone on waiting for memory
-                    take()
+            if self._is_left_behind(taken):
+                with suppress(Exception):  # the call would have raised it
+                    try:
+                        take()
+                    except BufferFullError as error:  # it would have gone on waiting
+                        self._lose(error)
             return
         try:
             take()

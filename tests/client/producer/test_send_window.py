@@ -3,12 +3,12 @@
 import asyncio
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 import pytest
 
-from penstock.client import ClientClosedError, Producer, blocking
+from penstock.client import BufferFullError, ClientClosedError, Producer, blocking
 from penstock.client.blocking.record_sender import HANDOVER_RECORDS
 from penstock.client.producer import waiting_sends
 from penstock.client.producer.send_window import DRAIN_MS, LEAST_BYTES, MEMORY_MS, SendWindow
@@ -234,3 +234,82 @@ async def test_batches_do_not_linger_while_a_send_waits_for_them(cluster):
         clock.skip(PATIENCE_MS // 10)
         await until(waiting.done)
     assert small_values(cluster) == [b"first", b"late"]
+
+
+def run_slowed_down(served, monkeypatch, program):
+    """Run `program(producer)` with asyncio.run and a full window. The node answers when the producer closes."""
+    monkeypatch.setattr(waiting_sends, "PATIENCE_MS", 600_000)
+    cluster = served.cluster
+    served.run(asyncio.to_thread(cluster.create, "orders"))
+    cluster.hold_answers, cluster.says_while_holding = True, WAITS["overloaded"]
+
+    async def main():
+        producer = Producer(cluster.bootstrap(), buffer_bytes=4 * MIB, request_timeout_ms=100_000)
+        await producer.open()
+        refuse_more = producer._refuse_more
+        producer._refuse_more = lambda: (refuse_more(), served.loop.call_soon_threadsafe(cluster.answer_gate.set))
+        for _ in range(FILLING):
+            producer.send_nowait("orders", VALUE)
+        await until(producer.must_wait)
+        await program(producer)
+
+    with suppress(SystemExit):
+        asyncio.run(main())
+    return small_values(cluster)
+
+
+def test_a_send_that_was_cancelled_just_before_the_exit_is_not_delivered(served, monkeypatch):
+    async def program(producer):
+        sends = [asyncio.create_task(producer.send("orders", value)) for value in (b"given up", b"patient")]
+        await until(lambda: len(producer._dispatcher.waiting_sends) == 2)
+        sends[0].cancel()
+        raise SystemExit
+
+    assert run_slowed_down(served, monkeypatch, program) == [b"patient"]
+
+
+def test_a_send_that_times_out_while_the_loop_ends_is_not_delivered(served, monkeypatch):
+    async def work(producer):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            try:
+                async with asyncio.timeout(0):
+                    await producer.send("orders", b"last")
+            except TimeoutError:
+                producer.send_nowait("orders", b"last")
+
+    async def program(producer):
+        tasks.append(asyncio.create_task(work(producer)))
+        await asyncio.sleep(0)
+
+    tasks = []
+    assert run_slowed_down(served, monkeypatch, program) == [b"last"]
+
+
+def test_what_a_task_sends_at_the_end_of_the_loop_does_not_pass_its_send_that_waited(served, monkeypatch):
+    async def work(producer):
+        try:
+            await producer.send("orders", b"first")
+        finally:
+            producer.send_nowait("orders", b"last")
+
+    async def program(producer):
+        tasks.append(asyncio.create_task(work(producer)))
+        await until(lambda: bool(producer._dispatcher.waiting_sends))
+
+    tasks = []
+    assert run_slowed_down(served, monkeypatch, program) == [b"first", b"last"]
+
+
+def test_the_end_of_the_loop_warns_of_a_waiting_send_for_which_there_is_no_memory(served, monkeypatch, caplog):
+    async def program(producer):
+        tasks.append(asyncio.create_task(producer.send("orders", b"x" * len(VALUE))))
+        await until(lambda: bool(producer._dispatcher.waiting_sends))
+        with suppress(BufferFullError):
+            while True:
+                producer.send_nowait("orders", VALUE)
+
+    tasks = []
+    assert run_slowed_down(served, monkeypatch, program) == []
+    assert "a producer gave up 1 record" in caplog.text
