@@ -175,7 +175,19 @@ def _watch_hosts() -> None:
         if util.is_exiting():
             _child_ends()
         else:
-            util.Finalize(None, _child_returns, exitpriority=-sys.maxsize)
+            _watch_skipping(util.Finalize(None, _child_returns, exitpriority=-sys.maxsize))
+
+
+def _watch_skipping(finalizer: Any) -> None:
+    """A child waits for its queues and children before the finalizer, and skips it if a signal handler raises there."""
+
+    def before_threads() -> None:
+        if sys.modules["multiprocessing.util"].is_exiting() and finalizer.still_active():
+            _child_ends()
+
+    atexit.register(flush_all)  # newer Pythons run it before that wait, older ones never
+    with suppress(RuntimeError):  # newer Pythons are waiting for the threads already
+        threading._register_atexit(before_threads)  # type: ignore[attr-defined]  # noqa: SLF001 - older ones run it after
 
 
 def _celery_ends(**_: object) -> None:
@@ -195,7 +207,7 @@ def _child_returns() -> None:
 
 
 def _child_ends() -> None:
-    """The first producer was opened after the child's function had returned. The process waits for another thread."""
+    """The child's function has returned, and no finalizer will close. The process waits for another thread."""
     main = threading.main_thread()
     if threading.current_thread() is main and not main.is_alive():  # newer Pythons have waited for them already
         close_all()

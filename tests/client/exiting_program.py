@@ -18,6 +18,7 @@ import contextlib
 import gc
 import inspect
 import multiprocessing
+import multiprocessing.util
 import os
 import signal
 import threading
@@ -233,6 +234,16 @@ def ctrl_c_at_the_end_of_a_child() -> None:
 def signalled_at_the_end(number: int) -> None:
     never_closed()
     threading._register_atexit(signal.raise_signal, number)  # type: ignore[attr-defined]  # as it waits for threads
+
+
+def ctrl_c_while_a_child_waits_for_its_queue() -> None:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    child("fork", signalled_among_finalizers, exits_alike=False)
+
+
+def signalled_among_finalizers() -> None:
+    never_closed()
+    multiprocessing.util.Finalize(None, signal.raise_signal, (signal.SIGINT,), exitpriority=-5)  # as a Queue's
 
 
 def child_that_spawns() -> None:

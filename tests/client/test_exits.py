@@ -49,6 +49,7 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
                 "pool_with_thread": 0,
                 "pool_with_handler": 0,
                 "ctrl_c_at_the_end_of_a_child": 0,
+                "ctrl_c_while_a_child_waits_for_its_queue": 0,
                 "child_that_spawns": 0,
                 "used_at_import_in_forkserver": 0,
                 "used_at_import_in_pool": 0,
