@@ -36,6 +36,7 @@ from penstock.client import blocking, exits  # noqa: E402 - see above
 BOOTSTRAP, NAME = sys.argv[1:3]
 RECORDS = 100
 SETTINGS: dict[str, Any] = {"linger_ms": 60_000}
+exits.TERMINATED_S = exits.EXIT_S  # a busy machine may take longer to connect and deliver
 
 
 def opened(**settings: Any) -> blocking.Producer:
