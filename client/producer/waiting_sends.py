@@ -18,8 +18,8 @@ PATIENCE_MS = 10_000
 """Then a record is taken anyway: calls that never wait may keep the window full."""
 
 
-class _Turn(asyncio.Future[None]):
-    """What a call waits for."""
+class _PendingSend(asyncio.Future[None]):
+    """The future that a call of `send` waits for."""
 
     is_withdrawn = False
     """The program has cancelled it. The end of the loop does that while the loop does not run."""
@@ -30,7 +30,7 @@ class _Turn(asyncio.Future[None]):
         return super().cancel(msg)
 
 
-class WaitingSends(OrderedDict[_Turn, tuple[Callable[[], None], float]]):
+class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
     """The queue of waiting calls. It is the dictionary itself, so that asking whether any waits costs no call."""
 
     def __init__(
@@ -47,7 +47,7 @@ class WaitingSends(OrderedDict[_Turn, tuple[Callable[[], None], float]]):
 
     def add_send(self, take: Callable[[], None]) -> "asyncio.Future[None]":
         """Call `take` in its turn, unless the future is cancelled before. The future gets its error."""
-        taken = _Turn()
+        taken = _PendingSend()
         self[taken] = partial(copy_context().run, take), self._now_ms() + PATIENCE_MS
         taken.add_done_callback(self._withdraw)
         self.resume()
@@ -64,13 +64,13 @@ class WaitingSends(OrderedDict[_Turn, tuple[Callable[[], None], float]]):
         while self:
             self._take_first()
 
-    def _withdraw(self, taken: _Turn) -> None:
+    def _withdraw(self, taken: _PendingSend) -> None:
         if not self._is_left_behind(taken):
             self.pop(taken, None)
         while taken in self:  # before its caller runs again, which may send a last record
             self._take_first()
 
-    def _is_left_behind(self, taken: _Turn) -> bool:
+    def _is_left_behind(self, taken: _PendingSend) -> bool:
         return taken.cancelled() and not taken.is_withdrawn and self.is_loop_ending()
 
     def _take_due(self) -> None:
