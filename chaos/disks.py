@@ -169,6 +169,9 @@ class Disks:
         """
         if node_id in self._dark:
             unmount(self.root(node_id), timeout_s)
+            # Only this takes the mount from other namespaces. If one kept it, the dead file system would come back.
+            self.root(node_id).rmdir()
+            self.root(node_id).mkdir()
             mount_image(self._image(node_id), self.root(node_id))
             self._dark.discard(node_id)
 

@@ -58,6 +58,17 @@ def test_power_is_lost_and_comes_back_once_and_for_those_named_alone(ext4: Disks
     assert not any(ext4.is_dark(node_id) for node_id in (1, 2, 3))
 
 
+def test_power_comes_back_although_another_mount_namespace_has_copied_the_mount(ext4: Disks) -> None:
+    command = ["unshare", "--mount", "sh", "-c", "echo there; read line"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        if not other.stdout.readline():
+            pytest.skip("no mount namespace can be made")
+        ext4.power_loss([1])
+        ext4.power_back(1)
+        (ext4.root(1) / "file").write_text("it works")
+        assert (ext4.root(1) / "file").read_text() == "it works"
+
+
 def test_a_disk_in_use_does_not_get_its_power_back(ext4: Disks) -> None:
     with (ext4.root(1) / "file").open("w"):
         ext4.power_loss([1])
