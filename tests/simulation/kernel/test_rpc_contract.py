@@ -112,7 +112,9 @@ class Service:
                 while True:
                     await context.write(b"x" * 10_000)
                     self.go = True
-            except ExecuteBatchError:
+            except Exception as error:  # as for the read
+                if not isinstance(error, ExecuteBatchError) and "Server already stopped" not in str(error):
+                    raise
                 self.seen.append("write failed")
 
         tasks = [asyncio.create_task(write()), asyncio.create_task(read())]
