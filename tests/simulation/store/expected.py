@@ -48,15 +48,21 @@ class Expected:
             for refused in _subsets(range(end)) if may_be_full else ((),):
                 self._try(writes[:end], refused)
 
-    def acknowledged(self, writes: Sequence[Write], refused: Collection[int], *, in_parts: bool) -> list[Outcome]:
-        """Perform a group. `refused`: the places of the writes for which there was no room."""
+    def acknowledged(
+        self, writes: Sequence[Write], refused: Collection[int], *, in_parts: bool, is_expiring: bool
+    ) -> list[Outcome]:
+        """Perform a group. `refused`: the places of the writes for which there was no room.
+
+        `is_expiring`: the real store has left producers to its sweeps. Outdated rows can make it need more steps.
+        """
         self._note_expiry(writes)
         for end in range(1, len(writes)) if in_parts else ():
             self._try(writes[:end], refused)
         outcomes = _perform(self.store, writes, refused)
         if self.store.expiring_ms is None:  # else the real store may have forgotten others so far
             self._possible.append(self.store.image)
-            self._acknowledged = len(self._possible) - 1
+            if not is_expiring:
+                self._acknowledged = len(self._possible) - 1
         while self.store.expiring_ms is not None:
             _perform(self.store, [ExpireProducers(self.store.expiring_ms)], ())
         return outcomes

@@ -500,7 +500,9 @@ class World:
             raise
         refused = [at for at, outcome in enumerate(outcomes) if isinstance(outcome.error, StoreFullError)]
         self._judge_room(outcomes, was_full=was_full, must_refuse=must_refuse)
-        self._judge_outcomes(expected.acknowledged(modelled, refused, in_parts=was_full or volume.is_full), outcomes)
+        in_parts, is_expiring = was_full or volume.is_full, store.expiring_ms is not None
+        wanted = expected.acknowledged(modelled, refused, in_parts=in_parts, is_expiring=is_expiring)
+        self._judge_outcomes(wanted, outcomes)
         for reader in self._readers:
             reader.allowed.append(answer(lambda reader=reader: reader.ask(reader.expected)))
         self._finish_expiry()
