@@ -133,6 +133,13 @@ class NodeLimits:
     """Longest timeout that a transactional producer may ask for (15 minutes); Kafka's `transaction.max.timeout.ms`. At
     most 2147483647. Set it alike on all nodes. Readers of committed records wait this long for a producer that has
     died."""
+    queues_topic_partitions: int = 16
+    """Partitions of the internal topic `__queues`. The controller's value counts when the topic is created, with the
+    first queue. The number never changes later."""
+    queue_cache_bytes: int = 128 * 1024 * 1024
+    """Memory for the contents of jobs, in all queues that the node coordinates. What does not fit is read again."""
+    queue_open_jobs: int = 2_000_000
+    """Most [open jobs](docs/operations/limits.md) in all queues that the node coordinates. Each takes 300 bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +267,7 @@ class _ConfigFileReader:
             raise self.problem("limits.election_timeout_min_ms", text)
         if limits.session_timeout_ms < 3 * limits.heartbeat_interval_ms:
             raise self.problem("limits.session_timeout_ms", "must be at least 3 times heartbeat_interval_ms")
-        for key in ("offsets_topic_partitions", "transactions_topic_partitions"):
+        for key in ("offsets_topic_partitions", "transactions_topic_partitions", "queues_topic_partitions"):
             if getattr(limits, key) > MAX_PARTITIONS_PER_TOPIC:
                 raise self.problem(f"limits.{key}", f"must be at most {MAX_PARTITIONS_PER_TOPIC}")
         if limits.group_session_timeout_max_ms < limits.group_session_timeout_min_ms:

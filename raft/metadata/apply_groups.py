@@ -6,6 +6,7 @@ Each change is applied or refused separately. The reasons for a refusal are chec
                       a member that is put twice, or both put and removed
     NOT_COORDINATOR   the sender does not lead the group's partition of __offsets in that leader_epoch (rule 31)
     STALE             decided on another group_epoch; this includes every repetition, as each change sets a new epoch
+    NAME_TAKEN        a queue has the name of a new group
     LIMIT             too many groups, or too many members or partitions in this one
     INVALID           would break an invariant of groups (see below), or deletes a group that has members
 
@@ -51,6 +52,7 @@ from penstock.raft.metadata.image import (
     PartitionInfo,
     offsets_index,
 )
+from penstock.raft.metadata.queues import name_of_queue
 from penstock.raft.metadata.records import member_of
 
 
@@ -76,6 +78,8 @@ def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> N
     if change.delete:
         _delete(draft, change.group_id)
         return
+    if change.group_id in draft.queues:
+        raise CommandRefused(pb.REFUSAL_NAME_TAKEN, name_of_queue(change.group_id))
     if present is None and len(draft.groups) >= MAX_GROUPS:
         raise over_limit(CountLimit.GROUPS, f"there are already {MAX_GROUPS} groups")
     before = present or ConsumerGroupMetadata(change.group_id, group_epoch=0)

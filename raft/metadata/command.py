@@ -15,7 +15,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 12
+SUPPORTED_LEVEL = 13
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -64,6 +64,9 @@ ASSIGNMENT_LEVEL = 12
 MACHINE_LEVEL = 12
 """First feature level at which a cluster keeps the machines of its nodes. A node that names one has it raised."""
 
+QUEUE_LEVEL = 13
+"""First feature level with queues, and with the internal topic __queues."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -79,6 +82,7 @@ _LEVELS = {
     "remove_node": REMOVAL_LEVEL,
     "change_voters": VOTERS_LEVEL,
     "identify_cluster": UUID_LEVEL,
+    "alter_queue": QUEUE_LEVEL,
 }
 """The feature level that a kind of command needs, if it is not 1."""
 

@@ -36,6 +36,7 @@ class MetadataImageBuilder:
         self.schemas = image.schemas
         self.access = image.access
         self.quotas = image.quotas
+        self.queues = image.queues
         self.voter_change = image.voter_change
         self._partitions: dict[bytes, dict[int, PartitionInfo]] = {}
         self._groups: dict[str, ConsumerGroupMetadata] | None = None
@@ -121,5 +122,6 @@ class MetadataImageBuilder:
             schemas=self.schemas,
             access=self.access,
             quotas=self.quotas,
+            queues=self.queues,
             voter_change=self.voter_change,
         )

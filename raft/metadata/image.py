@@ -15,6 +15,7 @@ from penstock.protocol.address import Address as Address
 from penstock.protocol.keys import partition_of
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, AccessControlImage
+from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.quotas import QuotaTable
 from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
 from penstock.raft.metadata.topic_config import TopicConfig
@@ -23,6 +24,7 @@ __all__ = [
     "EMPTY_IMAGE",
     "NO_LEADER",
     "OFFSETS_TOPIC",
+    "QUEUES_TOPIC",
     "TRANSACTIONS_TOPIC",
     "Address",
     "ConsumerGroupMetadata",
@@ -36,6 +38,7 @@ __all__ = [
     "TopicInfo",
     "PendingVoterChange",
     "offsets_index",
+    "queues_index",
     "transactions_index",
 ]
 
@@ -47,6 +50,8 @@ OFFSETS_TOPIC = "__offsets"
 """Internal topic for the groups' offsets. A group's coordinator is the leader of its partition in this topic."""
 TRANSACTIONS_TOPIC = "__transactions"
 """Internal topic for the state of transactions. A transactional id's coordinator leads its partition in this topic."""
+QUEUES_TOPIC = "__queues"
+"""Internal topic for the state of queues. A queue's coordinator leads its partition in this topic."""
 GROUPS_PLACED = 65_536
 """Number of groups whose partition of __offsets is cached, because nodes look it up often."""
 
@@ -242,6 +247,8 @@ class MetadataImage:
     """In progress. There is one at a time."""
     cluster_uuid: str = ""
     """Empty: the cluster has none yet."""
+    queues: Mapping[str, QueueInfo] = field(default_factory=dict)
+    """By name. No group has the name of a queue."""
 
     @property
     def known_uuid(self) -> str:
@@ -285,6 +292,12 @@ class MetadataImage:
 def offsets_index(group_id: str, partitions: int) -> int:
     """Return the index of the group's partition in __offsets. Stored data depends on it, so this must never change."""
     return partition_of(group_id.encode(), partitions)
+
+
+@lru_cache(maxsize=GROUPS_PLACED)
+def queues_index(queue: str, partitions: int) -> int:
+    """Return the index of the queue's partition in __queues. Stored data depends on it, so this must never change."""
+    return partition_of(queue.encode(), partitions)
 
 
 def transactions_index(transactional_id: str, partitions: int) -> int:

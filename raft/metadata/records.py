@@ -21,6 +21,7 @@ from penstock.raft.metadata.image import (
     PendingVoterChange,
     TopicInfo,
 )
+from penstock.raft.metadata.queues import queue_of
 from penstock.raft.metadata.quotas import QuotaSnapshotEncoder, quotas_of
 from penstock.raft.metadata.schemas import SchemaSnapshotEncoder, registry_of
 from penstock.raft.metadata.topic_config import TopicConfig
@@ -86,6 +87,7 @@ def encode_image(
             (access or AccessSnapshotEncoder()).encode(image.access),
             (quotas or QuotaSnapshotEncoder()).encode(image.quotas),
             last.SerializeToString(deterministic=True),
+            *(image.queues[name].snapshot_field for name in sorted(image.queues)),
         )
     )
 
@@ -119,6 +121,7 @@ def decode_image(data: bytes) -> MetadataImage:
         schemas=registry_of(snapshot.schemas),
         access=table_of(snapshot.access) if snapshot.HasField("access") else NO_ACCESS_TABLE,
         quotas=quotas_of(snapshot.quotas),
+        queues={record.name: queue_of(record) for record in snapshot.queues},
         voter_change=_change_of(snapshot.voter_change) if snapshot.HasField("voter_change") else None,
     )
 

@@ -16,6 +16,7 @@ from penstock.raft.metadata import (
     apply_groups,
     apply_nodes,
     apply_partitions,
+    apply_queues,
     apply_schemas,
     apply_topics,
 )
@@ -51,6 +52,7 @@ _HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResul
     "alter_users": apply_access.alter_users,
     "alter_acls": apply_access.alter_acls,
     "alter_quotas": apply_access.alter_quotas,
+    "alter_queue": apply_queues.alter_queue,
 }
 
 

@@ -130,6 +130,8 @@ class ControllerClient:
     this very change. Look at the image of `metadata_version`, which includes it, and decide again."""
     alter_schemas = ControllerRpc(Controller.alter_schemas, repeatable=True)
     alter_access = ControllerRpc(Controller.alter_access, repeatable=True)
+    change_queue = ControllerRpc(Controller.change_queue, repeatable=True)
+    """As with groups, STALE may be the work of this very change."""
 
     _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, repeatable=True)
     _create_topic = ControllerRpc(Controller.create_topic, repeatable=True)  # by its request_id

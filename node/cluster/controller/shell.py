@@ -51,6 +51,7 @@ from penstock.raft.metadata.command import (
     ACCESS_LEVEL,
     GROUP_LEVEL,
     MACHINE_LEVEL,
+    QUEUE_LEVEL,
     REASSIGNMENT_LEVEL,
     REMOVAL_LEVEL,
     SCHEMA_LEVEL,
@@ -607,7 +608,7 @@ class Controller:
         raise_refusal(outcome)
         return pb.AllocateProducerIdsResponse(first_producer_id=outcome.result.first_producer_id, count=request.count)
 
-    # ---- calls: groups, schemas, access
+    # ---- calls: groups, schemas, access, queues
 
     async def alter_groups(self, request: pb.AlterGroupsRequest, timeout_s: float) -> pb.AlterGroupsResponse:
         """Change groups on request of their coordinators. Each change has its own result and is tried once.
@@ -666,6 +667,16 @@ class Controller:
         await self._reach_level(ACCESS_LEVEL, timeout_s)
         outcome = await self.submit(command, timeout_s)
         return pb.AlterAccessResponse(result=outcome.result, metadata_version=outcome.index)
+
+    async def change_queue(self, request: pb.ChangeQueueRequest, timeout_s: float) -> pb.ChangeQueueResponse:
+        """Create, change or delete a queue on request of the node that has checked the change. It is tried once.
+
+        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        self.active_core()
+        await self._reach_level(QUEUE_LEVEL, timeout_s)
+        outcome = await self.submit(metadata.MetadataCommand(alter_queue=request.change), timeout_s)
+        return pb.ChangeQueueResponse(result=outcome.result, metadata_version=outcome.index)
 
     # ---- calls: topics
 

@@ -17,9 +17,10 @@ from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_proble
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import topic_config
-from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, TRANSACTION_LEVEL
+from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, QUEUE_LEVEL, TRANSACTION_LEVEL
 from penstock.raft.metadata.image import (
     OFFSETS_TOPIC,
+    QUEUES_TOPIC,
     TRANSACTIONS_TOPIC,
     MetadataImage,
     PartitionInfo,
@@ -73,6 +74,8 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
 
 def _check_name(name: str) -> None:
     problem = topic_name_problem(name)
+    if name == QUEUES_TOPIC:  # reserved only for new topics: version 0.10 let users have one of this name
+        problem = f"topic name {name!r} is one of the names that are reserved for internal topics"
     if problem is not None:
         raise PenstockError(Reason.INVALID_TOPIC_NAME, problem)
 
@@ -329,6 +332,7 @@ INTERNAL_REPLICATION_FACTOR = 3
 _OFFSETS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
 _OFFSETS.min_compaction_lag.FromSeconds(600)  # `group history` shows every commit of this time
 _TRANSACTIONS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
+_QUEUES = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_NONE)  # its coordinators trim it
 
 
 class _InternalTopicSpec(NamedTuple):
@@ -346,6 +350,7 @@ _INTERNAL_TOPICS: Mapping[str, _InternalTopicSpec] = {
     TRANSACTIONS_TOPIC: _InternalTopicSpec(
         _TRANSACTIONS, lambda limits: limits.transactions_topic_partitions, TRANSACTION_LEVEL
     ),
+    QUEUES_TOPIC: _InternalTopicSpec(_QUEUES, lambda limits: limits.queues_topic_partitions, QUEUE_LEVEL),
 }
 
 

@@ -22,6 +22,12 @@ RETRY_S = 0.02
 Coordinator = TypeVar("Coordinator", bound=BaseCoordinator)
 
 
+def internal_topic(image: MetadataImage, name: str) -> TopicInfo | None:
+    """Return an internal topic, or None. A user's topic that is older than the reservation of its name is none."""
+    topic = image.topics.get(image.topic_ids.get(name, b""))
+    return topic if topic is not None and topic.internal else None
+
+
 class LocalReplicaLookup(Protocol):
     """The lookup of this node's replicas."""
 
@@ -67,8 +73,7 @@ class CoordinatorLeadershipWatcher(Generic[Coordinator]):
         """Check which partitions this node leads. Called when the metadata or the registration changes."""
         if self._closed:
             return
-        image = self._image()
-        topic = image.topics.get(image.topic_ids.get(self._topic_name, b""))
+        topic = internal_topic(self._image(), self._topic_name)
         infos = () if topic is None else topic.partitions
         keys = [] if topic is None else [PartitionKey(topic.topic_id, info.partition) for info in infos]
         replicas = {key: replica for key in keys if (replica := self._replicas.find(key)) is not None}
@@ -149,8 +154,7 @@ class LocalCoordinators(Generic[Coordinator]):
     @property
     def topic(self) -> TopicInfo | None:
         """The internal topic. None: nothing has been coordinated yet."""
-        image = self._host.image()
-        return image.topics.get(image.topic_ids.get(self._kind.topic, b""))
+        return internal_topic(self._host.image(), self._kind.topic)
 
     async def create_topic(self, timeout_s: float) -> None:
         """Create the internal topic if it does not exist."""

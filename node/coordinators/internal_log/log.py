@@ -36,7 +36,7 @@ BATCH_RECORDS = 1_000
 """Nor to one with so many records, so that the event loop is not busy for long."""
 WAITING_WRITES = 10_000
 """Writes that wait for their batch; further ones are refused."""
-_LOG_LOST = {Reason.OUTCOME_UNKNOWN, Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH}
+LOG_LOST = {Reason.OUTCOME_UNKNOWN, Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH}
 """After these errors nothing more can be appended in this leadership, or the outcome of an append is unknown."""
 
 Record = TypeVar("Record")
@@ -189,7 +189,7 @@ class CoordinatorLogWriter(Generic[Record]):
         if error is None:
             for record in batch.records:
                 self._table.apply(record)
-        self._halted = error is not None and error.reason in _LOG_LOST
+        self._halted = error is not None and error.reason in LOG_LOST
         asyncio.get_running_loop().call_soon(self._continue)
         self._report(batch.writes, error)
         if error is not None and self._halted and self._closed_by is None:
@@ -241,7 +241,7 @@ Latest: TypeAlias = dict[bytes, bytes | None]
 
 async def load_latest(partition: Partition, leader_epoch: int) -> Latest:
     """Read all committed records. Raises NOT_LEADER or STALE_LEADER_EPOCH if the leadership ends."""
-    end = await _known_end(partition, leader_epoch)
+    end = await known_end(partition, leader_epoch)
     latest: Latest = {}
     offset = partition.log_start_offset
     while offset < end:
@@ -255,7 +255,7 @@ async def load_latest(partition: Partition, leader_epoch: int) -> Latest:
     return latest
 
 
-async def _known_end(partition: Partition, leader_epoch: int) -> int:
+async def known_end(partition: Partition, leader_epoch: int) -> int:
     """Wait until the log end is known to be committed (rule 12), and return it."""
     progress = asyncio.Event()
     unsubscribe = partition.on_progress(progress.set)

@@ -58,6 +58,7 @@ class CountLimit(Enum):
         "give each program a fixed transactional id, or lower limits.producer_expiry_ms",
         True,
     )
+    QUEUES = ("queues", "delete those that are not used (`penstock queue list`, `penstock queue delete QUEUE`)", True)
     SUBJECTS = ("subjects", _DELETE_SCHEMAS, False)
     SCHEMA_VERSIONS = ("versions of schemas", _DELETE_SCHEMAS, False)
     SUBJECT_VERSIONS = ("versions", _DELETE_SCHEMAS, False)

@@ -57,6 +57,38 @@ MAX_TRANSACTION_TIMEOUT_MS = 900_000
 TRANSACTION_TIMEOUT_CEILING_MS = 2**31 - 1
 """Longest one that a node may allow, almost 25 days. Kafka's protocol cannot express more."""
 
+MAX_QUEUES = 10_000
+MAX_QUEUE_NAME = MAX_GROUP_ID
+MAX_QUEUE_TOPICS = 1_000
+"""Names of topics that a queue has met."""
+MAX_QUEUE_PARTITIONS = 10_000
+"""Partitions of a queue's topics. A topic that would exceed this is refused; partitions that are added later are not."""
+MAX_WORKER_NAME = 249
+MAX_TAKEN_JOBS = 1_000
+"""Jobs in one answer."""
+MAX_SETTLEMENTS = 10_000
+"""Settlements in one call."""
+MAX_JOB_BYTES = MAX_BATCH_BYTES - 1024 * 1024
+"""A larger record is given up at once, and its dead letter has no content."""
+MAX_TAKE_WAIT_MS = 60_000
+MIN_LEASE_MS = 1_000
+MAX_LEASE_MS = 12 * 3_600_000
+DEFAULT_LEASE_MS = 30_000
+MAX_DELIVERIES = 10_000
+DEFAULT_MAX_DELIVERIES = 5
+MAX_OPEN_JOBS = 1_000_000
+DEFAULT_MAX_OPEN_JOBS = 100_000
+MAX_JOB_DELAY_MS = 366 * 86_400_000
+"""Longest delay of a job that is put back."""
+MAX_REASON_BYTES = 1_024
+"""What is kept of the reason for which a job was given up."""
+MAX_KEPT_QUEUE_SETTINGS = 20
+"""Settings of Kafka's share groups that a queue keeps without effect."""
+MAX_KEPT_QUEUE_SETTING = 100
+"""Characters of the name, and of the value, of one of them."""
+NOT_BEFORE_HEADER = "penstock.not-before"
+"""A queue gives a record with this header no earlier than its value says, in decimal ms since 1970."""
+
 MAX_SCHEMA_BYTES = 1024 * 1024
 """Bytes of a schema's text. Compressed and with its references, it must also fit into a metadata command (1 MiB)."""
 MAX_SCHEMAS_BYTES = 16 * 1024 * 1024

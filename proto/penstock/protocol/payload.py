@@ -169,14 +169,15 @@ def to_kafka(payload: bytes, last_offset_delta: int, append_time_ms: int | None 
         return seal_kafka(header, last_offset_delta, records, append_time=appended)
 
     return Conversion(
-        partial(_data_of, batch),
+        partial(record_set_data, batch),
         lambda data: iter(()) if header.control else to_kafka_records(data, header.record_count),
         sealed,
         lambda: seal_kafka(header, last_offset_delta, b"", append_time=appended),
     )
 
 
-def _data_of(batch: pb.RecordBatch, limit: int = MAX_RECORDS_SIZE) -> bytes:
+def record_set_data(batch: pb.RecordBatch, limit: int = MAX_RECORDS_SIZE) -> bytes:
+    """Decompress the records of a batch to at most `limit` bytes. Raises InvalidBatchError."""
     if batch.records_size > limit:
         raise InvalidBatchError(f"the records of the batch have {batch.records_size} bytes")
     try:

@@ -106,6 +106,13 @@ class Reason(Enum):
     SUBSCRIPTION_ENDED = Meaning(
         _C.FAILED_PRECONDITION, _D, "the stream has ended; what it sent and was not acknowledged is sent again"
     )
+    INVALID_QUEUE_NAME = Meaning(
+        _C.INVALID_ARGUMENT, _D, "the name is empty, longer than 249 characters, or that of a consumer group"
+    )
+    UNKNOWN_QUEUE = Meaning(_C.NOT_FOUND, _D, "no queue has this name")
+    QUEUE_EXISTS = Meaning(_C.ALREADY_EXISTS, _D, "a queue with this name already exists")
+    QUEUE_IN_USE = Meaning(_C.FAILED_PRECONDITION, _D, "the queue has workers, leases or unwritten dead letters")
+    QUEUE_LIMIT = Meaning(_C.RESOURCE_EXHAUSTED, _D, "a limit of queues, or of their topics or partitions, is reached")
     UNKNOWN_SUBJECT = Meaning(_C.NOT_FOUND, _D, "no schema is registered under this subject")
     UNKNOWN_SCHEMA = Meaning(_C.NOT_FOUND, _D, "no schema has this id, or the subject has no such version or schema")
     INVALID_SCHEMA = Meaning(_C.INVALID_ARGUMENT, _D, "the text is no schema of its type, or a reference is missing")
@@ -138,7 +145,7 @@ class Reason(Enum):
         _C.FAILED_PRECONDITION, _R, "a transaction has staged offsets of the group, and is not decided yet"
     )
     NOT_COORDINATOR = Meaning(
-        _C.FAILED_PRECONDITION, _R, "another node coordinates this group or transaction; metadata has its address"
+        _C.FAILED_PRECONDITION, _R, "another node coordinates this group, queue or transaction; metadata has its address"
     )
     COORDINATOR_LOADING = Meaning(_C.UNAVAILABLE, _R, "the coordinator is new and still reads its log")
     INSTANCE_IN_USE = Meaning(_C.FAILED_PRECONDITION, _R, "a member with this instance_id is connected")

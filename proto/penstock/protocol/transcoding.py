@@ -78,14 +78,14 @@ def _time(delta_ms: int) -> bytes:
 def to_kafka_records(data: bytes, count: int) -> Iterator[bytes]:
     """Convert a RecordSet with `count` records. Raises InvalidBatchError."""
     done = 0
-    for piece, size in _pieces(data, count):
+    for piece, size in record_set_pieces(data, count):
         yield encode_records(_columns(piece, size, done))
         done += size
     if done != count:
         raise InvalidBatchError(f"the batch has {done} records, but its header says {count}")
 
 
-def _pieces(data: bytes, count: int) -> Iterator[tuple[bytes, int]]:
+def record_set_pieces(data: bytes, count: int) -> Iterator[tuple[bytes, int]]:
     """Split a RecordSet, and yield each part with its number of records."""
     if count <= PIECE_RECORDS:
         yield data, count

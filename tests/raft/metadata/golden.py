@@ -11,6 +11,7 @@ from pathlib import Path
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata.command import TRANSACTION_LEVEL, encode
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC
+from penstock.raft.metadata.queues import QueueSettings, settings_record
 from penstock.raft.metadata.records import config_record, encode_image
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
@@ -406,6 +407,29 @@ def history_12() -> World:
     return world
 
 
+def history_13() -> World:
+    """Queues: too early; created, repeated, altered, deleted; and names that groups have, or want."""
+    world = World.with_nodes(3, level=12)
+    settings = settings_record(QueueSettings(dead_letter_topic="dead", dead_letter_user="ann", kept=(("a", "b"),)))
+    world.do(alter_queue=pb.AlterQueue(name="early", settings=settings))
+    world.supported_level = 13
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=13))
+    make_offsets(world)
+    alter(world, change(world, group_id="group"))
+    for name in ("mailing", "mailing", "gone", "group", ""):
+        world.do(alter_queue=pb.AlterQueue(name=name, settings=settings))
+    alter(world, change(world, group_id="mailing"))
+    for altered in (QueueSettings(ordered=True), QueueSettings(lease_ms=1), QueueSettings(max_deliveries=2)):
+        epoch = world.image.queues["mailing"].queue_epoch
+        world.do(alter_queue=pb.AlterQueue(name="mailing", queue_epoch=epoch, settings=settings_record(altered)))
+    world.do(alter_queue=pb.AlterQueue(name="gone", queue_epoch=world.image.queues["gone"].queue_epoch, delete=True))
+    world.do(alter_queue=pb.AlterQueue(name="ordered", settings=settings_record(QueueSettings(ordered=True))))
+    world.do(alter_queue=pb.AlterQueue(name="with-letters", settings=settings))
+    return world
+
+
 def _make_transactions(world: World) -> None:
     config = TopicConfig(min_insync_replicas=2, cleanup_policy=common.CLEANUP_POLICY_COMPACT)
     created = pb.CreateTopic(
@@ -431,6 +455,7 @@ HISTORIES = {
     10: history_10,
     11: history_11,
     12: history_12,
+    13: history_13,
 }
 
 

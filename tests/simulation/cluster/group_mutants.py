@@ -115,7 +115,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "12",
         "a new coordinator does not wait for the end of its log",
         MANY,
-        (internal_log, "_known_end", groups.any_end),
+        (internal_log, "known_end", groups.any_end),
     ),
     _mutant(
         "loads nothing",

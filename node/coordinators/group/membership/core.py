@@ -116,6 +116,8 @@ class InFlightGroupChange:
             return None
         if refusal == pb.REFUSAL_LIMIT:
             return PenstockError(Reason.GROUP_FULL, result.detail)
+        if refusal == pb.REFUSAL_NAME_TAKEN:
+            return PenstockError(Reason.INVALID_GROUP_ID, result.detail)
         return PenstockError(Reason.INTERNAL, f"the controller refused a change of the group: {result.detail}")
 
     def take_joins(self) -> tuple[str, ...]:

@@ -32,6 +32,7 @@ from penstock.node.process.clock import wait_with_timeout
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
+from penstock.raft.metadata.queues import name_of_queue
 from penstock.v1 import group_service_pb2 as pb
 
 _log = logging.getLogger("penstock.node.coordinators.group.membership.change_sender")
@@ -247,6 +248,7 @@ class GroupMembershipManager:
 
     def act(self, group_id: str, action: Callable[[ConsumerGroupCore, int], Outputs]) -> None:
         """Let a member act on its group, which may be a new one. `action` gets the group's core and the time."""
+        self._check_name(group_id)
         core = self._core(group_id)
         self.perform(core, action(core, self._dependencies.now_ms()))
 
@@ -376,6 +378,7 @@ class GroupMembershipManager:
 
     def create_group(self, group_id: str) -> ConsumerGroupCore:
         """Begin to create a group without members if it does not exist."""
+        self._check_name(group_id)
         core = self._core(group_id)
         if not core.exists:
             core.ensure_exists()
@@ -467,6 +470,10 @@ class GroupMembershipManager:
         if self._error is not None:
             raise self._error
         return self._cores.get(group_id) or self._add_core(self._group(group_id))
+
+    def _check_name(self, group_id: str) -> None:
+        if group_id in self._dependencies.image().queues and group_id not in self._cores:
+            raise PenstockError(Reason.INVALID_GROUP_ID, name_of_queue(group_id))
 
     def _core_for_query(self, group_id: str) -> ConsumerGroupCore:
         """Return the core of a group for a question. A core that did not exist is not kept."""

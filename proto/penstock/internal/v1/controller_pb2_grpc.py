@@ -130,6 +130,11 @@ class ControllerServiceStub(object):
                 request_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.AlterAccessRequest.SerializeToString,
                 response_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.AlterAccessResponse.FromString,
                 _registered_method=True)
+        self.ChangeQueue = channel.unary_unary(
+                '/penstock.internal.v1.ControllerService/ChangeQueue',
+                request_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueRequest.SerializeToString,
+                response_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueResponse.FromString,
+                _registered_method=True)
 
 
 class ControllerServiceServicer(object):
@@ -260,6 +265,13 @@ class ControllerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ChangeQueue(self, request, context):
+        """Creates, changes or deletes a queue; asked by the node that has checked the change.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ControllerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -357,6 +369,11 @@ def add_ControllerServiceServicer_to_server(servicer, server):
                     servicer.AlterAccess,
                     request_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.AlterAccessRequest.FromString,
                     response_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.AlterAccessResponse.SerializeToString,
+            ),
+            'ChangeQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeQueue,
+                    request_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueRequest.FromString,
+                    response_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -873,6 +890,33 @@ class ControllerService(object):
             '/penstock.internal.v1.ControllerService/AlterAccess',
             penstock_dot_internal_dot_v1_dot_controller__pb2.AlterAccessRequest.SerializeToString,
             penstock_dot_internal_dot_v1_dot_controller__pb2.AlterAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.internal.v1.ControllerService/ChangeQueue',
+            penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueRequest.SerializeToString,
+            penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueResponse.FromString,
             options,
             channel_credentials,
             insecure,

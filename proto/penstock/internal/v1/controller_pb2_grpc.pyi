@@ -62,6 +62,8 @@ class ControllerServiceStub:
     """Changes the schema registry; asked by the node that has checked the change."""
     AlterAccess: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AlterAccessRequest, _controller_pb2.AlterAccessResponse]
     """Changes users, ACLs and quotas; asked by the node that has checked who may do so."""
+    ChangeQueue: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeQueueRequest, _controller_pb2.ChangeQueueResponse]
+    """Creates, changes or deletes a queue; asked by the node that has checked the change."""
 
 @_typing.type_check_only
 class ControllerServiceAsyncStub(ControllerServiceStub):
@@ -97,6 +99,8 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     """Changes the schema registry; asked by the node that has checked the change."""
     AlterAccess: _aio.UnaryUnaryMultiCallable[_controller_pb2.AlterAccessRequest, _controller_pb2.AlterAccessResponse]  # type: ignore[assignment]
     """Changes users, ACLs and quotas; asked by the node that has checked who may do so."""
+    ChangeQueue: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeQueueRequest, _controller_pb2.ChangeQueueResponse]  # type: ignore[assignment]
+    """Creates, changes or deletes a queue; asked by the node that has checked the change."""
 
 class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
     """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER."""
@@ -243,5 +247,13 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.AlterAccessResponse, _abc.Awaitable[_controller_pb2.AlterAccessResponse]]:
         """Changes users, ACLs and quotas; asked by the node that has checked who may do so."""
+
+    @_abc_1.abstractmethod
+    def ChangeQueue(
+        self,
+        request: _controller_pb2.ChangeQueueRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_controller_pb2.ChangeQueueResponse, _abc.Awaitable[_controller_pb2.ChangeQueueResponse]]:
+        """Creates, changes or deletes a queue; asked by the node that has checked the change."""
 
 def add_ControllerServiceServicer_to_server(servicer: ControllerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

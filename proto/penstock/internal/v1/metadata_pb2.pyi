@@ -72,6 +72,8 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     """of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas"""
     REFUSAL_SCHEMA_IN_USE: _Refusal.ValueType  # 15
     """others refer to it"""
+    REFUSAL_NAME_TAKEN: _Refusal.ValueType  # 16
+    """groups and queues share their names"""
 
 class Refusal(_Refusal, metaclass=_RefusalEnumTypeWrapper):
     """Why a command, or one of its changes, was not applied."""
@@ -102,6 +104,8 @@ REFUSAL_LIMIT: Refusal.ValueType  # 14
 """of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas"""
 REFUSAL_SCHEMA_IN_USE: Refusal.ValueType  # 15
 """others refer to it"""
+REFUSAL_NAME_TAKEN: Refusal.ValueType  # 16
+"""groups and queues share their names"""
 Global___Refusal: _TypeAlias = Refusal  # noqa: Y015
 
 @_typing.final
@@ -140,6 +144,7 @@ class MetadataCommand(_message.Message):
     REMOVE_NODE_FIELD_NUMBER: _builtins.int
     CHANGE_VOTERS_FIELD_NUMBER: _builtins.int
     IDENTIFY_CLUSTER_FIELD_NUMBER: _builtins.int
+    ALTER_QUEUE_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
     """The feature level that a cluster must have reached for this command. Above the cluster's: refused. Above what the
     software knows: it stops.
@@ -224,6 +229,10 @@ class MetadataCommand(_message.Message):
     def identify_cluster(self) -> Global___IdentifyCluster:
         """feature level 11"""
 
+    @_builtins.property
+    def alter_queue(self) -> Global___AlterQueue:
+        """feature level 13"""
+
     def __init__(
         self,
         *,
@@ -255,12 +264,13 @@ class MetadataCommand(_message.Message):
         remove_node: Global___RemoveNode | None = ...,
         change_voters: Global___ChangeVoters | None = ...,
         identify_cluster: Global___IdentifyCluster | None = ...,
+        alter_queue: Global___AlterQueue | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -2214,6 +2224,146 @@ class QuotaTableRecord(_message.Message):
 Global___QuotaTableRecord: _TypeAlias = QuotaTableRecord  # noqa: Y015
 
 @_typing.final
+class AlterQueue(_message.Message):
+    """Creates, changes or deletes a queue. Refused unless the queue is the one that it was decided on."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    QUEUE_EPOCH_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    queue_epoch: _builtins.int
+    """0: there was none"""
+    delete: _builtins.bool
+    @_builtins.property
+    def settings(self) -> Global___StoredQueueSettings:
+        """the whole"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        queue_epoch: _builtins.int = ...,
+        delete: _builtins.bool = ...,
+        settings: Global___StoredQueueSettings | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete", b"delete", "name", b"name", "queue_epoch", b"queue_epoch", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlterQueue: _TypeAlias = AlterQueue  # noqa: Y015
+
+@_typing.final
+class StoredQueueSettings(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEASE_MS_FIELD_NUMBER: _builtins.int
+    MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_USER_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_HOST_FIELD_NUMBER: _builtins.int
+    ORDERED_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    START_DURATION_MS_FIELD_NUMBER: _builtins.int
+    MAX_OPEN_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
+    lease_ms: _builtins.int
+    max_deliveries: _builtins.int
+    dead_letter_topic: _builtins.str
+    dead_letter_user: _builtins.str
+    """who has set that, and from which address"""
+    dead_letter_host: _builtins.str
+    ordered: _builtins.bool
+    start: _builtins.int
+    """penstock.v1.QueueStart"""
+    start_duration_ms: _builtins.int
+    max_open: _builtins.int
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptQueueSetting]:
+        """by name"""
+
+    def __init__(
+        self,
+        *,
+        lease_ms: _builtins.int = ...,
+        max_deliveries: _builtins.int = ...,
+        dead_letter_topic: _builtins.str = ...,
+        dead_letter_user: _builtins.str = ...,
+        dead_letter_host: _builtins.str = ...,
+        ordered: _builtins.bool = ...,
+        start: _builtins.int = ...,
+        start_duration_ms: _builtins.int = ...,
+        max_open: _builtins.int = ...,
+        kept: _abc.Iterable[Global___KeptQueueSetting] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_host", b"dead_letter_host", "dead_letter_topic", b"dead_letter_topic", "dead_letter_user", b"dead_letter_user", "kept", b"kept", "lease_ms", b"lease_ms", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration_ms", b"start_duration_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredQueueSettings: _TypeAlias = StoredQueueSettings  # noqa: Y015
+
+@_typing.final
+class KeptQueueSetting(_message.Message):
+    """A setting of Kafka's share groups that has no effect."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    value: _builtins.str
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        value: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeptQueueSetting: _TypeAlias = KeptQueueSetting  # noqa: Y015
+
+@_typing.final
+class QueueRecord(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    QUEUE_ID_FIELD_NUMBER: _builtins.int
+    QUEUE_EPOCH_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    queue_id: _builtins.int
+    """index of the creation"""
+    queue_epoch: _builtins.int
+    """index of the last change"""
+    @_builtins.property
+    def settings(self) -> Global___StoredQueueSettings: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        queue_id: _builtins.int = ...,
+        queue_epoch: _builtins.int = ...,
+        settings: Global___StoredQueueSettings | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "queue_epoch", b"queue_epoch", "queue_id", b"queue_id", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueRecord: _TypeAlias = QueueRecord  # noqa: Y015
+
+@_typing.final
 class MetadataResult(_message.Message):
     """What `apply` answers."""
 
@@ -2309,6 +2459,7 @@ class MetadataSnapshot(_message.Message):
     QUOTAS_FIELD_NUMBER: _builtins.int
     VOTER_CHANGE_FIELD_NUMBER: _builtins.int
     CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    QUEUES_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2349,6 +2500,10 @@ class MetadataSnapshot(_message.Message):
     def voter_change(self) -> Global___ChangeVoters:
         """in progress; absent: none"""
 
+    @_builtins.property
+    def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueRecord]:
+        """by name"""
+
     def __init__(
         self,
         *,
@@ -2366,10 +2521,11 @@ class MetadataSnapshot(_message.Message):
         quotas: Global___QuotaTableRecord | None = ...,
         voter_change: Global___ChangeVoters | None = ...,
         cluster_uuid: _builtins.str = ...,
+        queues: _abc.Iterable[Global___QueueRecord] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "quotas", b"quotas", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "quotas", b"quotas", "requests", b"requests", "schemas", b"schemas", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "schemas", b"schemas", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,36 @@
+"""Applies the creation, change or deletion of a queue. Pure."""
+
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.count_limits import CountLimit
+from penstock.protocol.limits import MAX_QUEUES
+from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.queues import QueueInfo, name_of_group, name_problem, settings_of, settings_problem
+
+
+def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int) -> pb.MetadataResult:
+    """Apply the change if it was decided on the present queue_epoch. So a repetition is STALE."""
+    name, settings = command.name, settings_of(command.settings)
+    if problem := name_problem(name) or (None if command.delete else settings_problem(settings)):
+        raise malformed(problem)
+    present = draft.queues.get(name)
+    queue_epoch = 0 if present is None else present.queue_epoch
+    if command.queue_epoch != queue_epoch:
+        raise stale(f"queue {name!r} has queue_epoch {queue_epoch}, not {command.queue_epoch}")
+    if command.delete:
+        draft.queues = {other: queue for other, queue in draft.queues.items() if other != name}
+        return pb.MetadataResult()
+    if present is None:
+        _check_new(draft, name)
+    elif settings.ordered != present.settings.ordered:
+        raise CommandRefused(pb.REFUSAL_INVALID, f"whether queue {name!r} is ordered cannot be changed")
+    queue_id = index if present is None else present.queue_id
+    draft.queues = {**draft.queues, name: QueueInfo(name, queue_id, index, settings)}
+    return pb.MetadataResult()
+
+
+def _check_new(draft: MetadataImageBuilder, name: str) -> None:
+    if name in draft.groups:
+        raise CommandRefused(pb.REFUSAL_NAME_TAKEN, name_of_group(name))
+    if len(draft.queues) >= MAX_QUEUES:
+        raise over_limit(CountLimit.QUEUES, f"there are already {MAX_QUEUES} queues")
