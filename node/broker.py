@@ -41,6 +41,7 @@ from penstock.node.parts.groups import ConsumerGroupSubsystem, GroupSubsystemDep
 from penstock.node.parts.health import HealthSubsystem, HealthSubsystemDependencies
 from penstock.node.parts.node_parts import BrokerComponents
 from penstock.node.parts.platform import HostPlatform
+from penstock.node.parts.queues import QueueSubsystem, QueueSubsystemDependencies
 from penstock.node.parts.transactions import TransactionSubsystem, TransactionSubsystemDependencies
 from penstock.node.process.clock import corrected_by, loop_s, machine_ms, monotonic_ms
 from penstock.node.process.scheduling import PeriodicTaskRunner
@@ -320,6 +321,24 @@ class Broker:
             )
         )
         stack.callback(self._transactions.close)
+        self._queues = self._new_queues(reading)
+        stack.callback(self._queues.close)
+
+    def _new_queues(self, channels: PeerChannelPool) -> QueueSubsystem:
+        parts = QueueSubsystemDependencies(
+            config=self.config,
+            view=self._view,
+            replicas=self._replicas,
+            locator=self._locator,
+            controller=self._client,
+            others=self._others,
+            leaders=self._groups.leaders,
+            publisher=self._publisher,
+            wall=self._wall,
+            authorizer=lambda: self._access.authorizer if self._access.is_on else None,
+            channel_to=channels.to,
+        )
+        return QueueSubsystem(parts)
 
     def _new_channels(self, stack: contextlib.AsyncExitStack, overrides: ChannelOptions) -> PeerChannelPool:
         """Return new connections to the other nodes.
@@ -379,6 +398,7 @@ class Broker:
             producer_ids=self._producer_ids,
             groups=self._groups,
             transactions=self._transactions,
+            queues=self._queues,
             wall=self._wall,
             access=self._access,
             quotas=self._quotas,
@@ -457,6 +477,7 @@ class Broker:
         self._replicas.apply(image, self._session.node_epoch, self._view.take_deleted())
         for local in (self._groups, self._transactions):
             local.coordinators.on_image(old, image)  # after the replicas, so that it sees which leaderships ended
+        self._queues.on_image(old, image)
 
     def _on_session(self, node_epoch: int | None, serving: bool) -> None:
         trouble = "" if serving else self._session.trouble
@@ -467,6 +488,7 @@ class Broker:
         self._replicas.apply(self._view.image, node_epoch, self._view.take_deleted())
         self._groups.coordinators.refresh()
         self._transactions.coordinators.refresh()
+        self._queues.coordinators.refresh()
         if serving and self._first_served_s is None:
             self._first_served_s = loop_s()
             self._log_strays()
@@ -501,6 +523,7 @@ class Broker:
             "delete old records": self._cleaner.tick,
             "watch the groups": self._groups.coordinators.tick,
             "watch the transactions": self._transactions.tick,
+            "watch the queues": self._queues.coordinators.tick,
             "watch the store's room": lambda _: self._check_store(),
             "look for lost nodes": lambda _: self._raft.look_for(lost_nodes(self._view.image)),
             "watch the clock": lambda now_ms: self.clock_trust.observe(machine_ms(), now_ms),
@@ -534,4 +557,5 @@ class Broker:
             _log.warning("stopping although not all leaderships moved away in time")
         self._groups.coordinators.close()
         self._transactions.coordinators.close()
+        self._queues.coordinators.close()
         await self._session.leave(LEAVE_TIMEOUT_S)

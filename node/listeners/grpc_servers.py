@@ -63,6 +63,7 @@ class GrpcServers:
         self.schemas = self._add_schemas(stack)
         parts.access.add_service(self.client, reader)
         parts.transactions.add_services(self.client, self._peer_services)
+        parts.queues.add_services(self.client, self._peer_services, reader, parts.quotas)
 
     def _add_peer_services(self, groups: grpc.GenericRpcHandler) -> None:
         parts, peer = self._parts, self._peer_services

@@ -205,6 +205,10 @@ class Partition:
         except LogDroppedError:
             raise PenstockError(Reason.NOT_LEADER, f"partition {self.name} was removed from this node") from None
 
+    def check_position(self, request: PartitionReadRequest) -> None:
+        """Raise what `read` would raise for a position, without reading."""
+        self._readable_end(request)
+
     def _readable_end(self, request: PartitionReadRequest) -> int | None:
         """Return the offset at which this read must end. None: there is nothing to read yet."""
         if request.leader_epoch is not None and self.is_leader and request.leader_epoch > self.leader_epoch:

@@ -15,6 +15,7 @@ from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.platform import HostPlatform, StoreWriterInterface
+from penstock.node.parts.queues import QueueSubsystem
 from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.usage import StoreUsage
 from penstock.node.requests.locator import PartitionLocator
@@ -52,6 +53,7 @@ class BrokerComponents:
     producer_ids: ProducerIdManager
     groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
+    queues: QueueSubsystem
     wall: RetentionClock
     access: AccessControlSubsystem
     quotas: QuotaManager

@@ -14,6 +14,8 @@ from penstock.v1 import access_service_pb2 as v1
 CLUSTER_NAME = "kafka-cluster"
 """The name of the one resource of type CLUSTER, as in Kafka."""
 
+_RECEIPT_TOPIC = slice(8, 24)
+
 Needs = Callable[[Any, MetadataImage], Iterable[RequiredPermission]]
 
 
@@ -103,6 +105,31 @@ def _end_transaction(request: Any, image: MetadataImage) -> Iterator[RequiredPer
     yield from _topics(WRITE, (partition.topic_id for partition in request.partitions), image)
     for group_id in dict.fromkeys(request.group_ids):
         yield RequiredPermission(READ, GROUP, group_id)
+
+
+def _settle(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    """Queues have the ACLs of groups. Who settles a job says that it has read its topic, whose id is in the receipt."""
+    yield RequiredPermission(READ, GROUP, request.queue)
+    yield from _topics(READ, (one.receipt[_RECEIPT_TOPIC] for one in request.settlements), image)
+
+
+def _take(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    yield from _settle(request, image)
+    for name in dict.fromkeys(request.topics):
+        yield RequiredPermission(READ, TOPIC, name)
+
+
+def _queue_with_topics(operation: int, *fields: str) -> Needs:
+    """For requests that let a queue begin in topics. `fields` have their names, or items with names."""
+
+    def needs(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+        del image
+        yield RequiredPermission(operation, GROUP, request.queue)
+        items = (item for field in fields for item in getattr(request, field))
+        for name in dict.fromkeys(item if isinstance(item, str) else item.topic for item in items):
+            yield RequiredPermission(READ, TOPIC, name)
+
+    return needs
 
 
 def _schema(operation: int) -> Needs:
@@ -216,6 +243,22 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListTransactions": FILTERED,
         "DescribeTransaction": MethodAccessRule(_field(DESCRIBE, TRANSACTIONAL_ID, "transactional_id")),
         "AbortTransaction": MethodAccessRule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id"), is_change=True),
+    },
+    "penstock.v1.QueueService": {
+        "Take": MethodAccessRule(_take),
+        "Settle": MethodAccessRule(_settle),
+        "FindQueueCoordinator": MethodAccessRule(_field(DESCRIBE, GROUP, "queue")),
+        "CreateQueue": MethodAccessRule(_queue_with_topics(ALTER_CONFIGS, "topics"), is_change=True),
+        "AlterQueue": MethodAccessRule(_field(ALTER_CONFIGS, GROUP, "queue"), is_change=True),
+        "DeleteQueue": MethodAccessRule(_field(DELETE, GROUP, "queue"), is_change=True),
+        "ListQueues": FILTERED,
+        "DescribeQueue": MethodAccessRule(_field(DESCRIBE, GROUP, "queue")),
+        "ListLeases": MethodAccessRule(_field(DESCRIBE, GROUP, "queue")),
+        "PurgeQueue": MethodAccessRule(_field(DELETE, GROUP, "queue"), is_change=True),
+        "ResetQueue": MethodAccessRule(_queue_with_topics(DELETE, "topics", "offsets"), is_change=True),
+        "RetryJobs": MethodAccessRule(_field(DELETE, GROUP, "queue"), is_change=True),
+        "ReadQueueState": MethodAccessRule(_cluster(DESCRIBE)),
+        "RestoreQueueState": MethodAccessRule(_cluster(ALTER), is_change=True),
     },
     "penstock.v1.SchemaService": {
         "RegisterSchema": MethodAccessRule(_schema(WRITE), is_change=True),

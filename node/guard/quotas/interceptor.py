@@ -20,6 +20,7 @@ from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, in_l
 from penstock.node.guard.quotas.usage import GRPC, caller_of
 from penstock.node.network.addresses import host_of
 from penstock.v1.producer_service_pb2 import PublishRequest
+from penstock.v1.queue_service_pb2 import SettleRequest, TakeRequest
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -77,7 +78,8 @@ async def pay(quotas: QuotaManager, behavior: Any, request: Any, context: Contex
         return await behavior(request, context)
     meter = meter_of(quotas, context)
     meter.count_request()
-    await _wait(meter, context, request.ByteSize() if isinstance(request, PublishRequest) else 0)
+    if not (isinstance(request, TakeRequest | SettleRequest) and request.settlements):  # its leases would run out
+        await _wait(meter, context, request.ByteSize() if isinstance(request, PublishRequest) else 0)
     return await timed(behavior(request, context), meter.charge_time)
 
 

@@ -10,8 +10,18 @@ ever that large.
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from google.protobuf.timestamp_pb2 import Timestamp
-
+from penstock.node.services.rpc.record_fields import (
+    KEY,
+    KEY_TEXT,
+    OFFSET,
+    VALUE,
+    VALUE_TEXT,
+    VARINTS,
+    encode_headers,
+    encode_time,
+    is_text,
+    length_delimited,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
@@ -22,16 +32,10 @@ RESPONSE_BYTES = 1024 * 1024
 """A response with several records is about this large at most."""
 OVERHEAD_BYTES = 30
 """Of each record, and of each header."""
-_FIRST_MS, _LAST_MS = -62_135_596_800_000, 253_402_300_799_999
-"""The years 1 to 9999, which google.protobuf.Timestamp has."""
-_NONE_MS = -1
-_VARINTS = [varint(number) for number in range(TABLE_SIZE)]
 _RECORDS, _POSITION = b"\x0a", b"\x12"  # the fields of SubscribeResponse
-_OFFSET, _TIME, _HEADERS = b"\x18", b"\x22", b"\x4a"  # those of SubscribedRecord
-_SMALL = [b"", *(_OFFSET + bytes([offset]) for offset in range(1, 128))]
-_LOW = [_OFFSET + bytes([offset | 0x80]) for offset in range(128)]
+_SMALL = [b"", *(OFFSET + bytes([offset]) for offset in range(1, 128))]
+_LOW = [OFFSET + bytes([offset | 0x80]) for offset in range(128)]
 """The field `offset` of small numbers, and its beginning for others: their last 7 bits."""
-_KEY, _VALUE, _KEY_TEXT, _VALUE_TEXT = b"\x2a", b"\x32", b"\x3a", b"\x42"
 
 
 def divided(records: Sequence[Any], most_bytes: int = RESPONSE_BYTES) -> Iterator[Sequence[Any]]:
@@ -67,54 +71,19 @@ def response(records: Sequence[Any], position: str = "", *, as_text: bool) -> by
             place = topic, partition
             opening = pb.SubscribedRecord(topic=topic, partition=partition).SerializeToString()
         if timestamp_ms != time_ms:
-            time_ms, time = timestamp_ms, _time(timestamp_ms)
+            time_ms, time = timestamp_ms, encode_time(timestamp_ms)
         if offset >> 7 != upper:
             upper = offset >> 7
             offset_end = varint(upper)
         body = opening + (_LOW[offset & 0x7F] + offset_end if upper else _SMALL[offset]) + time
         if key is not None:
-            body += _field(_KEY_TEXT if as_text and _is_text(key) else _KEY, key)
+            body += length_delimited(KEY_TEXT if as_text and is_text(key) else KEY, key)
         if value is not None:
-            body += _field(_VALUE_TEXT if as_text and _is_text(value) else _VALUE, value)
+            body += length_delimited(VALUE_TEXT if as_text and is_text(value) else VALUE, value)
         if headers:
-            body += _headers(headers, as_text=as_text)
+            body += encode_headers(headers, as_text=as_text)
         size = len(body)
-        parts += (_RECORDS, _VARINTS[size] if size < TABLE_SIZE else varint(size), body)
+        parts += (_RECORDS, VARINTS[size] if size < TABLE_SIZE else varint(size), body)
     if position:
-        parts.append(_field(_POSITION, position.encode()))
+        parts.append(length_delimited(_POSITION, position.encode()))
     return b"".join(parts)
-
-
-def _field(tag: bytes, content: bytes) -> bytes:
-    size = len(content)
-    return tag + (_VARINTS[size] if size < TABLE_SIZE else varint(size)) + content
-
-
-def _is_text(content: bytes) -> bool:
-    """Whether it is UTF-8."""
-    if content.isascii():
-        return True
-    try:
-        content.decode()
-    except UnicodeDecodeError:
-        return False
-    return True
-
-
-def _headers(headers: Sequence[tuple[str, bytes | None]], *, as_text: bool) -> bytes:
-    found = b""
-    for key, value in headers:
-        if value is not None and as_text and _is_text(value):
-            header = pb.SubscribedHeader(key=key, value_text=value.decode())
-        else:
-            header = pb.SubscribedHeader(key=key, value=value)
-        found += _field(_HEADERS, header.SerializeToString())
-    return found
-
-
-def _time(timestamp_ms: int) -> bytes:
-    """Return the field `time`, or nothing if the record has no time that JSON could show."""
-    if timestamp_ms == _NONE_MS or not _FIRST_MS <= timestamp_ms <= _LAST_MS:
-        return b""
-    seconds, ms = divmod(timestamp_ms, 1000)
-    return _field(_TIME, Timestamp(seconds=seconds, nanos=ms * 1_000_000).SerializeToString())

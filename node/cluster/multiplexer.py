@@ -1,0 +1,229 @@
+"""Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams.
+
+Calls that are made at the same time share a message. A call whose caller leaves is cancelled at the other node, and so
+are all calls of a stream that breaks. Loop thread only.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeAlias
+
+import grpc
+
+from penstock.internal.v1 import multiplex_pb2 as pb
+from penstock.internal.v1 import multiplex_pb2_grpc as services
+from penstock.node.cluster.peers import CONNECT_MS, is_connected
+from penstock.node.process.wakeup import Wakeup
+from penstock.protocol.errors import PenstockError, from_status, to_status
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
+
+_log = logging.getLogger("penstock.node.cluster.multiplexer")
+
+MESSAGE_BYTES = 1024 * 1024
+"""No further call or answer is added to a message of this size."""
+MAX_CALLS = 200_000
+"""Unanswered calls of one stream. Further ones are refused."""
+
+ChannelTo: TypeAlias = Callable[[int], Awaitable[grpc.aio.Channel | None]]
+MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
+"""Takes a request and the seconds that its caller waits. Raises PenstockError."""
+
+
+class _ClientStream:
+    """One stream to another node, from its first call until it breaks."""
+
+    def __init__(self, node_id: int, channel_to: ChannelTo) -> None:
+        self._node_id = node_id
+        self._unsent: dict[int, tuple[str, bytes, float]] = {}
+        self._unanswered: dict[int, asyncio.Future[bytes]] = {}
+        """Has the unsent ones too."""
+        self._cancelled: list[int] = []
+        self._last_number = 0
+        self._changed = Wakeup()
+        self.is_broken = False
+        self._task = asyncio.get_running_loop().create_task(self._run(channel_to))
+
+    async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
+        self._last_number += 1
+        number, loop = self._last_number, asyncio.get_running_loop()
+        future: asyncio.Future[bytes] = loop.create_future()
+        self._unanswered[number] = future
+        self._unsent[number] = method, request, timeout_s
+        self._changed.set()
+        timer = loop.call_later(timeout_s, self._fail, number, "did not answer in time")
+        try:
+            return await future
+        finally:
+            timer.cancel()
+            if self._unanswered.pop(number, None) is not None and self._unsent.pop(number, None) is None:
+                self._cancelled.append(number)
+                self._changed.set()
+
+    def _fail(self, number: int, text: str) -> None:
+        future = self._unanswered.get(number)
+        if future is not None and not future.done():
+            reason = Reason.OUTCOME_UNKNOWN if self._unsent.pop(number, None) is None else Reason.LEADER_NOT_AVAILABLE
+            future.set_exception(PenstockError(reason, f"node {self._node_id} {text}"))
+
+    def abort(self, text: str) -> None:
+        """End the stream and all its calls."""
+        self.is_broken = True
+        if self._task is not asyncio.current_task():
+            self._task.cancel()
+        for number in list(self._unanswered):
+            self._fail(number, text)
+
+    async def _run(self, channel_to: ChannelTo) -> None:
+        text = "has broken the connection"
+        try:
+            channel = await channel_to(self._node_id)
+            if channel is not None and await is_connected(channel, CONNECT_MS / 1000):
+                await self._exchange(services.MultiplexServiceStub(channel).Multiplex())
+            else:
+                text = "cannot be reached"
+        except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+            pass  # the latter two: the channel or the call had ended
+        finally:
+            self.abort(text)
+
+    async def _exchange(self, call: Any) -> None:
+        writer = asyncio.create_task(self._write(call))
+        try:
+            while (response := await call.read()) is not grpc.aio.EOF:
+                for answer in response.answers:
+                    future = self._unanswered.pop(answer.number, None)
+                    if future is None or future.done():
+                        continue
+                    if answer.HasField("error"):
+                        future.set_exception(from_status(answer.error))
+                    else:
+                        future.set_result(answer.response)
+        finally:
+            self.is_broken = True
+            call.cancel()
+            writer.cancel()
+            await asyncio.gather(writer, return_exceptions=True)
+
+    async def _write(self, call: Any) -> None:
+        while True:
+            await self._changed.wait()
+            while self._unsent or self._cancelled:
+                message, size = pb.MultiplexRequest(cancelled=self._cancelled), 0
+                self._cancelled = []
+                for number in list(self._unsent):
+                    method, request, timeout_s = self._unsent.pop(number)
+                    message.calls.add(number=number, method=method, request=request, timeout_ms=int(1000 * timeout_s))
+                    size += len(request)
+                    if size >= MESSAGE_BYTES:
+                        break
+                await call.write(message)
+
+
+class MultiplexClient:
+    """The client of the other nodes' MultiplexService. `channel_to` opens a node's peer listener."""
+
+    def __init__(self, channel_to: ChannelTo) -> None:
+        self._channel_to = channel_to
+        self._streams: dict[int, _ClientStream] = {}
+        self._is_closed = False
+
+    async def call(self, node_id: int, method: str, request: bytes, timeout_s: float) -> bytes:
+        """Make one attempt. Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if it was not sent."""
+        if self._is_closed:
+            raise PenstockError(Reason.NOT_SERVING, "this node is stopping; try another one")
+        stream = self._streams.get(node_id)
+        if stream is None or stream.is_broken:
+            stream = self._streams[node_id] = _ClientStream(node_id, self._channel_to)
+        return await stream.call(method, request, max(0.001, timeout_s))
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """End the calls to nodes that were fenced. A silent one would keep them until the keepalive notices it."""
+        if old.nodes is new.nodes:
+            return
+        for node_id, stream in self._streams.items():
+            before, now = old.nodes.get(node_id), new.nodes.get(node_id)
+            if (now is None or now.fenced) and before is not None and not before.fenced:
+                stream.abort("has lost its session")
+
+    def close(self) -> None:
+        """The node stops."""
+        self._is_closed = True
+        for stream in self._streams.values():
+            stream.abort("is no longer called, because this node stops")
+
+
+class MultiplexService(services.MultiplexServiceServicer):
+    """The service on the peer listener. `handlers` are by the name of their method."""
+
+    def __init__(self, handlers: Mapping[str, MultiplexedHandler]) -> None:
+        self._handlers = handlers
+
+    async def Multiplex(  # type: ignore[override]  # noqa: N802  it writes through the context
+        self, request_iterator: Any, context: Any
+    ) -> None:
+        """Answer each call when it is finished, until the other node ends the stream."""
+        del request_iterator
+        await _ServerStream(context, self._handlers).run()
+
+
+class _ServerStream:
+    """The server's side of one stream."""
+
+    def __init__(self, context: Any, handlers: Mapping[str, MultiplexedHandler]) -> None:
+        self._context = context
+        self._handlers = handlers
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._answers: deque[tuple[int, bytes | PenstockError]] = deque()
+        self._changed = Wakeup()
+
+    async def run(self) -> None:
+        writer = asyncio.create_task(self._write())
+        try:
+            while (request := await self._context.read()) is not grpc.aio.EOF:
+                for call in request.calls:
+                    work = self._answer(call.number, call.method, call.request, call.timeout_ms / 1000)
+                    self._tasks[call.number] = asyncio.create_task(work)
+                for number in request.cancelled:
+                    if (task := self._tasks.pop(number, None)) is not None:
+                        task.cancel()
+        finally:
+            tasks = [writer, *self._tasks.values()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _answer(self, number: int, method: str, request: bytes, timeout_s: float) -> None:
+        answer: bytes | PenstockError
+        handler = self._handlers.get(method)
+        try:
+            if handler is None:
+                answer = PenstockError(Reason.UNSUPPORTED, f"this node does not offer {method}")
+            elif len(self._tasks) > MAX_CALLS:
+                answer = PenstockError(Reason.OVERLOADED, f"{MAX_CALLS} calls are being worked on already; try again")
+            else:
+                answer = await handler(request, timeout_s)
+        except PenstockError as error:
+            answer = error.with_traceback(None)
+        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
+            _log.exception("unexpected error in %s", method)
+            answer = PenstockError(Reason.INTERNAL, f"internal error in {method}; see the node's log for details")
+        self._tasks.pop(number, None)
+        self._answers.append((number, answer))
+        self._changed.set()
+
+    async def _write(self) -> None:
+        while True:
+            await self._changed.wait()
+            while self._answers:
+                message, size = pb.MultiplexResponse(), 0
+                while self._answers and size < MESSAGE_BYTES:
+                    number, answer = self._answers.popleft()
+                    if isinstance(answer, PenstockError):
+                        message.answers.add(number=number, error=to_status(answer))
+                    else:
+                        message.answers.add(number=number, response=answer)
+                        size += len(answer)
+                await self._context.write(message)

@@ -1,0 +1,247 @@
+"""Answers the calls of operators at a queue's coordinator: looks up offsets, and has steps change the queue.
+
+Each function takes the coordinator, the request, and the seconds that the caller waits. Loop thread only.
+"""
+
+import contextlib
+import json
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.coordinators.queue import operations
+from penstock.node.coordinators.queue.contents import key_hash
+from penstock.node.coordinators.queue.coordinator import QueueCoordinator
+from penstock.node.coordinators.queue.letters import place_of
+from penstock.node.coordinators.queue.messages import TopicPartition, unknown_queue
+from penstock.node.coordinators.queue.operations import JobPlace, Letter, RetryPiece, StatePosition, topic_named
+from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.limits import MAX_OPEN_JOBS, MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.queues import QueueInfo
+from penstock.v1 import queue_service_pb2 as v1
+from penstock.v1.consumer_service_pb2 import EarliestOffset, LatestOffset
+
+DEFAULT_PAGE, MAX_PAGE = 100, 1_000
+TOKEN_CHARACTERS = 500
+RETRY_LETTERS = 2_000
+"""In one step."""
+Place = TypeVar("Place", JobPlace, StatePosition)
+
+
+def _info(coordinator: QueueCoordinator, name: str) -> QueueInfo:
+    info = coordinator.dependencies.image().queues.get(name)
+    if info is None:
+        raise unknown_queue(name)
+    return info
+
+
+def _queue(coordinator: QueueCoordinator, name: str) -> Queue:
+    """Return a queue to look at. It may show what is not committed yet, and does so also while nothing can be."""
+    return coordinator.core.view(_info(coordinator, name))
+
+
+# ---- looking
+
+
+def description(coordinator: QueueCoordinator, name: str, *, with_details: bool) -> v1.DescribeQueueResponse:
+    """Return all of a queue but its settings and its coordinator."""
+    response = operations.describe(_queue(coordinator, name), monotonic_ms(), wall_ms(), with_details=with_details)
+    response.summary.queue = name
+    if coordinator.refusal is not None:
+        response.summary.write_error.CopyFrom(to_status(coordinator.refusal))
+    return response
+
+
+async def describe(at: QueueCoordinator, request: v1.DescribeQueueRequest, _: float) -> v1.DescribeQueueResponse:
+    """See QueueService."""
+    return description(at, request.queue, with_details=True)
+
+
+async def list_leases(at: QueueCoordinator, request: v1.ListLeasesRequest, _: float) -> v1.ListLeasesResponse:
+    """See QueueService."""
+    if request.page_size > MAX_PAGE:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"page_size is {request.page_size}, the limit is {MAX_PAGE}")
+    size, after = request.page_size or DEFAULT_PAGE, _place(request.page_token, JobPlace("", 0, -1))
+    found = operations.leases(_queue(at, request.queue), request.worker, after, size + 1, monotonic_ms())
+    response = v1.ListLeasesResponse(leases=found[:size])
+    if len(found) > size:
+        last = found[size - 1]
+        response.next_page_token = json.dumps([last.topic, last.partition, last.offset])
+    return response
+
+
+def _place(token: str, first: Place) -> Place:
+    """Read a page token."""
+    if not token:
+        return first
+    values: Any = None
+    if len(token) < TOKEN_CHARACTERS and token.count("[") == 1:
+        with contextlib.suppress(ValueError):
+            values = json.loads(token)
+    is_list = isinstance(values, list) and len(values) == len(first) and isinstance(values[0], str)
+    if not is_list or not all(isinstance(one, int | type(own)) for one, own in zip(values[1:], first[1:], strict=True)):
+        text = "page_token is invalid: use next_page_token of the previous response"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    return type(first)(*values)
+
+
+async def read_state(at: QueueCoordinator, request: v1.ReadQueueStateRequest, _: float) -> v1.ReadQueueStateResponse:
+    """See QueueService."""
+    page, following = operations.read_state(_queue(at, request.queue), _place(request.page_token, StatePosition()))
+    return v1.ReadQueueStateResponse(state=page, next_page_token="" if following is None else json.dumps(following))
+
+
+async def check_unused(at: QueueCoordinator, request: v1.DeleteQueueRequest, _: float) -> v1.DeleteQueueResponse:
+    """Raise QUEUE_IN_USE if a queue should not be deleted."""
+    _queue(at, request.queue).check_unused()
+    return v1.DeleteQueueResponse()
+
+
+# ---- changing
+
+
+async def attach(at: QueueCoordinator, request: pb.AttachTopicsRequest, timeout_s: float) -> pb.AttachTopicsRequest:
+    """Let a queue begin in topics that it has not met."""
+    _info(at, request.queue)
+    await at.meet(request.queue, request.topic_ids, timeout_s)
+    return pb.AttachTopicsRequest()
+
+
+async def restore_state(
+    at: QueueCoordinator, request: v1.RestoreQueueStateRequest, _: float
+) -> v1.RestoreQueueStateResponse:
+    """See QueueService."""
+    await at.operate(_info(at, request.queue), partial(operations.restore_state, request.state))
+    return v1.RestoreQueueStateResponse()
+
+
+def _resolved(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset]) -> list[v1.QueueOffset]:
+    """Return the offsets of a request, checked and sorted, with the ids of their topics."""
+    if len(offsets) > 2 * MAX_QUEUE_PARTITIONS:
+        text = f"the request has {len(offsets)} offsets, the limit is {2 * MAX_QUEUE_PARTITIONS}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    resolved: dict[tuple[str, int], v1.QueueOffset] = {}
+    for one in offsets:
+        topic = topic_named(at.dependencies.image(), one.topic, one.topic_id)
+        operations.check_partition(topic, one.partition)
+        if one.offset < 0 or (one.topic, one.partition) in resolved:
+            what = f"offset {one.offset} is negative" if one.offset < 0 else "it is named twice"
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"partition {one.partition} of {one.topic!r}: {what}")
+        own = v1.QueueOffset(topic=one.topic, topic_id=topic.topic_id, partition=one.partition, offset=one.offset)
+        resolved[one.topic, one.partition] = own
+    return [resolved[key] for key in sorted(resolved)]
+
+
+def _whole(at: QueueCoordinator, names: Sequence[str]) -> list[v1.QueueOffset]:
+    """Return all partitions of these topics."""
+    topics = [topic_named(at.dependencies.image(), name) for name in sorted(set(names))]
+    return [
+        v1.QueueOffset(topic=topic.name, topic_id=topic.topic_id, partition=one.partition)
+        for topic in topics
+        for one in topic.partitions
+    ]
+
+
+def _places(offsets: Sequence[v1.QueueOffset]) -> list[TopicPartition]:
+    return [(one.topic_id, one.partition) for one in offsets]
+
+
+def _existing(at: QueueCoordinator, name: str) -> list[str]:
+    return [topic for topic in _queue(at, name).topics if topic in at.dependencies.image().topic_ids]
+
+
+async def purge(at: QueueCoordinator, request: v1.PurgeQueueRequest, timeout_s: float) -> v1.PurgeQueueResponse:
+    """See QueueService. An offset above the end would drop jobs that do not exist yet, so it means the end."""
+    info = _info(at, request.queue)
+    if not (request.below or request.validate_only):
+        text = "below is empty: call with validate_only first, and send the offsets of its response"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    below = _resolved(at, request.below) or _whole(at, _existing(at, request.queue))
+    for one, end in zip(below, await at.offsets(_places(below), timeout_s, latest=LatestOffset()), strict=True):
+        one.offset = min(one.offset, end) if request.below else end
+    purged = await at.operate(info, partial(operations.purge, below, validate_only=request.validate_only))
+    return v1.PurgeQueueResponse(below=below, purged=purged)
+
+
+async def reset(at: QueueCoordinator, request: v1.ResetQueueRequest, timeout_s: float) -> v1.ResetQueueResponse:
+    """See QueueService."""
+    info, to = _info(at, request.queue), request.WhichOneof("to")
+    if bool(request.offsets) == bool(to) or (request.offsets and request.topics):
+        text = "set one of earliest, latest, timestamp_ms and forget, or offsets without topics"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    if len(request.topics) > MAX_QUEUE_TOPICS:
+        text = f"the request has {len(request.topics)} topics, the limit is {MAX_QUEUE_TOPICS}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    offsets: list[v1.QueueOffset] = []
+    forgotten: list[str] = []
+    if to is None:
+        offsets = _resolved(at, request.offsets)
+        await _bound(at, offsets, timeout_s)
+    elif to == "forget":
+        forgotten = list(request.topics or _queue(at, request.queue).topics) if request.forget else []
+    else:
+        offsets = _whole(at, request.topics or _existing(at, request.queue))
+        position: dict[str, Any] = {to: getattr(request, to)}
+        for one, offset in zip(offsets, await at.offsets(_places(offsets), timeout_s, **position), strict=True):
+            one.offset = offset
+    await at.operate(info, partial(operations.reset, offsets, forgotten, validate_only=request.validate_only))
+    return v1.ResetQueueResponse(offsets=offsets)
+
+
+async def _bound(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset], timeout_s: float) -> None:
+    """Raise offsets to the log start, and refuse those above the end."""
+    starts = await at.offsets(_places(offsets), timeout_s / 2, earliest=EarliestOffset())
+    ends = await at.offsets(_places(offsets), timeout_s / 2, latest=LatestOffset())
+    for one, start, end in zip(offsets, starts, ends, strict=True):
+        if one.offset > end:
+            text = f"partition {one.partition} of {one.topic!r}: offset {one.offset} is above the end {end}"
+            raise PenstockError(Reason.OFFSET_ABOVE_END, text)
+        one.offset = max(one.offset, start)
+
+
+async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: float) -> v1.RetryJobsResponse:
+    """See QueueService. Letters that are written meanwhile are left for the next call."""
+    info, deadline_s = _info(at, request.queue), loop_s() + timeout_s / 2
+    if not info.settings.dead_letter_topic:
+        text = f"queue {info.name!r} has no dead-letter topic, so it does not know which jobs it has given up"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    places = _places(_whole(at, [info.settings.dead_letter_topic]))
+    response = v1.RetryJobsResponse()
+    for place, end in zip(places, await at.offsets(places, timeout_s / 2, latest=LatestOffset()), strict=True):
+        stored = _queue(at, info.name).retried.get(place, 0)
+        position = stored if stored <= end else 0  # an unclean election has cut the letters
+        while position < end:
+            if loop_s() >= deadline_s:
+                response.more = True
+                return response
+            letters, next_offset = await _letters(at, place, position, end)
+            most = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
+            piece = RetryPiece(place, None if request.validate_only else stored, letters, next_offset, most)
+            done = await at.operate(info, partial(operations.retry, piece))
+            response.retried += done.retried
+            response.skipped += done.skipped
+            stored = position = done.position
+            if done.is_stopped:
+                response.more = True
+                break
+    return response
+
+
+async def _letters(at: QueueCoordinator, place: TopicPartition, offset: int, end: int) -> tuple[list[Letter], int]:
+    """Return some letters from an offset on, and the offset that follows them."""
+    found = await at.dependencies.reader.records(*place, offset)
+    next_offset = min(end, max(found.next_offset, found.log_start_offset))
+    if next_offset <= offset:
+        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the dead-letter topic cannot be read now; try again")
+    if len(found.contents) > RETRY_LETTERS:
+        next_offset = min(next_offset, found.contents[RETRY_LETTERS].offset)
+    letters = [
+        Letter(content.offset, *origin, content.size, key_hash(content.key))
+        for content in found.contents
+        if content.offset < next_offset and (origin := place_of(content)) is not None
+    ]
+    return letters, next_offset

@@ -1,0 +1,160 @@
+"""Splits stored batches of either form into records, with their keys' hashes and their delays. Pure."""
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple, TypeAlias
+
+from google.protobuf.message import DecodeError
+
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.node.coordinators.queue.messages import Headers
+from penstock.protocol.batch import NO_TIMESTAMP, InvalidBatchError
+from penstock.protocol.columns import columns_of
+from penstock.protocol.kafka_batch import header_of_kafka, is_kafka
+from penstock.protocol.kafka_records import decode_some, text_headers_of
+from penstock.protocol.limits import MAX_JOB_BYTES, MAX_RECORDS_SIZE, NOT_BEFORE_HEADER
+from penstock.protocol.payload import kafka_data, record_set_data
+from penstock.protocol.record_set import unrolled
+from penstock.protocol.transcoding import PIECE_RECORDS, record_set_pieces
+from penstock.protocol.tuples import new
+from penstock.v1 import record_pb2
+from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
+
+OVERHEAD_BYTES = 100
+"""Counted for each record, and for each header: about what it takes in an answer besides its content."""
+_DUE_DIGITS = 18
+"""So a time fits into 64 bits."""
+_INT64 = range(-(2**63), 2**63)
+
+_Row: TypeAlias = tuple[int, int, bytes | None, bytes | None, Headers]
+"""Offset delta, timestamp delta, key, value, headers."""
+
+
+class JobContent(NamedTuple):
+    """A record that was read for a queue."""
+
+    offset: int
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: Headers
+    leader_epoch: int
+    size: int
+    append_time_ms: int
+    due_ms: int = 0
+    """0: it has no delay."""
+    problem: str = ""
+    """Why no worker can get it. Then it has no key, value or headers."""
+
+
+def key_hash(key: bytes | None) -> int:
+    """Return 64 bits that stand for a key. 0: there is none. Stored data depends on it, so this must never change."""
+    return 0 if key is None else int.from_bytes(hashlib.blake2b(key, digest_size=8).digest()) or 1
+
+
+class BatchSplitter:
+    """The steps from a stored batch with records to their contents. Both raise InvalidBatchError."""
+
+    def __init__(self, batch: StoredBatch) -> None:
+        self._batch = batch
+        self._payload = batch.batch
+        self._record_batch: record_pb2.RecordBatch | None = None
+        if is_kafka(self._payload):
+            header = header_of_kafka(self._payload)
+            self._count, self._base_ms = header.record_count, header.base_timestamp_ms
+            return
+        try:
+            parsed = self._record_batch = record_pb2.RecordBatch.FromString(self._payload)
+        except DecodeError as error:
+            raise InvalidBatchError(f"not a RecordBatch: {error}") from error
+        self._count, self._base_ms = parsed.record_count, parsed.base_timestamp_ms
+
+    def decompress(self, limit: int = MAX_RECORDS_SIZE) -> bytes:
+        """Return the records' bytes, at most `limit`. It may run in another thread."""
+        parsed = self._record_batch
+        return kafka_data(self._payload, limit) if parsed is None else record_set_data(parsed, limit)
+
+    def pieces(self, data: bytes, first_offset: int) -> Iterator[list[JobContent]]:
+        """Yield the records from this offset on, in pieces that take some milliseconds at most."""
+        base, span, former = self._batch.base_offset, self._batch.last_offset - self._batch.base_offset, -1
+        for rows in self._kafka_rows(data) if self._record_batch is None else self._record_set_rows(data):
+            for row in rows:  # nobody has checked what a producer has compressed
+                if not former < row[0] <= span:
+                    raise InvalidBatchError(f"a record of the batch has offset delta {row[0]} after {former}")
+                former = row[0]
+            yield self._contents([row for row in rows if base + row[0] >= first_offset])
+
+    def _kafka_rows(self, data: bytes) -> Iterator[list[_Row]]:
+        position = 0
+        for done in range(0, self._count, PIECE_RECORDS):
+            count = min(PIECE_RECORDS, self._count - done)
+            (deltas, stamps, keys, values, encoded), position = decode_some(data, position, count)
+            headers: list[Headers] = [()] * count
+            for number, own in encoded.items():
+                headers[number] = text_headers_of(own)
+            yield list(zip(deltas, stamps, keys, values, headers, strict=True))
+        if position != len(data):
+            raise InvalidBatchError(f"{self._count} records have {position} bytes, but the batch has {len(data)}")
+
+    def _record_set_rows(self, data: bytes) -> Iterator[list[_Row]]:
+        done = 0
+        for piece, count in record_set_pieces(data, self._count):
+            columns = columns_of(piece, count, 0, done) if count > 1 else None
+            if columns is None:
+                yield _rows_of(piece)
+            else:
+                keys: Sequence[bytes | None] = [None] * count if columns.keys is None else columns.keys
+                stamps = unrolled(columns.stamps, count)
+                yield list(zip(range(done, done + count), stamps, keys, columns.values, [()] * count, strict=True))
+            done += count
+
+    def _contents(self, rows: list[_Row]) -> list[JobContent]:
+        batch, base_ms, contents = self._batch, self._base_ms, []
+        base, epoch, appended_ms = batch.base_offset, batch.leader_epoch, batch.append_time_ms
+        is_stamped = batch.timestamp_type == TIMESTAMP_TYPE_APPEND
+        for delta, stamp, key, value, headers in rows:
+            size, due_ms = OVERHEAD_BYTES + (len(key) if key else 0) + (len(value) if value else 0), 0
+            if headers:
+                size += sum(OVERHEAD_BYTES + len(name) + len(content or b"") for name, content in headers)
+                due_ms = _due_ms(headers)
+            time_ms = appended_ms if is_stamped else base_ms + stamp
+            if time_ms not in _INT64:
+                time_ms = NO_TIMESTAMP
+            if size > MAX_JOB_BYTES:
+                text = f"the record has {size} bytes, the limit for a job is {MAX_JOB_BYTES}"
+                contents.append(without_content(batch, base + delta, text))
+            else:
+                row = base + delta, time_ms, key, value, headers, epoch, size, appended_ms, due_ms, ""
+                contents.append(new(JobContent, row))
+        return contents
+
+
+def without_content(batch: StoredBatch, offset: int, problem: str) -> JobContent:
+    """Return what stands for a record, or for the rest of a batch, that no worker can get."""
+    epoch, appended_ms = batch.leader_epoch, batch.append_time_ms
+    return JobContent(offset, NO_TIMESTAMP, None, None, (), epoch, OVERHEAD_BYTES, appended_ms, 0, problem)
+
+
+def _rows_of(piece: bytes) -> list[_Row]:
+    try:
+        records = record_pb2.RecordSet.FromString(piece).records
+    except DecodeError as error:
+        raise InvalidBatchError(f"the records of the batch are not readable: {error}") from error
+    return [
+        (
+            record.offset_delta,
+            record.timestamp_delta_ms,
+            record.key or (b"" if record.HasField("key") else None),
+            record.value or (b"" if record.HasField("value") else None),
+            [(one.key, one.value if one.HasField("value") else None) for one in record.headers] or (),
+        )
+        for record in records
+    ]
+
+
+def _due_ms(headers: Headers) -> int:
+    """Return what the last header with a delay says. A malformed one is ignored."""
+    for name, value in reversed(headers):
+        if name == NOT_BEFORE_HEADER and value is not None and value.isdigit() and len(value) <= _DUE_DIGITS:
+            return int(value)
+    return 0

@@ -1,0 +1,405 @@
+"""The shell of a queue coordinator: loads its partition of __queues, and performs the steps of its core.
+
+Invariants:
+
+- One batch is written at a time, and nothing of a step but its reads happens before that is committed (rule 47).
+- The core has changed when a batch is built. So a refused batch is repeated as it is, and nobody is served meanwhile.
+  If its outcome is unknown, the leadership ends.
+
+Loop thread only.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
+
+from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
+from penstock.node.coordinators.internal_log.log import LOG_LOST, READ_BYTES, UNCOMMITTED, append_request, known_end
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore, Step, StepInput
+from penstock.node.coordinators.queue.letters import letter_of
+from penstock.node.coordinators.queue.messages import WorkerRequest, WorkerResponse
+from penstock.node.coordinators.queue.partition import Entry
+from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, WorkerCall
+from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
+from penstock.node.coordinators.queue.records import QueueLogTable
+from penstock.node.partitions import AppendResult, Partition, PartitionReadRequest
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.log_output import RateLimitedLogger
+from penstock.protocol.batch import parse
+from penstock.protocol.batch import read as read_records
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.raft.metadata.queues import QueueInfo
+from penstock.storage import LogBatch
+from penstock.v1 import queue_service_pb2 as v1
+from penstock.v1.consumer_service_pb2 import EarliestOffset, FoundOffset, LatestOffset, OffsetQuery
+from penstock.v1.producer_service_pb2 import PublishRequest
+
+LOG = logging.getLogger("penstock.node.coordinators.queue")
+Result = TypeVar("Result")
+
+
+@dataclass(frozen=True, slots=True)
+class QueueCoordinatorDependencies:
+    """What a queue coordinator needs from its node. Timeouts are in seconds; the calls raise PenstockError."""
+
+    image: Callable[[], MetadataImage]
+    await_metadata: Callable[[int], Awaitable[object]]
+    """Returns when the node has this version. Raises METADATA_BEHIND after some seconds."""
+    wall: RetentionClock
+    reader: QueueReader
+    find_offsets: Callable[[Sequence[OffsetQuery], float], Awaitable[Sequence[FoundOffset | PenstockError]]]
+    """Of committed records."""
+    check_letters: Callable[[QueueInfo, str, str], None]
+    """Raises ACCESS_DENIED unless a queue may write the records of one topic into another."""
+    publish: Callable[[PublishRequest], Awaitable[object]]
+    cache_bytes: int
+    open_jobs: int
+    """Both for all coordinators of the node."""
+
+
+class QueueCoordinator(BaseCoordinator):
+    """The coordinator of the queues of one partition of __queues, in one leadership.
+
+    `neighbours` returns all queue coordinators of the node, with this one.
+    """
+
+    def __init__(
+        self,
+        partition: Partition,
+        leader_epoch: int,
+        dependencies: QueueCoordinatorDependencies,
+        neighbours: Callable[[], Iterable["QueueCoordinator"]],
+    ) -> None:
+        super().__init__(partition, leader_epoch)
+        self.dependencies = dependencies
+        self._neighbours = neighbours
+        self.core = QueueCoordinatorCore(leader_epoch)
+        self._writing: Step | None = None
+        self.refusal: PenstockError | None = None
+        """Why the batch of `_writing` was refused. It is tried again at each tick."""
+        self._is_appending = False
+        self._is_step_planned = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ms: int | None = None
+        self._log_start_offset = 0
+        self._closed_by: PenstockError | None = None
+        self._complaints = RateLimitedLogger(LOG)
+        self._spawn(self._load())
+
+    # ---- loading and closing
+
+    async def _load(self) -> None:
+        table = await self._load_table(self._replay, LOG)
+        if table is None:
+            return
+        for _ in self.core.load(table, self.dependencies.image()):
+            await asyncio.sleep(0)
+        self.core.on_committed(monotonic_ms())
+        self.state = CoordinatorState.ACTIVE
+        self.tick(monotonic_ms())
+
+    async def _replay(self, partition: Partition, leader_epoch: int) -> QueueLogTable:
+        """Read the log. With older metadata than its last step had, a new topic would be taken for a deleted one."""
+        end, table = await known_end(partition, leader_epoch), QueueLogTable()
+        offset = partition.log_start_offset
+        while offset < end:
+            batches = await partition.read(PartitionReadRequest(offset, READ_BYTES, UNCOMMITTED, leader_epoch))
+            if not batches:
+                text = f"the log of {partition.key} ends before the offset that was its end at election"
+                raise PenstockError(Reason.NOT_LEADER, text)
+            await asyncio.to_thread(_apply_batches, table, batches)
+            offset = batches[-1].last_offset + 1
+        await self.dependencies.await_metadata(table.metadata_version)
+        return table
+
+    def _stop_serving(self, error: PenstockError) -> None:
+        self._closed_by = error
+        if self._timer is not None:
+            self._timer.cancel()
+        self._refuse_callers(error)
+
+    def _refuse_callers(self, error: PenstockError) -> None:
+        """Answer everybody now. The step under way may still be committed."""
+        text = f"the queue's coordinator could not commit this, but may still do so: {error.message}"
+        unknown = PenstockError(Reason.OUTCOME_UNKNOWN, text)
+        answers = self.core.refuse_callers(error, unknown)
+        if self._writing is not None:
+            answers += [(reply, unknown) for reply, _ in self._writing.outcomes]
+            for call, _ in self._writing.answers:
+                call.is_withdrawn = True
+                answers.append((call.reply, unknown if call.results else error))
+        for reply, answer in answers:
+            reply(answer)
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """See BaseCoordinator."""
+        if self.core.queues and (old.queues is not new.queues or old.topics is not new.topics):
+            self.core.tick()
+            self._plan_step()
+
+    def tick(self, now_ms: int) -> None:
+        """See BaseCoordinator."""
+        del now_ms
+        if self.state is not CoordinatorState.ACTIVE:
+            return
+        if self._log_start_offset > self.partition.log_start_offset:
+            self.partition.move_start(self._log_start_offset)
+        if self.refusal is not None and not self._is_appending:
+            self._write()
+        if self.core.queues:
+            self.core.tick()
+            self._plan_step()
+
+    # ---- calls
+
+    async def work(self, request: WorkerRequest, timeout_s: float) -> WorkerResponse:
+        """Make a worker's settlements and lease jobs to it. The queue begins in topics that it has not met."""
+        arrived_ms = monotonic_ms()
+        if request.max_jobs:
+            queue = self.core.queues.get(request.queue_id)
+            met = () if queue is None else queue.partitions
+            topic_ids = (*request.topic_ids, *(topic_id for topic_id, _ in request.partitions))
+            if new := [topic_id for topic_id in topic_ids if topic_id not in met]:
+                await self.meet(request.queue, new, timeout_s)
+        self._check_open()
+        future: asyncio.Future[WorkerResponse] = asyncio.get_running_loop().create_future()
+        call = WorkerCall(request, arrived_ms, partial(_resolve, future))
+        self.core.submit(call)
+        self._plan_step()
+        try:
+            return await future
+        except asyncio.CancelledError:
+            self.core.withdraw(call)
+            if future.done() and not future.cancelled() and future.exception() is None:
+                self._take_back(call, future.result())
+            raise
+
+    async def operate(self, info: QueueInfo, operation: Callable[[Queue], Result]) -> Result:
+        """Let a step do something to a queue, and return its result when it is committed."""
+        self._check_open()
+        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        self.core.operate(info.name, info.queue_id, operation, partial(_resolve, future))
+        self._plan_step()
+        return await future
+
+    def _check_open(self) -> None:
+        error = self._closed_by or self.refusal
+        if error is not None:
+            raise PenstockError(error.reason, error.message, error.metadata)
+
+    async def meet(self, name: str, topic_ids: Iterable[bytes], timeout_s: float) -> None:
+        """Let a queue begin in these topics, as its setting `start` says. Those that it has met stay as they are."""
+        image = self.dependencies.image()
+        info = image.queues.get(name)
+        for topic_id in dict.fromkeys(topic_ids):
+            topic, queue = image.topics.get(topic_id), None if info is None else self.core.queues.get(info.queue_id)
+            if info is not None and topic is not None and (queue is None or topic.name not in queue.topics):
+                cursors = await self._start_of(info, topic, timeout_s)
+                await self.operate(info, partial(_meet, topic_id, cursors))
+
+    async def _start_of(self, info: QueueInfo, topic: TopicInfo, timeout_s: float) -> Sequence[int]:
+        settings, places = info.settings, [(topic.topic_id, one.partition) for one in topic.partitions]
+        if settings.start == v1.QUEUE_START_EARLIEST:
+            return ()
+        if settings.start == v1.QUEUE_START_LATEST:
+            return await self.offsets(places, timeout_s, latest=LatestOffset())
+        return await self.offsets(places, timeout_s, timestamp_ms=max(0, wall_ms() - settings.start_duration_ms))
+
+    async def offsets(
+        self, places: Sequence[tuple[bytes, int]], timeout_s: float, **position: int | EarliestOffset | LatestOffset
+    ) -> list[int]:
+        """Ask the leaders of partitions for a position, as in OffsetQuery. Raises the first error."""
+        where: dict[str, Any] = position
+        queries = [OffsetQuery(topic_id=topic_id, partition=index, **where) for topic_id, index in places]
+        offsets = []
+        for found in await self.dependencies.find_offsets(queries, 0.8 * timeout_s):
+            if isinstance(found, PenstockError):
+                raise found
+            offsets.append(found.offset)
+        return offsets
+
+    # ---- steps
+
+    def _plan_step(self) -> None:
+        if not self._is_step_planned and self._writing is None and self.state is CoordinatorState.ACTIVE:
+            self._is_step_planned = True
+            asyncio.get_running_loop().call_soon(self._guarded, self._step)
+
+    def _guarded(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception as fault:  # noqa: BLE001  it is logged, and the next leadership begins with the log
+            self.fail(fault)
+
+    def _step(self) -> None:
+        self._is_step_planned = False
+        if self.state is not CoordinatorState.ACTIVE:
+            return
+        dependencies = self.dependencies
+        others = [other.core.context for other in self._neighbours() if other is not self]
+        step = self._writing = self.core.step(
+            StepInput(
+                dependencies.image(),
+                monotonic_ms(),
+                dependencies.wall.now_ms(),
+                dependencies.wall.is_trusted(),
+                self.partition.log_end_offset,
+                dependencies.cache_bytes - sum(other.cached_bytes for other in others),
+                dependencies.open_jobs - sum(other.open_jobs for other in others),
+            )
+        )
+        if step.record is None:
+            self._perform(step)
+        else:
+            self._write()
+        for read in step.reads:
+            self._spawn(self._read(read))
+
+    def _write(self) -> None:
+        if self._writing is None:
+            return
+        self._is_appending = True
+        try:
+            self._append(append_request([None], [self._writing.record], wall_ms()), self._on_appended)
+        except PenstockError as error:
+            self._on_appended(error)
+
+    def _on_appended(self, outcome: AppendResult | PenstockError) -> None:
+        self._is_appending = False
+        if self.state is not CoordinatorState.ACTIVE or self._writing is None:
+            return
+        if not isinstance(outcome, PenstockError):
+            self.refusal = None
+            self._guarded(partial(self._perform, self._writing))
+        elif outcome.reason in LOG_LOST:
+            self._on_log_lost(outcome)
+        elif self.refusal is None:
+            self.refusal = PenstockError(outcome.reason, f"the queue cannot write its state: {outcome.message}")
+            self._refuse_callers(self.refusal)
+
+    def _perform(self, step: Step) -> None:
+        """Do what follows from a committed step."""
+        self._writing = None
+        self.core.on_committed(monotonic_ms())
+        for call, answer in step.answers:
+            if call.is_withdrawn or not call.reply(answer):
+                self._take_back(call, answer)
+        for reply, outcome in step.outcomes:
+            reply(outcome)
+        for order in step.parcels:
+            self._spawn(self._send(order))
+        if step.dropped:
+            self._complain(step.dropped)
+        if step.log_start_offset is not None:
+            self._log_start_offset = step.log_start_offset
+            asyncio.get_running_loop().call_soon(self._guarded, partial(self.tick, monotonic_ms()))
+        if self.core.has_work:
+            self._plan_step()
+        else:
+            self._set_timer(self.core.next_step_ms())
+
+    def _take_back(self, call: WorkerCall, answer: WorkerResponse | PenstockError) -> None:
+        if isinstance(answer, WorkerResponse) and answer.jobs:
+            self.core.on_undelivered(call, answer)
+            self._plan_step()
+
+    def _set_timer(self, due_ms: int | None) -> None:
+        """Make a step at this time at the latest."""
+        if due_ms is None or (self._timer_ms is not None and self._timer_ms <= due_ms):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_ms = due_ms
+        self._timer = asyncio.get_running_loop().call_later(max(0, due_ms - monotonic_ms()) / 1000, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = self._timer_ms = None
+        self._plan_step()
+
+    def _complain(self, dropped: Sequence[Entry]) -> None:
+        entry = dropped[0]
+        partition = entry.partition
+        topic = self.dependencies.image().topics.get(partition.topic_id)
+        job = f"offset {entry.offset} of partition {partition.index} of {'' if topic is None else topic.name!r}"
+        self._complaints.say(
+            f"queue {partition.queue.info.name!r} has no dead-letter topic, and has given up {len(dropped)} jobs; "
+            f"the first is {job}: {entry.reason!r}"
+        )
+
+    # ---- reads and dead letters
+
+    async def _read(self, read: QueueRead) -> None:
+        result: ReadResult | PenstockError
+        try:
+            result = await self.dependencies.reader.read(read)
+        except PenstockError as error:
+            result = error.with_traceback(None)
+        self.core.on_read(read, result)
+        self._plan_step()
+
+    async def _send(self, order: ParcelOrder) -> None:
+        refusal = None
+        try:
+            await self._publish(order)
+        except PenstockError as error:
+            refusal = error.with_traceback(None)
+        self.core.on_parcel(order, refusal)
+        self._plan_step()
+
+    async def _publish(self, order: ParcelOrder) -> None:
+        """Publish the letters of a parcel as one batch. Its request_id makes a repetition harmless (rule 54)."""
+        parcel, dependencies = order.parcel, self.dependencies
+        contents = {job.offset: job.content for job in order.jobs if job.content is not None}
+        lacking = [job.offset for job in order.jobs if job.content is None]
+        while lacking:
+            try:
+                found = await dependencies.reader.records(parcel.source.topic_id, parcel.source.index, lacking[0])
+            except PenstockError as error:
+                if error.reason is not Reason.OFFSET_ABOVE_END:
+                    raise
+                break
+            covered = max(found.next_offset, found.log_start_offset)
+            if covered <= lacking[0]:
+                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the record of a dead letter cannot be read yet")
+            wanted = set(lacking)
+            contents |= {content.offset: content for content in found.contents if content.offset in wanted}
+            lacking = [offset for offset in lacking if offset >= covered]
+        target = dependencies.image().topics.get(parcel.target_id)
+        if target is None:
+            raise PenstockError(Reason.UNKNOWN_TOPIC, "the dead-letter topic was deleted")
+        dependencies.check_letters(order.queue, order.origin.topic, target.name)
+        letters = [letter_of(order.origin, job._replace(content=contents.get(job.offset))) for job in order.jobs]
+        request_id = f"queue-{self.partition.key.topic_id.hex()}-{order.queue.queue_id}-{parcel.number.hex()}"
+        await dependencies.publish(
+            PublishRequest(topic=target.name, partition=parcel.target_partition, request_id=request_id, records=letters)
+        )
+
+
+def _resolve(future: "asyncio.Future[Any]", answer: object) -> bool:
+    """Answer a caller. Return False if it has left, or has been answered."""
+    if future.done():
+        return False
+    if isinstance(answer, PenstockError):  # a copy, because many may get it, and each adds a traceback
+        future.set_exception(PenstockError(answer.reason, answer.message, answer.metadata))
+    else:
+        future.set_result(answer)
+    return True
+
+
+def _meet(topic_id: bytes, cursors: Sequence[int], queue: Queue) -> None:
+    topic = queue.context.coordinator.image.topics.get(topic_id)
+    if topic is not None:
+        queue.meet(topic, cursors)
+
+
+def _apply_batches(table: QueueLogTable, batches: Sequence[LogBatch]) -> None:
+    for batch in batches:
+        for record in read_records(parse(batch.payload)[1]):
+            table.apply(record.value)

@@ -1,0 +1,351 @@
+"""The queues of one partition of __queues, in one leadership: makes steps of all that has arrived. Pure.
+
+A step changes the state at once, and returns one record and the answers. The shell appends the record, and sends the
+answers when it is committed (rule 47). Until then no other step is made, and whatever arrives waits.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.coordinators.queue.deadlines import Deadlines
+from penstock.node.coordinators.queue.messages import (
+    GONE,
+    NUMBER,
+    UNTOUCHED,
+    Settlement,
+    WorkerRequest,
+    WorkerResponse,
+    unknown_queue,
+)
+from penstock.node.coordinators.queue.partition import STEP_CHANGES, CoordinatorContext, Entry, QueuePartition
+from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, Reply, WorkerCall
+from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
+from penstock.node.coordinators.queue.records import QueueLogTable, load_queue, write_changes
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.queues import QueueInfo
+
+LEASE_GRACE_MS = 100
+"""A lease ends so much later than its worker is told, for clocks whose speeds differ and answers that are under way."""
+WAITING_INPUTS = 20_000
+"""Calls that wait for a step; further ones are refused."""
+RESTATE_BYTES = 4 * 1024 * 1024
+"""A log that is longer than this, and than RESTATE_FACTOR times the state, is written again and trimmed."""
+RESTATE_FACTOR = 4
+RESTATED_ENTRIES = 2_000
+"""In one step."""
+ENTRY_BYTES, PARTITION_BYTES = 25, 100
+"""About what they take in the log."""
+
+
+class StepInput(NamedTuple):
+    """What the shell tells the core for each step."""
+
+    image: MetadataImage
+    now_ms: int
+    """Monotonic time."""
+    wall_ms: int
+    is_clock_trusted: bool
+    log_end_offset: int
+    cache_limit: int
+    """Bytes for this coordinator: the node's limit, less what its others have. The same for open jobs."""
+    open_limit: int
+
+
+class Step(NamedTuple):
+    """The effects of a step. Only the reads may begin before its record is committed."""
+
+    record: bytes | None
+    """None: nothing has changed."""
+    reads: Sequence[QueueRead]
+    answers: Sequence[tuple[WorkerCall, WorkerResponse | PenstockError]]
+    outcomes: Sequence[tuple[Reply, object]]
+    """Of operations."""
+    parcels: Sequence[ParcelOrder]
+    dropped: Sequence[Entry]
+    """Given up without a dead-letter topic."""
+    log_start_offset: int | None
+    """The records below it are no longer needed."""
+
+
+class _Input(NamedTuple):
+    """Something that waits for a step."""
+
+    run: Callable[[], None]
+    reply: Reply | None = None
+    """Who must be told if it is never run."""
+
+
+class QueueCoordinatorCore:
+    """The state machine of a queue coordinator. Its methods only note what has arrived, except `step`."""
+
+    def __init__(self, leader_epoch: int) -> None:
+        self.context = CoordinatorContext(leader_epoch)
+        self.queues: dict[int, Queue] = {}
+        """By id. A queue of the metadata that is not here has never met a topic."""
+        self._inputs: deque[_Input] = deque()
+        self._touched: dict[Queue, None] = {}
+        """May have something to do at the end of the next step."""
+        self._waits: Deadlines[WorkerCall] = Deadlines(1)
+        self._answers: list[tuple[WorkerCall, WorkerResponse | PenstockError]] = []
+        self._outcomes: list[tuple[Reply, object]] = []
+        self._reads: list[QueueRead] = []
+        self._is_tick_due = False
+        self._steps = 0
+        self._committed_steps = 0
+        self._log_bytes = 0
+        self._restating: Iterator[None] | None = None
+        self._restated_from = 0
+
+    def load(self, table: QueueLogTable, image: MetadataImage) -> Iterator[None]:
+        """Take what the log says. `image` has at least the table's version. Yields now and then.
+
+        Call `on_committed` afterwards: it starts each lease anew.
+        """
+        self.context.image, self._log_bytes = image, table.log_bytes
+        for info in image.queues.values():
+            if (stored := table.queues.pop(info.queue_id, None)) is not None:
+                queue = self._new_queue(info)
+                yield from load_queue(queue, stored, image)
+                queue.follow(info)
+                self._touched[queue] = None
+
+    def _new_queue(self, info: QueueInfo) -> Queue:
+        queue = self.queues[info.queue_id] = Queue(info, self.context, self._waits, self._answers)
+        return queue
+
+    def view(self, info: QueueInfo) -> Queue:
+        """Return a queue to look at."""
+        return self.queues.get(info.queue_id) or Queue(info, self.context, self._waits, [])
+
+    # ---- what arrives
+
+    def submit(self, call: WorkerCall) -> None:
+        """Take a worker's call. Raises OVERLOADED."""
+        self._check_room()
+        self._inputs.append(_Input(partial(self._receive, call), call.reply))
+
+    def operate(self, name: str, queue_id: int, operation: Callable[[Queue], object], reply: Reply) -> None:
+        """Let the next step do something to a queue. `operation` raises PenstockError before any effect."""
+        self._check_room()
+        self._inputs.append(_Input(partial(self._operate, name, queue_id, operation, reply), reply))
+
+    def _check_room(self) -> None:
+        if len(self._inputs) >= WAITING_INPUTS:
+            text = f"{WAITING_INPUTS} calls are already waiting for this coordinator; try again later"
+            raise PenstockError(Reason.OVERLOADED, text)
+
+    def withdraw(self, call: WorkerCall) -> None:
+        """The caller has left. Its settlements are still made."""
+        call.is_withdrawn = True
+        if (queue := self.queues.get(call.request.queue_id)) is not None:
+            queue.withdraw(call)
+
+    def on_undelivered(self, call: WorkerCall, response: WorkerResponse) -> None:
+        """The caller had left when its answer was ready, so nobody has these jobs."""
+        back = [Settlement(job.topic_id, job.partition, job.offset, response.lease, UNTOUCHED) for job in response.jobs]
+        request = WorkerRequest(call.request.queue, call.request.queue_id, "", back)
+        self._inputs.append(_Input(partial(self._receive, WorkerCall(request, call.arrived_ms, lambda _: True))))
+
+    def on_read(self, read: QueueRead, result: ReadResult | PenstockError) -> None:
+        """A read has ended."""
+        self._later(read.partition, lambda queue: queue.reads.on_read(read, result))
+
+    def on_parcel(self, order: ParcelOrder, error: PenstockError | None) -> None:
+        """A parcel was published, or refused."""
+        self._later(order.parcel.source, lambda queue: queue.on_parcel(order.parcel, error))
+
+    def _later(self, partition: QueuePartition, action: Callable[[Queue], None]) -> None:
+        def run() -> None:
+            if (queue := self._touch(partition.queue.info.queue_id)) is not None:
+                action(queue)
+
+        self._inputs.append(_Input(run))
+
+    def tick(self) -> None:
+        """Called every few hundred ms."""
+        self._is_tick_due = True
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a step should be made now, whatever the time is."""
+        return bool(self._inputs or self._touched or self._is_tick_due or self._restating)
+
+    def next_step_ms(self) -> int | None:
+        """Return the monotonic time at which a timer is due, as far as the last step could tell."""
+        context = self.context
+        times = [context.leases.first_ms(), self._waits.first_ms()]
+        if context.trusted_ms and (due_ms := context.delays.first_ms()) is not None:
+            times.append(context.now_ms + due_ms - context.trusted_ms)
+        return min((time_ms for time_ms in times if time_ms is not None), default=None)
+
+    # ---- a step
+
+    def step(self, given: StepInput) -> Step:
+        """Decide what has arrived or is due, as far as one step has room."""
+        context = self._begin(given)
+        for entry in context.leases.take_due(given.now_ms, STEP_CHANGES):
+            self._touch(entry.partition.queue.info.queue_id)
+            entry.partition.expire(entry)
+        for entry in context.delays.take_due(context.trusted_ms, STEP_CHANGES):
+            self._touch(entry.partition.queue.info.queue_id)
+            entry.partition.wake(entry)
+        while self._inputs and context.changes < STEP_CHANGES:
+            self._inputs.popleft().run()
+        if self._is_tick_due:
+            self._tick()
+        log_start_offset = self._restate(given.log_end_offset)
+        return self._finish(log_start_offset)
+
+    def _begin(self, given: StepInput) -> CoordinatorContext:
+        context = self.context
+        context.now_ms, context.wall_ms = given.now_ms, given.wall_ms
+        context.trusted_ms = given.wall_ms if given.is_clock_trusted else 0
+        context.cache_limit, context.open_limit, context.changes = given.cache_limit, given.open_limit, 0
+        self._steps += 1
+        former, image = context.image, given.image
+        context.image = image
+        if image.queues is not former.queues or image.topics is not former.topics:
+            for queue_id, queue in list(self.queues.items()):
+                info = image.queues.get(queue.info.name)
+                if info is not None and info.queue_id == queue_id:
+                    queue.follow(info)
+                    self._touched[queue] = None
+                else:
+                    self.queues.pop(queue_id).close(unknown_queue(queue.info.name))
+                    self._touched.pop(queue, None)
+        return context
+
+    def _touch(self, queue_id: int) -> Queue | None:
+        queue = self.queues.get(queue_id)
+        if queue is not None:
+            self._touched[queue] = None
+        return queue
+
+    def _queue(self, name: str, queue_id: int) -> Queue:
+        """Return a queue for a change. Raises UNKNOWN_QUEUE, also if it was deleted and made again (rule 58)."""
+        info = self.context.image.queues.get(name)
+        if info is None or info.queue_id != queue_id:
+            raise unknown_queue(name)
+        queue = self.queues.get(queue_id) or self._new_queue(info)
+        self._touched[queue] = None
+        return queue
+
+    def _receive(self, call: WorkerCall) -> None:
+        request, later = call.request, NUMBER.pack(self.context.leader_epoch + 1, 0)
+        call.step = self._steps
+        if any(settlement.lease >= later for settlement in request.settlements):  # rule 49
+            text = "a later coordinator has given this lease; try again"
+            self._answers.append((call, PenstockError(Reason.NOT_COORDINATOR, text)))
+            return
+        try:
+            self._queue(request.queue, request.queue_id).receive(call)
+        except PenstockError as error:
+            is_gone = error.reason is Reason.UNKNOWN_QUEUE and not request.max_jobs
+            self._answers.append((call, WorkerResponse([GONE] * len(request.settlements)) if is_gone else error))
+
+    def _operate(self, name: str, queue_id: int, operation: Callable[[Queue], object], reply: Reply) -> None:
+        try:
+            self._outcomes.append((reply, operation(self._queue(name, queue_id))))
+        except PenstockError as error:
+            self._outcomes.append((reply, error))
+
+    def _tick(self) -> None:
+        self._is_tick_due = False
+        for queue in self.queues.values():
+            if queue.has_tick_work:
+                self._touched[queue] = None
+                queue.tick()
+                self._reads += queue.reads.tick()
+
+    def _restate(self, log_end_offset: int) -> int | None:
+        """Write some of the state again, if the log is long. Return the new log start with the last piece (rule 55)."""
+        if self._restating is None and self._log_bytes > RESTATE_BYTES:
+            partitions = sum(len(own) for queue in self.queues.values() for own in queue.partitions.values())
+            if self._log_bytes > RESTATE_FACTOR * (ENTRY_BYTES * self.context.open_jobs + PARTITION_BYTES * partitions):
+                self._restating, self._restated_from, self._log_bytes = self._pieces(), log_end_offset, 0
+        if self._restating is None or next(self._restating, True) is None:
+            return None
+        self._restating = None
+        return self._restated_from
+
+    def _pieces(self) -> Iterator[None]:
+        """Mark all values as changed, and yield after each piece. What changes meanwhile is written anyway."""
+        room = RESTATED_ENTRIES
+        for queue_id in list(self.queues):
+            if (queue := self._touch(queue_id)) is None:
+                continue
+            queue.changed_topics |= dict.fromkeys(queue.topics)
+            queue.changed_retried |= dict.fromkeys(queue.retried)
+            for partition in queue.all_partitions():
+                offsets = list(partition.entries)
+                for first in range(0, len(offsets) + 1, RESTATED_ENTRIES):
+                    if room <= 0:
+                        room = RESTATED_ENTRIES
+                        yield
+                    if self._touch(queue_id) is not None and queue.has(partition):
+                        piece = offsets[first : first + RESTATED_ENTRIES]
+                        partition.restate(piece)
+                        room -= 1 + len(piece)
+
+    def _finish(self, log_start_offset: int | None) -> Step:
+        context, record = self.context, pb.QueueLogRecord(metadata_version=self.context.image.version)
+        waited = self._waits.take_due(context.now_ms, WAITING_INPUTS)
+        for call in waited:
+            self._touch(call.request.queue_id)
+        touched, self._touched = self._touched, {}
+        for queue in touched:
+            if queue.serve():
+                self._touched[queue] = None
+        for call in waited:
+            if (own := self.queues.get(call.request.queue_id)) is not None:
+                own.on_waited(call)
+        parcels: list[ParcelOrder] = []
+        dropped: list[Entry] = []
+        for queue in touched:
+            parcels += queue.parcels_to_send()
+            self._reads += queue.reads.plan()
+            queue.end_waits()
+            write_changes(queue, record)
+            dropped += queue.context.dropped
+            queue.context.dropped = []
+        # The record of a new log start has the metadata version, also if no queue is left.
+        value = record.SerializeToString() if record.queues or log_start_offset is not None else None
+        self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES
+        step = Step(value, self._reads, self._answers[:], self._outcomes, parcels, dropped, log_start_offset)
+        self._answers.clear()
+        self._reads, self._outcomes = [], []
+        return step
+
+    def on_committed(self, now_ms: int) -> None:
+        """The last step is committed, or the log is loaded. Its leases run from now on (rule 48)."""
+        context = self.context
+        self._committed_steps = self._steps
+        for entry in context.started:
+            if entry.lease is not None and not entry.timer_ms:
+                entry.timer_ms = context.leases.add(entry, now_ms + entry.lease.duration_ms + LEASE_GRACE_MS)
+        context.started = []
+
+    # ---- when no step can be made
+
+    def refuse_callers(self, error: PenstockError, unknown: PenstockError) -> list[tuple[Reply, object]]:
+        """End all calls that are not answered by the step under way, and return their answers.
+
+        Those that had no effect get `error`; those with settlements in that step get `unknown`.
+        """
+        answers: list[tuple[Reply, object]] = [(one.reply, error) for one in self._inputs if one.reply is not None]
+        self._inputs = deque(one for one in self._inputs if one.reply is None)
+        for queue in self.queues.values():
+            for call in queue.waiting_calls():
+                queue.withdraw(call)
+                if not call.results:
+                    answers.append((call.reply, error))
+                elif call.step > self._committed_steps:
+                    answers.append((call.reply, unknown))
+                else:
+                    answers.append((call.reply, WorkerResponse(call.results)))
+        return answers

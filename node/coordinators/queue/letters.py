@@ -1,0 +1,68 @@
+"""The headers of a queue's dead letters: where a record came from, and why it was given up. Pure.
+
+They have the names that the letters of consumer groups have, and follow the record's own headers.
+"""
+
+from typing import NamedTuple
+
+from penstock.node.coordinators.queue.contents import JobContent
+from penstock.v1.producer_service_pb2 import PublishRecord
+
+PREFIX = "penstock.dead-letter."
+_DIGITS = 18
+
+
+class DyingJob(NamedTuple):
+    """A record in a parcel."""
+
+    offset: int
+    deliveries: int
+    reason: str
+    content: JobContent | None
+    """None: it is not in memory."""
+
+
+class LetterOrigin(NamedTuple):
+    """The partition that the records of a parcel are from."""
+
+    queue: str
+    topic: str
+    source: bytes
+    """Names this topic in this queue, also after a restore has given both new ids."""
+    partition: int
+
+
+def letter_of(origin: LetterOrigin, job: DyingJob) -> PublishRecord:
+    """Return the dead letter of a job. Without content it has only these headers."""
+    content = job.content
+    letter = PublishRecord() if content is None else PublishRecord(key=content.key, value=content.value)
+    told = {
+        "topic": origin.topic,
+        "partition": str(origin.partition),
+        "offset": str(job.offset),
+        "timestamp-ms": str(-1 if content is None else content.timestamp_ms),
+        "group": origin.queue,
+        "stage": "queue",
+        "attempts": str(job.deliveries),
+        "message": job.reason,
+        "source": origin.source.hex(),
+    }
+    for name, value in () if content is None else content.headers:
+        letter.headers.add(key=name, value=value)
+    for name, text in told.items():
+        letter.headers.add(key=PREFIX + name, value=text.encode())
+    return letter
+
+
+def place_of(letter: JobContent) -> tuple[bytes, int, int] | None:
+    """Return the source, partition and offset that a dead letter names. None: no queue has written it."""
+    told = dict(letter.headers)  # a record that has failed twice has them twice, and the last ones count
+    source, partition, offset = (told.get(PREFIX + name) or b"" for name in ("source", "partition", "offset"))
+    if told.get(PREFIX + "stage") != b"queue" or not all(
+        n.isdigit() and len(n) <= _DIGITS for n in (partition, offset)
+    ):
+        return None
+    try:
+        return bytes.fromhex(source.decode()), int(partition), int(offset)
+    except ValueError:
+        return None

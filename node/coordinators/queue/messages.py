@@ -1,0 +1,178 @@
+"""What workers of any protocol ask of a queue's coordinator, what they get, and its form between nodes. Pure."""
+
+import struct
+from collections.abc import Sequence
+from typing import NamedTuple, TypeAlias
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
+from penstock.v1 import queue_service_pb2 as v1
+
+DONE, AGAIN, GIVE_UP = v1.SETTLEMENT_ACTION_DONE, v1.SETTLEMENT_ACTION_AGAIN, v1.SETTLEMENT_ACTION_GIVE_UP
+EXTEND, UNTOUCHED = v1.SETTLEMENT_ACTION_EXTEND, v1.SETTLEMENT_ACTION_UNTOUCHED
+OK, GONE, LOST = v1.SETTLEMENT_RESULT_OK, v1.SETTLEMENT_RESULT_GONE, v1.SETTLEMENT_RESULT_LOST
+
+ANSWER_BYTES = 1024 * 1024
+"""The jobs of an answer have no more than this, unless it is a single one."""
+NUMBER = struct.Struct(">IQ")
+"""Of a lease or a parcel: the coordinator's leader epoch, and a counter. So numbers never repeat (rule 49)."""
+
+Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+TopicPartition: TypeAlias = tuple[bytes, int]
+
+
+class Settlement(NamedTuple):
+    """What became of a job."""
+
+    topic_id: bytes
+    partition: int
+    offset: int
+    lease: bytes
+    """The number of the delivery. Empty, with `by_member` only: it is not known."""
+    action: int
+    """v1.SettlementAction."""
+    delay_ms: int = 0
+    reason: str = ""
+    by_member: bool = False
+    """By Kafka's protocol, whose acknowledgements name no delivery (rule 56)."""
+
+
+class WorkerRequest(NamedTuple):
+    """A worker's call: its settlements are made, and then it takes jobs."""
+
+    queue: str
+    queue_id: int
+    worker: str
+    settlements: Sequence[Settlement] = ()
+    topic_ids: tuple[bytes, ...] = ()
+    """Jobs may be from any partition of these topics."""
+    partitions: tuple[TopicPartition, ...] = ()
+    """And from these partitions. Calls that name the same, in the same order, cost less."""
+    max_jobs: int = 0
+    """0: it only settles."""
+    max_bytes: int = ANSWER_BYTES
+    lease_ms: int = 0
+    """0: the queue's."""
+    wait_ms: int = 0
+    yield_ms: int | None = None
+    """After this time the call waits no longer while other partitions of its topics have jobs."""
+
+
+class Job(NamedTuple):
+    """A leased record."""
+
+    topic_id: bytes
+    partition: int
+    offset: int
+    deliveries: int
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: Headers
+    leader_epoch: int
+    size: int
+    """About the bytes that it has in an answer."""
+
+
+class WorkerResponse(NamedTuple):
+    """The answer to a WorkerRequest. All that it says is committed."""
+
+    results: Sequence[int] = ()
+    """A v1.SettlementResult for each settlement."""
+    jobs: Sequence[Job] = ()
+    """In no particular order."""
+    lease: bytes = b""
+    """The number of all these jobs' leases."""
+    lease_ms: int = 0
+    waited_ms: int = 0
+    """The leases began no earlier than this long after the call."""
+    is_repeated: bool = False
+    """An earlier attempt was not answered, so GONE and LOST may be its work."""
+
+
+def unknown_queue(name: str) -> PenstockError:
+    """Make the error for a queue that does not exist."""
+    return PenstockError(Reason.UNKNOWN_QUEUE, f"no queue is named {name!r}", {"queue": name})
+
+
+# ---- between nodes
+
+
+def encode_request(request: WorkerRequest) -> bytes:
+    """Return a serialized WorkerCall."""
+    queue, queue_id, worker, settlements, topic_ids, partitions, max_jobs, max_bytes, lease_ms, wait_ms, yields = (
+        request
+    )
+    call = pb.WorkerCall(queue=queue, queue_id=queue_id, worker=worker, topic_ids=topic_ids, max_jobs=max_jobs)
+    call.max_bytes, call.lease_ms, call.wait_ms = max_bytes, lease_ms, wait_ms
+    if yields is not None:
+        call.yield_ms = yields
+    for topic_id, partition in partitions:
+        call.partitions.add(topic_id=topic_id, partition=partition)
+    add = call.settlements.add
+    for topic_id, partition, offset, lease, action, delay_ms, reason, by_member in settlements:
+        one = add(topic_id=topic_id, partition=partition, offset=offset, lease=lease, action=action)
+        if delay_ms or reason or by_member:
+            one.delay_ms, one.reason, one.by_member = delay_ms, reason, by_member
+    return call.SerializeToString()
+
+
+def decode_request(data: bytes) -> WorkerRequest:
+    """Read a serialized WorkerCall."""
+    call = pb.WorkerCall.FromString(data)
+    return WorkerRequest(
+        call.queue,
+        call.queue_id,
+        call.worker,
+        [
+            Settlement(s.topic_id, s.partition, s.offset, s.lease, s.action, s.delay_ms, s.reason, s.by_member)
+            for s in call.settlements
+        ],
+        tuple(call.topic_ids),
+        tuple((one.topic_id, one.partition) for one in call.partitions),
+        call.max_jobs,
+        call.max_bytes,
+        call.lease_ms,
+        call.wait_ms,
+        call.yield_ms if call.HasField("yield_ms") else None,
+    )
+
+
+def encode_response(response: WorkerResponse) -> bytes:
+    """Return a serialized WorkerAnswer."""
+    results, jobs, lease, lease_ms, waited_ms, _ = response
+    answer = pb.WorkerAnswer(results=results, lease=lease, lease_ms=lease_ms, waited_ms=waited_ms)
+    for topic_id, partition, offset, deliveries, timestamp_ms, key, value, headers, leader_epoch, size in jobs:
+        job = answer.jobs.add(
+            topic_id=topic_id,
+            partition=partition,
+            offset=offset,
+            deliveries=deliveries,
+            timestamp_ms=timestamp_ms,
+            key=key,
+            value=value,
+            leader_epoch=leader_epoch,
+            size=size,
+        )
+        for name, content in headers:
+            job.headers.add(key=name, value=content)
+    return answer.SerializeToString()
+
+
+def decode_response(data: bytes) -> WorkerResponse:
+    """Read a serialized WorkerAnswer."""
+    answer = pb.WorkerAnswer.FromString(data)
+    jobs = [_job_of(job) for job in answer.jobs]
+    return WorkerResponse(answer.results[:], jobs, answer.lease, answer.lease_ms, answer.waited_ms)
+
+
+def _job_of(job: pb.LeasedJob) -> Job:
+    key = job.key or (b"" if job.HasField("key") else None)
+    value = job.value or (b"" if job.HasField("value") else None)
+    headers: Headers = ()
+    if job.headers:
+        headers = [(one.key, one.value if one.HasField("value") else None) for one in job.headers]
+    place = job.topic_id, job.partition, job.offset
+    return new(Job, (*place, job.deliveries, job.timestamp_ms, key, value, headers, job.leader_epoch, job.size))

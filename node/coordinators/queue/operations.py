@@ -1,0 +1,360 @@
+"""What operators see of a queue, and what they do to it within one step. Pure.
+
+A function that changes a queue raises PenstockError before any effect.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from penstock.node.coordinators.queue.messages import TopicPartition
+from penstock.node.coordinators.queue.partition import LOG_START, Entry, QueuePartition, Total
+from penstock.node.coordinators.queue.queue import IDLE_MS, Queue, QueueTopic
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.limits import MAX_DELIVERIES, MAX_OPEN_JOBS, MAX_REASON_BYTES
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.v1 import queue_service_pb2 as v1
+
+STATE_PAGE_JOBS = 2_000
+MAX_SOURCE_BYTES = 64
+_SUMMED = tuple(one.name for one in v1.QueueCounts.DESCRIPTOR.fields if one.name != "oldest_age")
+
+
+def topic_named(image: MetadataImage, name: str, topic_id: bytes = b"") -> TopicInfo:
+    """Return a topic. Raises UNKNOWN_TOPIC, also if it has not this id."""
+    topic = image.topics.get(image.topic_ids.get(name, b""))
+    if topic is None or topic_id not in {b"", topic.topic_id}:
+        text = f"no topic is named {name!r}" if topic is None else f"topic {name!r} was deleted and created again"
+        raise PenstockError(Reason.UNKNOWN_TOPIC, text, {"topic": name})
+    return topic
+
+
+def check_partition(topic: TopicInfo, index: int) -> None:
+    """Raise UNKNOWN_PARTITION."""
+    if index >= len(topic.partitions):
+        text = f"topic {topic.name!r} has partitions 0 to {len(topic.partitions) - 1}, not {index}"
+        raise PenstockError(Reason.UNKNOWN_PARTITION, text, {"topic": topic.name, "partition": str(index)})
+
+
+def shortened(reason: str) -> str:
+    """Return what is kept of the reason for which a job was given up."""
+    return reason.encode()[:MAX_REASON_BYTES].decode(errors="ignore")
+
+
+def _named(queue: Queue) -> list[tuple[str, QueuePartition]]:
+    topics = sorted(queue.topics.items())
+    return [(name, partition) for name, met in topics for partition in queue.partitions.get(met.topic_id, ())]
+
+
+# ---- looking
+
+
+def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> v1.DescribeQueueResponse:
+    """Return what the coordinator knows of a queue: all but its settings. Details are partitions and workers."""
+    response = v1.DescribeQueueResponse()
+    summary, ages = response.summary, list[int]()
+    summary.topics.extend(sorted(name for name, met in queue.topics.items() if met.topic_id in queue.partitions))
+    summary.full = queue.context.is_full
+    if queue.dead_letter_error is not None:
+        summary.dead_letter_error.CopyFrom(to_status(queue.dead_letter_error))
+    sums = dict.fromkeys(_SUMMED, 0)
+    for name, partition in _named(queue):
+        counts, first = _counts(partition), min(partition.entries, default=None)
+        for field, count in counts.items():
+            sums[field] += count
+        oldest_ms = _oldest_ms(partition, first)
+        age_ms = None if oldest_ms is None else max(0, wall_ms - oldest_ms)
+        ages += () if age_ms is None else (age_ms,)
+        if with_details:
+            shown = response.partitions.add(topic=name, topic_id=partition.topic_id, partition=partition.index)
+            _show(partition, partition.cursor if first is None else first, shown)
+            _fill(shown.counts, counts, age_ms)
+    _fill(summary.counts, sums, max(ages, default=None))
+    workers = _workers(queue, now_ms)
+    summary.workers = len(workers)
+    response.workers.extend(workers if with_details else ())
+    return response
+
+
+def _counts(partition: QueuePartition) -> dict[str, int]:
+    leased, dying, totals = len(partition.leased), partition.dying, partition.totals
+    return {
+        "waiting": len(partition.entries) - leased - dying + len(partition.ahead) + partition.unread,
+        "put_back": partition.put_back,
+        "delayed": partition.delayed,
+        "leased": leased,
+        "dying": dying,
+        "open": len(partition.entries),
+        **{total.name.lower(): totals[total] for total in Total},
+    }
+
+
+def _fill(message: v1.QueueCounts, counts: Mapping[str, int], age_ms: int | None) -> None:
+    message.SetInParent()
+    for field, count in counts.items():
+        setattr(message, field, count)
+    if age_ms is not None:
+        message.oldest_age.FromMilliseconds(age_ms)
+
+
+def _oldest_ms(partition: QueuePartition, first: int | None) -> int | None:
+    if first is not None:
+        return partition.entries[first].append_time_ms
+    if partition.ahead:
+        return partition.ahead[0].append_time_ms
+    return partition.next_append_time_ms if partition.unread else None
+
+
+def _show(partition: QueuePartition, start_offset: int, shown: v1.QueuePartition) -> None:
+    if start_offset != LOG_START:
+        shown.start_offset = start_offset
+    if partition.end_offset is not None:
+        shown.end_offset = max(partition.end_offset, partition.read_offset)
+    if partition.error is not None:
+        shown.error.CopyFrom(to_status(partition.error))
+
+
+def _workers(queue: Queue, now_ms: int) -> list[v1.QueueWorker]:
+    held = Counter(
+        entry.lease.worker for partition in queue.all_partitions() for entry in partition.leased.values() if entry.lease
+    )
+    idle = {worker: now_ms - seen_ms for worker, seen_ms in queue.workers.items() if now_ms - seen_ms < IDLE_MS}
+    idle |= {call.request.worker: 0 for call in queue.waiting_calls()}
+    workers = [v1.QueueWorker(worker=name, leased=held[name]) for name in sorted({*held, *idle})]
+    for worker in workers:
+        if worker.worker in idle:
+            worker.idle.FromMilliseconds(idle[worker.worker])
+    return workers
+
+
+class JobPlace(NamedTuple):
+    """Where a record is, in the order of listings."""
+
+    topic: str
+    partition: int
+    offset: int
+
+
+def leases(queue: Queue, worker: str, after: JobPlace, most: int, now_ms: int) -> list[v1.JobLease]:
+    """Return the first leases behind a place. `worker` empty: of all."""
+    found: list[v1.JobLease] = []
+    for name, partition in _named(queue):
+        for offset in sorted(partition.leased) if (name, partition.index) >= after[:2] else ():
+            entry = partition.leased[offset]
+            if (
+                entry.lease is None
+                or worker not in {"", entry.lease.worker}
+                or (name, partition.index, offset) <= after
+            ):
+                continue
+            lease = v1.JobLease(topic=name, partition=partition.index, offset=offset, deliveries=entry.deliveries)
+            lease.worker, duration_ms = entry.lease.worker, entry.lease.duration_ms
+            left_ms = entry.timer_ms - now_ms if entry.timer_ms else duration_ms
+            lease.remaining.FromMilliseconds(max(0, min(duration_ms, left_ms)))
+            found.append(lease)
+            if len(found) >= most:
+                return found
+    return found
+
+
+# ---- purge, reset, retry
+
+
+def purge(below: Sequence[v1.QueueOffset], queue: Queue, *, validate_only: bool) -> int:
+    """Drop the waiting jobs below these offsets, whose topics are named by id. Return how many they are."""
+    purged = 0
+    for one in below:
+        for partition in queue.partitions.get(one.topic_id, [])[one.partition : one.partition + 1]:
+            purged += partition.waiting_below(one.offset) if validate_only else partition.purge(one.offset)
+    return purged
+
+
+def reset(offsets: Sequence[v1.QueueOffset], forgotten: Iterable[str], queue: Queue, *, validate_only: bool) -> None:
+    """Begin anew at these offsets, and forget these topics. In a new topic, other partitions begin at their start."""
+    queue.check_unused()
+    image = queue.context.coordinator.image
+    topics = [topic_named(image, *named) for named in {(one.topic, one.topic_id): None for one in offsets}]
+    queue.check_room(topics)
+    if validate_only:
+        return
+    for name in forgotten:
+        queue.forget(name)
+    for topic in topics:
+        queue.meet(topic)
+    for one in offsets:
+        queue.partitions[one.topic_id][one.partition].clear(one.offset)
+
+
+class Letter(NamedTuple):
+    """A dead letter, and the record that it stands for."""
+
+    letter_offset: int
+    source: bytes
+    partition: int
+    offset: int
+    size: int
+    key_hash: int
+
+
+class RetryPiece(NamedTuple):
+    """The letters between two offsets of one partition of a dead-letter topic."""
+
+    place: TopicPartition
+    position: int | None
+    """What the queue must have stored for this partition. None: only count, and change nothing."""
+    letters: Sequence[Letter]
+    next_offset: int
+    most: int
+
+
+class Retried(NamedTuple):
+    """What became of a RetryPiece."""
+
+    retried: int
+    skipped: int
+    position: int
+    is_stopped: bool
+
+
+def retry(piece: RetryPiece, queue: Queue) -> Retried:
+    """Open the records of dead letters again. Stops at `most`, at `max_open`, and at a record that is still dying."""
+    if piece.position not in {None, queue.retried.get(piece.place, 0)}:
+        raise PenstockError(Reason.QUEUE_IN_USE, f"another retry of queue {queue.info.name!r} is under way")
+    sources = {met.source: queue.partitions.get(met.topic_id, []) for met in queue.topics.values()}
+    retried, skipped, position = 0, 0, piece.next_offset
+    for letter in piece.letters:
+        if letter.source not in sources:  # of another queue, or of a topic that was made again
+            continue
+        partition = next(iter(sources[letter.source][letter.partition : letter.partition + 1]), None)
+        entry = None if partition is None else partition.entries.get(letter.offset)
+        if retried >= piece.most or queue.context.is_full or (entry is not None and entry.parcel is not None):
+            position = letter.letter_offset
+            break
+        if partition is None or entry is not None or not partition.lowest_offset <= letter.offset < partition.cursor:
+            skipped += 1
+            continue
+        retried += 1
+        if piece.position is not None:
+            hashed = letter.key_hash if queue.info.settings.ordered else 0
+            entry = Entry(partition, letter.offset, letter.size, hashed, queue.context.coordinator.wall_ms)
+            entry.has_expired = True  # a worker by Kafka's protocol may still have an earlier delivery (rule 56)
+            partition.add(entry)
+    if piece.position not in {None, position}:
+        queue.retried[piece.place] = position
+        queue.changed_retried[piece.place] = None
+    return Retried(retried, skipped, position, position != piece.next_offset)
+
+
+# ---- backups
+
+
+class StatePosition(NamedTuple):
+    """Where a page of a queue's state begins."""
+
+    topic: str = ""
+    partition: int = 0
+    offset: int = 0
+    cursor: int | None = None
+    """What an earlier page has said of this partition. None: the page begins with the partition."""
+
+
+def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage, StatePosition | None]:
+    """Return a page of cursors and open jobs, and where the next one begins."""
+    page, room, image = v1.QueueStatePage(), STATE_PAGE_JOBS, queue.context.coordinator.image
+    for (topic_id, index), offset in sorted(queue.retried.items()) if position == StatePosition() else ():
+        page.retried.add(topic=image.topics[topic_id].name, topic_id=topic_id, partition=index, offset=offset)
+    for name, partition in _named(queue):
+        if (name, partition.index) < position[:2]:
+            continue
+        if room <= 0:
+            return page, StatePosition(name, partition.index)
+        cursor, first = partition.cursor, 0
+        state = page.partitions.add(topic=name, topic_id=partition.topic_id, partition=partition.index)
+        if (name, partition.index) == position[:2] and position.cursor is not None:
+            cursor, first, state.continued = position.cursor, position.offset, True
+        state.source, state.cursor, state.floor = queue.topics[name].source, cursor, partition.floor
+        offsets = sorted(offset for offset in partition.entries if first <= offset < cursor)
+        state.jobs.extend(_open_job(partition.entries[offset]) for offset in offsets[:room])
+        if len(offsets) > room:
+            return page, StatePosition(name, partition.index, offsets[room], cursor)
+        room -= 1 + len(offsets)
+    return page, None
+
+
+def _open_job(entry: Entry) -> v1.OpenJob:
+    return v1.OpenJob(
+        offset=entry.offset,
+        size=entry.size,
+        deliveries=entry.deliveries - (entry.lease is not None),  # no worker can settle this one after a restore
+        due_ms=entry.due_ms,
+        key_hash=entry.key_hash,
+        append_time_ms=entry.append_time_ms,
+        give_up_reason=None if entry.parcel is None else entry.reason,
+    )
+
+
+def restore_state(page: v1.QueueStatePage, queue: Queue) -> None:
+    """Take a page that `read_state` has returned. Repeating it does no harm."""
+    queue.check_unused(with_letters=False)
+    image, coordinator = queue.context.coordinator.image, queue.context.coordinator
+    topics = {name: topic_named(image, name) for name in {one.topic: None for one in page.partitions}}
+    queue.check_room(list(topics.values()))
+    for state in page.partitions:
+        _check_state(state, topics[state.topic], queue)
+    jobs = sum(len(state.jobs) for state in page.partitions)
+    if jobs > STATE_PAGE_JOBS:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"the page has {jobs} jobs, the limit is {STATE_PAGE_JOBS}")
+    if jobs and (
+        queue.context.open_jobs + jobs > MAX_OPEN_JOBS or coordinator.open_jobs + jobs > coordinator.open_limit
+    ):
+        raise PenstockError(
+            Reason.QUEUE_LIMIT, f"queue {queue.info.name!r}, or its node, would have too many open jobs"
+        )
+    for state in page.partitions:
+        _restore_partition(state, topics[state.topic], queue)
+    for one in page.retried:
+        if one.topic in image.topic_ids and one.partition < len(image.topics[image.topic_ids[one.topic]].partitions):
+            place = image.topic_ids[one.topic], one.partition
+            queue.retried[place], queue.changed_retried[place] = max(0, one.offset), None
+
+
+def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue) -> None:
+    check_partition(topic, state.partition)
+    cursor, offsets = state.cursor, [job.offset for job in state.jobs]
+    if state.continued:
+        known = queue.partitions.get(topic.topic_id)
+        cursor = LOG_START if known is None else min(cursor, known[state.partition].cursor)
+    is_sound = (
+        cursor >= LOG_START
+        and 0 <= state.floor <= max(0, state.cursor)
+        and len(state.source) <= MAX_SOURCE_BYTES
+        and offsets == sorted(set(offsets))
+        and all(0 <= job.offset < cursor and job.due_ms >= 0 and job.deliveries <= MAX_DELIVERIES for job in state.jobs)
+    )
+    if not is_sound:
+        text = (
+            f"the state of partition {state.partition} of {state.topic!r} is not one that ReadQueueState has returned"
+        )
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"{text}, or its pages are not in order")
+
+
+def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue) -> None:
+    queue.meet(topic)
+    if state.source:
+        queue.name_topic(topic.name, QueueTopic(topic.topic_id, state.source))
+    partition = queue.partitions[topic.topic_id][state.partition]
+    if not state.continued:
+        partition.clear(state.cursor)
+        partition.floor = state.floor
+    for job in state.jobs:
+        is_dying = job.HasField("give_up_reason")
+        if job.offset in partition.entries or job.offset >= partition.cursor:
+            continue
+        if is_dying or job.offset >= partition.lowest_offset:
+            hashed = job.key_hash if queue.info.settings.ordered else 0
+            entry = Entry(partition, job.offset, job.size, hashed, job.append_time_ms)
+            entry.deliveries, entry.due_ms = job.deliveries, job.due_ms
+            partition.add(entry)
+            if is_dying:
+                partition.give_up(entry, shortened(job.give_up_reason))

@@ -1,0 +1,700 @@
+"""The open records of one partition in one queue, and each of their transitions. Pure.
+
+A record becomes open when the cursor passes it. It is then waiting, leased or dying, until its entry goes:
+
+    waiting --lease--> leased --DONE--> gone
+    leased --AGAIN, UNTOUCHED, expiry--> waiting
+    leased --GIVE_UP, or the end of its last delivery--> dying --its dead letter is committed--> gone
+    waiting --purge, retention, compaction--> gone
+
+Invariants:
+
+- Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
+  (rule 50).
+- Each change of an entry is noted in `changed`, so it is in the batch of its step.
+- Each entry that may be given is in `_ready` or `_lacking`. These also hold offsets that may not be given any more.
+"""
+
+import heapq
+from bisect import insort
+from collections import deque
+from collections.abc import Iterable, Sequence
+from enum import IntEnum
+from typing import NamedTuple
+
+from penstock.node.coordinators.queue.contents import JobContent, key_hash
+from penstock.node.coordinators.queue.deadlines import Deadlines
+from penstock.node.coordinators.queue.messages import (
+    AGAIN,
+    DONE,
+    EXTEND,
+    GIVE_UP,
+    GONE,
+    LOST,
+    NUMBER,
+    OK,
+    UNTOUCHED,
+    Job,
+    Settlement,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.tuples import new
+from penstock.raft.metadata.image import EMPTY_IMAGE
+from penstock.raft.metadata.queues import QueueInfo
+
+LOG_START = -1
+"""As a cursor: wherever the log starts."""
+NO_EPOCH = -1
+STEP_CHANGES = 5_000
+"""A step begins no further work when it has changed so many entries, so that the event loop is not busy for long."""
+CACHED_BYTES = 200
+"""What a content takes in memory besides its size."""
+PARCEL_RECORDS = 100
+PARCEL_BYTES = 256 * 1024
+MAX_DYING = 10_000
+"""With so many unwritten dead letters in a queue, its cursors stop. Each may have a reason of 1 KiB."""
+
+
+class Total(IntEnum):
+    """What a partition counts, by its place in the stored list."""
+
+    DONE = 0
+    GIVEN_UP = 1
+    EXPIRED = 2
+    PURGED = 3
+    VANISHED = 4
+
+
+class Lease(NamedTuple):
+    """One delivery of some jobs to a worker."""
+
+    number: bytes
+    worker: str
+    duration_ms: int
+
+
+class Parcel:
+    """Records of one partition whose dead letters are published as one batch. It never grows after its step."""
+
+    __slots__ = ("entries", "number", "size", "source", "target_id", "target_partition")
+
+    def __init__(self, number: bytes, source: "QueuePartition", target_id: bytes, target_partition: int) -> None:
+        self.number = number
+        self.source = source
+        self.target_id = target_id
+        """Empty: there was no such topic."""
+        self.target_partition = target_partition
+        self.entries: list[Entry] = []
+        self.size = 0
+
+
+class Entry:
+    """An open record."""
+
+    __slots__ = (
+        "append_time_ms",
+        "deliveries",
+        "due_ms",
+        "has_expired",
+        "key_hash",
+        "lease",
+        "offset",
+        "parcel",
+        "partition",
+        "reason",
+        "size",
+        "timer_ms",
+    )
+
+    def __init__(self, partition: "QueuePartition", offset: int, size: int, hashed: int, append_time_ms: int) -> None:
+        self.partition = partition
+        self.offset = offset
+        self.size = size
+        self.key_hash = hashed
+        """0: it waits for no other record."""
+        self.append_time_ms = append_time_ms
+        self.deliveries = 0
+        self.has_expired = False
+        """A worker may still believe that it holds the record (rule 56)."""
+        self.due_ms = 0
+        self.lease: Lease | None = None
+        self.parcel: Parcel | None = None
+        self.reason = ""
+        """With a parcel: why it was given up."""
+        self.timer_ms = 0
+        """Leased: when that ends; 0 until its step is committed. Waiting: when it is due; 0 if it is."""
+
+
+class CoordinatorContext:
+    """What the queues of one coordinator share. The core sets the times and limits before each step."""
+
+    def __init__(self, leader_epoch: int) -> None:
+        self.leader_epoch = leader_epoch
+        self.image = EMPTY_IMAGE
+        self.now_ms = 0
+        """Monotonic time."""
+        self.wall_ms = 0
+        self.trusted_ms = 0
+        """The wall time up to which delays have ended. 0 while the clock is not trusted (rule 52)."""
+        self.leases: Deadlines[Entry] = Deadlines(20)
+        self.delays: Deadlines[Entry] = Deadlines(10)
+        self.cache_limit = 0
+        """Bytes that this coordinator may have: the node's limit, less what its others have."""
+        self.cached_bytes = 0
+        self.open_limit = 0
+        self.open_jobs = 0
+        self.changes = 0
+        """Of entries, in this step."""
+        self.started: list[Entry] = []
+        """Their leases begin, or begin again, when this step is committed."""
+        self._counter = 0
+
+    def new_number(self) -> bytes:
+        """Return a number for a lease or a parcel."""
+        self._counter += 1
+        return NUMBER.pack(self.leader_epoch, self._counter)
+
+    @property
+    def has_spare_cache(self) -> bool:
+        """Whether contents may be kept that no worker waits for."""
+        return 2 * self.cached_bytes < self.cache_limit
+
+
+class QueueContext:
+    """What the partitions of one queue share. Its dicts are ordered sets."""
+
+    def __init__(self, info: QueueInfo, coordinator: CoordinatorContext) -> None:
+        self.info = info
+        self.coordinator = coordinator
+        self.open_jobs = 0
+        self.dying = 0
+        self.ahead_bytes = 0
+        self.dirty: dict[QueuePartition, None] = {}
+        """To be written in this step."""
+        self.offering: dict[QueuePartition, None] = {}
+        """May have a job at hand. The next in turn is first."""
+        self.to_plan: dict[QueuePartition, None] = {}
+        """May need a read."""
+        self.to_sweep: dict[QueuePartition, None] = {}
+        """May have waiting entries below their floor or log start."""
+        self.parcels: dict[Parcel, None] = {}
+        self.unsent: dict[Parcel, None] = {}
+        self.dropped: list[Entry] = []
+        """Given up in this step without a dead-letter topic."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether no further record may become open (rule 57)."""
+        coordinator = self.coordinator
+        is_node_full = coordinator.open_jobs >= coordinator.open_limit
+        return is_node_full or self.open_jobs >= self.info.settings.max_open or self.dying >= MAX_DYING
+
+
+class Delivery:
+    """The jobs that a call gets in this step, while they are collected."""
+
+    __slots__ = ("bytes_left", "jobs", "jobs_left", "lease")
+
+    def __init__(self, lease: Lease, max_jobs: int, max_bytes: int) -> None:
+        self.lease = lease
+        self.jobs_left = max_jobs
+        self.bytes_left = max_bytes
+        self.jobs: list[Job] = []
+
+
+class QueuePartition:
+    """One partition in one queue: its cursor, its entries, and the records that were read for it."""
+
+    def __init__(self, queue: QueueContext, topic_id: bytes, index: int) -> None:
+        self.queue = queue
+        self._coordinator = queue.coordinator
+        self.topic_id = topic_id
+        self.index = index
+        # What is stored:
+        self.cursor = LOG_START
+        self.cursor_epoch = NO_EPOCH
+        self.floor = 0
+        """Of a purge. Nothing below it, or below the log start, is given."""
+        self.log_start_offset = 0
+        self.totals = [0] * len(Total)
+        self.entries: dict[int, Entry] = {}
+        # What this step has to write:
+        self.changed: dict[int, None] = {}
+        self.is_cleared = False
+        # What follows from the entries:
+        self.leased: dict[int, Entry] = {}
+        self.put_back = self.delayed = self.dying = 0
+        self._ready: list[int] = []
+        self._lacking: list[int] = []
+        """Heaps of offsets. The contents of the second must be read again."""
+        self._keys: dict[int, list[int]] = {}
+        """The open offsets of each key, ascending."""
+        self._leased_keys: set[int] = set()
+        self._stale: list[int] = []
+        self._parcel: Parcel | None = None
+        """The one of this step that takes further records."""
+        # What was read:
+        self._contents: dict[int, JobContent] = {}
+        self.ahead: deque[JobContent] = deque()
+        """The records from the cursor to `read_offset`."""
+        self.ahead_bytes = 0
+        self.read_offset = LOG_START
+        self.read_epoch = NO_EPOCH
+        self.generation = 0
+        """Reads that were begun in an earlier one are ignored."""
+        self.end_offset: int | None = None
+        self.next_append_time_ms: int | None = None
+        """Of a record that is not much later than the first unread one."""
+        self.error: PenstockError | None = None
+
+    # ---- settling
+
+    def settle(self, settlement: Settlement, worker: str) -> int:
+        """Make a settlement, and return its result."""
+        _, _, offset, number, action, delay_ms, reason, by_member = settlement
+        entry = self.entries.get(offset)
+        if entry is None:
+            return GONE if offset < self.cursor else LOST
+        lease = entry.lease
+        if lease is None or not (lease.number == number if number else by_member and lease.worker == worker):
+            return LOST  # rule 49
+        if action == DONE:
+            self.totals[Total.DONE] += 1
+            self._drop(entry)
+        elif action == EXTEND:
+            self._coordinator.leases.remove(entry, entry.timer_ms)
+            self._start(entry)
+        elif action == GIVE_UP:
+            self.give_up(entry, reason or "the worker gave it up")
+        elif by_member and (not number or entry.has_expired):
+            pass  # rule 56: the worker may mean an earlier delivery, and work on this one
+        elif action == UNTOUCHED:
+            self._release(entry, 0, entry.deliveries - 1)
+        elif action == AGAIN:
+            self._end_delivery(entry, delay_ms, reason or "it was put back after its last delivery")
+        return OK
+
+    def expire(self, entry: Entry) -> None:
+        """The lease has run out (rule 48)."""
+        self.totals[Total.EXPIRED] += 1
+        entry.has_expired = True
+        self._end_delivery(entry, 0, "the lease of its last delivery ran out")
+
+    def wake(self, entry: Entry) -> None:
+        """The delay has ended."""
+        entry.timer_ms = 0
+        self.delayed -= 1
+        self._offer(entry)
+
+    def _end_delivery(self, entry: Entry, delay_ms: int, reason: str) -> None:
+        if entry.deliveries >= self.queue.info.settings.max_deliveries:
+            self.give_up(entry, reason)
+        else:
+            self._release(entry, self._coordinator.wall_ms + delay_ms if delay_ms else 0, entry.deliveries)
+
+    def _release(self, entry: Entry, due_ms: int, deliveries: int) -> None:
+        if entry.offset < self.lowest_offset:
+            self._discard(entry)
+            return
+        self._leave(entry)
+        entry.due_ms, entry.deliveries = due_ms, deliveries
+        self._enter(entry)
+        self._note(entry.offset)
+        self._offer_first(entry)
+
+    # ---- the states of an entry
+
+    def add(self, entry: Entry) -> None:
+        """Open a record in the state that its entry has."""
+        self._insert(entry)
+        self._enter(entry)
+        self._offer(entry)
+
+    def _insert(self, entry: Entry) -> None:
+        self.entries[entry.offset] = entry
+        self.queue.open_jobs += 1
+        self._coordinator.open_jobs += 1
+        if entry.key_hash:
+            insort(self._keys.setdefault(entry.key_hash, []), entry.offset)
+        self._note(entry.offset)
+
+    def _enter(self, entry: Entry) -> None:
+        """Count an entry in its state, and set its timer."""
+        if entry.lease is not None:
+            self.leased[entry.offset] = entry
+            if entry.key_hash:
+                self._leased_keys.add(entry.key_hash)
+            self._start(entry)
+        elif entry.parcel is not None:
+            self.dying += 1
+            self.queue.dying += 1
+        else:
+            self.put_back += entry.deliveries > 0
+            if entry.due_ms > self._coordinator.trusted_ms:  # rule 52
+                entry.timer_ms = self._coordinator.delays.add(entry, entry.due_ms)
+                self.delayed += 1
+
+    def _leave(self, entry: Entry) -> None:
+        """Undo `_enter`."""
+        if entry.lease is not None:
+            del self.leased[entry.offset]
+            self._leased_keys.discard(entry.key_hash)
+            self._coordinator.leases.remove(entry, entry.timer_ms)
+        elif entry.parcel is not None:
+            self.dying -= 1
+            self.queue.dying -= 1
+        else:
+            self.put_back -= entry.deliveries > 0
+            if entry.timer_ms:
+                self._coordinator.delays.remove(entry, entry.timer_ms)
+                self.delayed -= 1
+        entry.lease, entry.parcel, entry.timer_ms = None, None, 0
+
+    def _start(self, entry: Entry) -> None:
+        """Let a lease begin when this step is committed. It is written also if it only begins again (rule 47)."""
+        entry.timer_ms = 0
+        self._coordinator.started.append(entry)
+        self._note(entry.offset)
+
+    def _drop(self, entry: Entry) -> None:
+        offset = entry.offset
+        self._leave(entry)
+        del self.entries[offset]
+        self.queue.open_jobs -= 1
+        self._coordinator.open_jobs -= 1
+        content = self._contents.pop(offset, None)
+        if content is not None:
+            self._coordinator.cached_bytes -= content.size + CACHED_BYTES
+        self._note(offset)
+        if entry.key_hash:
+            offsets = self._keys[entry.key_hash]
+            offsets.remove(offset)
+            if offsets:
+                self._offer(self.entries[offsets[0]])
+            else:
+                del self._keys[entry.key_hash]
+
+    def _discard(self, entry: Entry) -> None:
+        """Drop a record that nobody has settled."""
+        self.totals[Total.PURGED if entry.offset < self.floor else Total.VANISHED] += 1
+        self._drop(entry)
+
+    def _note(self, offset: int) -> None:
+        if not self.changed:
+            self.queue.dirty[self] = None
+        self.changed[offset] = None
+        self._coordinator.changes += 1
+
+    def restate(self, offsets: Iterable[int]) -> None:
+        """Write the cursor, and those of these entries that are still open, again."""
+        self.queue.dirty[self] = None
+        for offset in offsets:
+            if offset in self.entries:
+                self._note(offset)
+
+    def on_written(self) -> None:
+        """All changes are in the batch of this step."""
+        self.changed, self.is_cleared, self._parcel = {}, False, None
+
+    # ---- giving
+
+    @property
+    def lowest_offset(self) -> int:
+        """Nothing below it is given."""
+        return max(self.floor, self.log_start_offset)
+
+    @property
+    def at_hand(self) -> int:
+        """At most so many jobs can be given without a read."""
+        return len(self._ready) + (0 if self.queue.is_full else len(self.ahead))
+
+    @property
+    def unread(self) -> int:
+        """The number of offsets that are known to follow what was read."""
+        return 0 if self.end_offset is None else max(0, self.end_offset - max(self.read_offset, self.lowest_offset))
+
+    def _may_give(self, entry: Entry) -> bool:
+        if entry.lease is not None or entry.parcel is not None or entry.timer_ms or entry.offset < self.lowest_offset:
+            return False
+        hashed = entry.key_hash
+        return not hashed or (self._keys[hashed][0] == entry.offset and hashed not in self._leased_keys)  # rule 51
+
+    def _offer(self, entry: Entry) -> None:
+        if not self._may_give(entry):
+            return
+        if entry.offset in self._contents:
+            heapq.heappush(self._ready, entry.offset)
+            self.queue.offering[self] = None
+        else:
+            heapq.heappush(self._lacking, entry.offset)
+            self.queue.to_plan[self] = None
+
+    def _offer_first(self, entry: Entry) -> None:
+        """Offer an entry whose lease has ended, or the earlier one of its key that a retry has opened meanwhile."""
+        self._offer(self.entries[self._keys[entry.key_hash][0]] if entry.key_hash else entry)
+
+    def give_ready(self, delivery: Delivery) -> None:
+        """Lease open records to a call."""
+        ready, most = self._ready, self.queue.info.settings.max_deliveries
+        while ready and delivery.jobs_left > 0 and self._coordinator.changes < 2 * STEP_CHANGES:
+            entry = self.entries.get(ready[0])
+            if entry is None or not self._may_give(entry):
+                heapq.heappop(ready)
+                continue
+            content = self._contents.get(entry.offset)
+            if content is None:
+                heapq.heappop(ready)
+                self._offer(entry)
+            elif content.problem or entry.deliveries >= most:  # rule 53: the limit may have been lowered
+                self.give_up(entry, content.problem or "it has had its last delivery")
+            else:
+                is_alone = entry.has_expired and entry.deliveries + 1 == most  # it may be what kills workers
+                if delivery.jobs and (is_alone or entry.size > delivery.bytes_left):
+                    return
+                self._leave(entry)
+                self._lease(entry, content, delivery)
+                if is_alone:
+                    delivery.jobs_left = 0
+
+    def give_next(self, delivery: Delivery) -> None:
+        """Move the cursor over records that were read, and lease those to a call that may be given."""
+        ahead, queue, coordinator = self.ahead, self.queue, self._coordinator
+        is_ordered = queue.info.settings.ordered
+        while ahead and delivery.jobs_left > 0 and not queue.is_full and coordinator.changes < 2 * STEP_CHANGES:
+            if delivery.jobs and ahead[0].size > delivery.bytes_left:
+                break
+            content = ahead.popleft()
+            offset, _, key, _, _, epoch, size, append_time_ms, due_ms, problem = content
+            self.cursor, self.cursor_epoch = offset + 1, epoch
+            self.ahead_bytes -= size + CACHED_BYTES
+            queue.ahead_bytes -= size + CACHED_BYTES
+            if coordinator.has_spare_cache:
+                self._contents[offset] = content
+            else:
+                coordinator.cached_bytes -= size + CACHED_BYTES
+            entry = Entry(self, offset, size, key_hash(key) if is_ordered else 0, append_time_ms)
+            self._insert(entry)
+            if problem:
+                self.give_up(entry, problem)
+            elif due_ms > coordinator.trusted_ms or (entry.key_hash and not self._may_give(entry)):
+                entry.due_ms = due_ms
+                self._enter(entry)
+            else:
+                self._lease(entry, content, delivery)
+        self._pass_gap()
+        queue.to_plan[self] = None
+
+    def _lease(self, entry: Entry, content: JobContent, delivery: Delivery) -> None:
+        entry.lease, entry.due_ms = delivery.lease, 0
+        entry.deliveries += 1  # rule 53: in the same batch
+        self._enter(entry)
+        offset, time_ms, key, value, headers, epoch, size, _, _, _ = content
+        job = self.topic_id, self.index, offset, entry.deliveries, time_ms, key, value, headers, epoch, size
+        delivery.jobs.append(new(Job, job))
+        delivery.jobs_left -= 1
+        delivery.bytes_left -= size
+
+    def _pass_gap(self) -> None:
+        """Move the cursor over offsets without records: markers, aborted transactions, and what was compacted."""
+        if not self.ahead and self.cursor != self.read_offset:
+            self.cursor, self.cursor_epoch = self.read_offset, self.read_epoch
+            self.queue.dirty[self] = None
+
+    # ---- giving up
+
+    def give_up(self, entry: Entry, reason: str) -> None:
+        """Put an open record into a parcel, or drop it if the queue has no dead-letter topic."""
+        self.totals[Total.GIVEN_UP] += 1
+        entry.reason, entry.due_ms = reason, 0
+        if self.queue.info.settings.dead_letter_topic:
+            self._pack(entry)
+            self._offer_first(entry)
+        else:
+            self.queue.dropped.append(entry)
+            self._drop(entry)
+
+    def _pack(self, entry: Entry) -> None:
+        parcel = self._parcel
+        if parcel is None or len(parcel.entries) >= PARCEL_RECORDS or parcel.size + entry.size > PARCEL_BYTES:
+            image = self._coordinator.image
+            target = image.topics.get(image.topic_ids.get(self.queue.info.settings.dead_letter_topic, b""))
+            address = (b"", 0) if target is None else (target.topic_id, self.index % len(target.partitions))
+            parcel = self._parcel = Parcel(self._coordinator.new_number(), self, *address)
+            self.queue.parcels[parcel] = self.queue.unsent[parcel] = None
+        self._leave(entry)
+        entry.parcel = parcel
+        parcel.entries.append(entry)
+        parcel.size += entry.size + len(entry.reason)
+        self._enter(entry)
+        self._note(entry.offset)
+
+    def repack(self, parcel: Parcel) -> None:
+        """Give the records of a parcel a new number and address. A letter that was written may be written again."""
+        for entry in self._unpack(parcel):
+            self._pack(entry)
+
+    def finish(self, parcel: Parcel) -> None:
+        """The letters of a parcel are committed, or are no longer wanted (rule 54)."""
+        for entry in self._unpack(parcel):
+            self._drop(entry)
+
+    def _unpack(self, parcel: Parcel) -> list[Entry]:
+        del self.queue.parcels[parcel]
+        self.queue.unsent.pop(parcel, None)
+        self.close_parcel(parcel)
+        return [entry for entry in parcel.entries if entry.parcel is parcel]
+
+    def close_parcel(self, parcel: Parcel) -> None:
+        """Put no further record into a parcel."""
+        if parcel is self._parcel:
+            self._parcel = None
+
+    def content_of(self, offset: int) -> JobContent | None:
+        """Return the content of an open record, if it is cached."""
+        return self._contents.get(offset)
+
+    # ---- reading
+
+    def first_lacking(self) -> int | None:
+        """Return the lowest offset that could be given if its content were read again."""
+        lacking = self._lacking
+        while lacking:
+            entry = self.entries.get(lacking[0])
+            if entry is not None and entry.offset not in self._contents and self._may_give(entry):
+                return entry.offset
+            heapq.heappop(lacking)
+            if entry is not None:
+                self._offer(entry)
+        return None
+
+    def take_ahead(self, contents: Sequence[JobContent], next_offset: int, last_epoch: int) -> None:
+        """Take the records that follow `read_offset`, up to `next_offset`."""
+        if next_offset <= self.read_offset:
+            return
+        contents = [content for content in contents if content.offset >= self.read_offset]
+        self.ahead += contents
+        self._count_ahead(sum(content.size for content in contents) + CACHED_BYTES * len(contents))
+        self.read_offset, self.read_epoch, self.next_append_time_ms = next_offset, last_epoch, None
+        if contents:
+            self.queue.offering[self] = None
+        self._pass_gap()
+
+    def take_again(self, contents: Sequence[JobContent], first_offset: int, next_offset: int) -> None:
+        """Take all records that the log has between two offsets. Open ones that it lacks were compacted."""
+        coordinator, found = self._coordinator, {content.offset for content in contents}
+        for content in contents:
+            entry = self.entries.get(content.offset)
+            if entry is None or entry.offset in self._contents:
+                continue
+            if coordinator.has_spare_cache or self._may_give(entry):
+                self._contents[entry.offset] = content
+                coordinator.cached_bytes += content.size + CACHED_BYTES
+        while (offset := self.first_lacking()) is not None and first_offset <= offset < next_offset:
+            if offset in found:  # the drop of an earlier record has freed its key
+                return
+            self._discard(self.entries[offset])
+
+    def _count_ahead(self, more_bytes: int) -> None:
+        self.ahead_bytes += more_bytes
+        self.queue.ahead_bytes += more_bytes
+        self._coordinator.cached_bytes += more_bytes
+
+    def forget_contents(self) -> None:
+        """Free the memory of all records that were read, and ignore the reads that are under way."""
+        self._count_ahead(-self.ahead_bytes)
+        self._coordinator.cached_bytes -= sum(content.size + CACHED_BYTES for content in self._contents.values())
+        self._contents = {}
+        self.ahead.clear()
+        self._lacking = sorted({*self._lacking, *self._ready})
+        self._ready = []
+        self.read_offset, self.read_epoch, self.next_append_time_ms = self.cursor, self.cursor_epoch, None
+        self.generation += 1
+        self.queue.to_plan[self] = None
+
+    # ---- records that go without a settlement
+
+    def purge(self, offset: int) -> int:
+        """Give nothing below an offset any more. Return how many waiting jobs that concerns."""
+        if offset <= self.floor:
+            return 0
+        waiting = self.waiting_below(offset)
+        self.floor = offset
+        self._skip_to(offset, Total.PURGED)
+        return waiting
+
+    def waiting_below(self, offset: int) -> int:
+        """Return how many jobs below an offset are waiting. Records from the cursor on are counted by offsets."""
+        lowest = self.lowest_offset
+        waiting = sum(
+            lowest <= entry.offset < offset and entry.lease is None and entry.parcel is None
+            for entry in self.entries.values()
+        )
+        return waiting + max(0, offset - max(self.cursor, lowest))
+
+    def on_log_start(self, offset: int) -> None:
+        """The leader has said where the log starts."""
+        if self.cursor == LOG_START:
+            self.cursor = self.read_offset = self.log_start_offset = offset
+            self.queue.dirty[self] = None
+        elif offset > self.log_start_offset:
+            self.log_start_offset = offset
+            self._skip_to(offset, Total.VANISHED)
+
+    def _skip_to(self, offset: int, total: Total) -> None:
+        self.queue.dirty[self] = self.queue.to_sweep[self] = None
+        self._stale = []
+        if offset <= self.cursor:
+            return
+        self.totals[total] += offset - max(self.cursor, self.log_start_offset if total is Total.PURGED else 0)
+        self.cursor, self.cursor_epoch, self.next_append_time_ms = offset, NO_EPOCH, None
+        while self.ahead and self.ahead[0].offset < offset:
+            self._count_ahead(-self.ahead.popleft().size - CACHED_BYTES)
+        if offset > self.read_offset:
+            self.read_offset, self.read_epoch = offset, NO_EPOCH
+        self._pass_gap()
+        self.queue.to_plan[self] = None
+
+    def sweep(self) -> bool:
+        """Drop waiting entries that are too low, as far as this step has room. Return whether none is left.
+
+        Leases go on (rule 48), and dead letters are still written.
+        """
+        if not self._stale:
+            lowest = self.lowest_offset
+            self._stale = sorted((offset for offset in self.entries if offset < lowest), reverse=True)
+        while self._stale and self._coordinator.changes < STEP_CHANGES:
+            entry = self.entries.get(self._stale.pop())
+            if entry is not None and entry.lease is None and entry.parcel is None:
+                self._discard(entry)
+        return not self._stale
+
+    def diverge(self, end_offset: int) -> None:
+        """After an unclean election, the log has other records from this offset on, or none."""
+        lost = [entry for entry in self.entries.values() if entry.offset >= end_offset]
+        parcels = {entry.parcel: None for entry in lost if entry.parcel is not None}
+        for entry in lost:
+            self.totals[Total.VANISHED] += entry.parcel is None
+            self._drop(entry)
+        for parcel in parcels:
+            self.repack(parcel)
+        self.floor, self.log_start_offset = min(self.floor, end_offset), min(self.log_start_offset, end_offset)
+        self.cursor, self.cursor_epoch, self.end_offset = min(self.cursor, end_offset), NO_EPOCH, None
+        self._stale = []
+        self.queue.dirty[self] = None
+        self.forget_contents()
+
+    def clear(self, cursor: int = LOG_START) -> None:
+        """Begin anew at an offset, without entries and totals."""
+        for parcel in [parcel for parcel in self.queue.parcels if parcel.source is self]:
+            self._unpack(parcel)
+        for entry in self.entries.values():
+            self._leave(entry)
+        self.queue.open_jobs -= len(self.entries)
+        self._coordinator.open_jobs -= len(self.entries)
+        self.entries, self.changed, self._keys = {}, {}, {}
+        self._ready, self._lacking, self._stale = [], [], []
+        self.cursor, self.cursor_epoch, self.floor, self.log_start_offset = cursor, NO_EPOCH, 0, 0
+        self.totals = [0] * len(Total)
+        self.is_cleared = True
+        self.queue.dirty[self] = None
+        self.forget_contents()

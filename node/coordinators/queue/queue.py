@@ -1,0 +1,495 @@
+"""One queue: its topics, the calls that wait for jobs, and its parcels of dead letters. Pure."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple, TypeAlias
+
+from penstock.node.coordinators.queue.deadlines import Deadlines
+from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin
+from penstock.node.coordinators.queue.messages import (
+    GONE,
+    Job,
+    TopicPartition,
+    WorkerRequest,
+    WorkerResponse,
+)
+from penstock.node.coordinators.queue.partition import (
+    LOG_START,
+    STEP_CHANGES,
+    CoordinatorContext,
+    Delivery,
+    Lease,
+    Parcel,
+    QueueContext,
+    QueuePartition,
+)
+from penstock.node.coordinators.queue.reads import ReadPlanner
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.queues import QueueInfo
+
+IDLE_MS = 10_000
+"""A worker, or a selection of partitions, counts for so long after its last call."""
+READ_WAIT_MS = 2_000
+"""A call without settlements waits so long for jobs that exist and are being read, also if its own wait is shorter."""
+WAITING_CALLS = 10_000
+IDLE_SELECTIONS = 100
+"""Above this number, selections for which no call waits are dropped."""
+SENDING_PARCELS = 8
+PARCEL_PAUSE_MS = 1_000
+"""Between attempts to publish a refused parcel."""
+
+Reply: TypeAlias = Callable[[object], bool]
+"""Takes an answer or a PenstockError, and returns whether the caller still waited. Only the shell calls it."""
+_SelectionKey: TypeAlias = tuple[tuple[bytes, ...], tuple[TopicPartition, ...]]
+
+
+class WorkerCall:
+    """A worker's request, from its arrival to its answer."""
+
+    __slots__ = ("arrived_ms", "is_withdrawn", "reply", "request", "results", "selection", "step", "timer_ms")
+
+    def __init__(self, request: WorkerRequest, arrived_ms: int, reply: Reply) -> None:
+        self.request = request
+        self.arrived_ms = arrived_ms
+        self.reply = reply
+        self.is_withdrawn = False
+        """The caller has left."""
+        self.results: Sequence[int] = ()
+        self.step = 0
+        """The number of the step that made its settlements."""
+        self.selection: Selection | None = None
+        """While it waits."""
+        self.timer_ms = 0
+
+
+class Selection:
+    """The partitions from which some calls take jobs."""
+
+    __slots__ = ("members", "topic_ids", "used_ms", "waiting", "yielding")
+
+    def __init__(self, topic_ids: Iterable[bytes]) -> None:
+        self.topic_ids = frozenset(topic_ids)
+        self.members: dict[QueuePartition, None] = {}
+        self.waiting: dict[WorkerCall, None] = {}
+        self.yielding: dict[WorkerCall, None] = {}
+        """Of the waiting calls, those that are past their `yield_ms`."""
+        self.used_ms = 0
+
+
+class QueueTopic(NamedTuple):
+    """A topic that a queue has met. It may have been deleted since."""
+
+    topic_id: bytes
+    source: bytes
+    """See LetterOrigin."""
+
+
+class ParcelOrder(NamedTuple):
+    """A parcel for the shell to publish, once the step that returns it is committed (rule 54)."""
+
+    parcel: Parcel
+    queue: QueueInfo
+    origin: LetterOrigin
+    jobs: Sequence[DyingJob]
+
+
+class Queue:
+    """A queue at its coordinator. `waits` and `answers` are the core's: answers leave when the step is committed."""
+
+    def __init__(
+        self,
+        info: QueueInfo,
+        coordinator: CoordinatorContext,
+        waits: Deadlines[WorkerCall],
+        answers: list[tuple[WorkerCall, WorkerResponse | PenstockError]],
+    ) -> None:
+        self.context = QueueContext(info, coordinator)
+        self._coordinator = coordinator
+        self._waits = waits
+        self._answers = answers
+        self.topics: dict[str, QueueTopic] = {}
+        self.partitions: dict[bytes, list[QueuePartition]] = {}
+        """Of those topics that exist."""
+        self.retried: dict[TopicPartition, int] = {}
+        """In dead-letter topics: the letters below these offsets were retried."""
+        self.changed_topics: dict[str, None] = {}
+        self.changed_retried: dict[TopicPartition, None] = {}
+        self.reads = ReadPlanner(self.context, self._is_awaited)
+        self.workers: dict[str, int] = {}
+        """With the time of their last call."""
+        self._selections: dict[_SelectionKey, Selection] = {}
+        self._selected: dict[QueuePartition, dict[Selection, None]] = {}
+        self._awaited: dict[Selection, None] = {}
+        self._waiting = 0
+        self._sending = 0
+        self._refused: dict[Parcel, int] = {}
+        """With the time of the next attempt."""
+        self.dead_letter_error: PenstockError | None = None
+
+    @property
+    def info(self) -> QueueInfo:
+        """Name, id and settings."""
+        return self.context.info
+
+    def all_partitions(self) -> list[QueuePartition]:
+        """Return the partitions, by the names of their topics."""
+        topic_ids = (self.topics[name].topic_id for name in sorted(self.topics))
+        return [partition for topic_id in topic_ids for partition in self.partitions.get(topic_id, ())]
+
+    def has(self, partition: QueuePartition) -> bool:
+        """Whether this is still one of the queue's partitions."""
+        return self.partitions.get(partition.topic_id, [])[partition.index : partition.index + 1] == [partition]
+
+    def waiting_calls(self) -> list[WorkerCall]:
+        """Return the calls that wait for jobs."""
+        return [call for selection in self._awaited for call in selection.waiting]
+
+    def check_unused(self, *, with_letters: bool = True) -> None:
+        """Raise QUEUE_IN_USE if the queue has workers, leases or unwritten dead letters."""
+        leased = sum(len(partition.leased) for partition in self.all_partitions())
+        workers = {*self.workers, *(call.request.worker for call in self.waiting_calls())}
+        for count, what in (
+            (len(workers), f"workers: stop them, and wait {IDLE_MS // 1000} s"),
+            (leased, "leased jobs: wait until they are settled or their leases have ended"),
+            (self.context.dying if with_letters else 0, "dead letters that are not written yet"),
+        ):
+            if count:
+                raise PenstockError(Reason.QUEUE_IN_USE, f"queue {self.info.name!r} has {count} {what}")
+
+    # ---- topics
+
+    def meet(self, topic: TopicInfo, cursors: Sequence[int] = ()) -> None:
+        """Begin in a topic, unless the queue has met its name. Partitions without a cursor begin at their start."""
+        if topic.name not in self.topics:
+            self.check_room([topic])
+            self._begin(topic, cursors)
+
+    def check_room(self, topics: Sequence[TopicInfo]) -> None:
+        """Raise an error if the queue cannot begin in those of these topics that it has not met."""
+        new = [topic for topic in topics if topic.name not in self.topics]
+        for topic in new:
+            self._check_source(topic)
+        partitions = sum(len(topic.partitions) for topic in new) + sum(map(len, self.partitions.values()))
+        for count, most, things in (
+            (len(self.topics) + len(new), MAX_QUEUE_TOPICS, "topics"),
+            (partitions, MAX_QUEUE_PARTITIONS, "partitions"),
+        ):
+            if new and count > most:
+                text = f"with topic {new[-1].name!r}, queue {self.info.name!r} would have {count} {things}"
+                raise PenstockError(Reason.QUEUE_LIMIT, f"{text}, the limit is {most}: use several queues")
+
+    def _check_source(self, topic: TopicInfo) -> None:
+        if topic.name == self.info.settings.dead_letter_topic:
+            text = f"queue {self.info.name!r} cannot take jobs from its own dead-letter topic {topic.name!r}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"{text}: use another queue, or `penstock queue retry`")
+
+    def _begin(self, topic: TopicInfo, cursors: Sequence[int]) -> None:
+        self.name_topic(topic.name, QueueTopic(topic.topic_id, self.info.queue_id.to_bytes(8) + topic.topic_id))
+        self.grow(topic)
+        for partition in self.partitions[topic.topic_id]:
+            partition.clear(cursors[partition.index] if partition.index < len(cursors) else LOG_START)
+
+    def name_topic(self, name: str, topic: QueueTopic) -> None:
+        """Note which topic a name stands for."""
+        self.topics[name] = topic
+        self.changed_topics[name] = None
+
+    def grow(self, topic: TopicInfo) -> None:
+        """Add the partitions that the queue lacks of a topic that it has met."""
+        partitions = self.partitions.setdefault(topic.topic_id, [])
+        if len(partitions) == len(topic.partitions):
+            return
+        for index in range(len(partitions), len(topic.partitions)):
+            partitions.append(QueuePartition(self.context, topic.topic_id, index))
+            self.reads.add(partitions[-1])
+        for key, selection in self._selections.items():
+            if topic.topic_id in selection.topic_ids:
+                self._fill(key, selection)
+
+    def forget(self, name: str) -> None:
+        """Be as if the queue had never met a topic."""
+        if name in self.topics:
+            self._drop_partitions(self.topics.pop(name).topic_id)
+            self.changed_topics[name] = None
+
+    def _drop_partitions(self, topic_id: bytes) -> None:
+        context = self.context
+        for partition in self.partitions.pop(topic_id, ()):
+            partition.clear()
+            self.reads.remove(partition)
+            for partitions in (context.dirty, context.offering, context.to_plan, context.to_sweep):
+                partitions.pop(partition, None)
+            for selection in self._selected.pop(partition, ()):
+                del selection.members[partition]
+
+    def follow(self, info: QueueInfo) -> None:
+        """The metadata has changed. A topic that was made again is another one, and begins at its start (rule 58)."""
+        self.context.info, image = info, self._coordinator.image
+        for name, met in list(self.topics.items()):
+            topic = image.topics.get(image.topic_ids.get(name, b""))
+            if topic is not None and topic.topic_id == met.topic_id:
+                self.grow(topic)
+                continue
+            if met.topic_id in self.partitions:
+                self._drop_partitions(met.topic_id)
+                for call in self.waiting_calls():
+                    if call.selection is not None and met.topic_id in call.selection.topic_ids:
+                        self._answer(call)
+            if topic is not None:
+                self._begin(topic, ())
+        self.retried = {key: offset for key, offset in self.retried.items() if key[0] in image.topics}
+
+    def close(self, error: PenstockError) -> None:
+        """The queue was deleted."""
+        for call in self.waiting_calls():
+            self._end_wait(call)
+            self._answers.append((call, error))
+        for topic_id in list(self.partitions):
+            self._drop_partitions(topic_id)
+
+    # ---- calls
+
+    def receive(self, call: WorkerCall) -> None:
+        """Make the settlements of a call, and let it wait for jobs. Raises PenstockError before any effect."""
+        request, now_ms = call.request, self._coordinator.now_ms
+        selection = None
+        if request.max_jobs and not call.is_withdrawn:
+            if self._waiting < WAITING_CALLS:
+                selection = self._select((request.topic_ids, request.partitions))
+            elif not request.settlements:
+                text = f"{WAITING_CALLS} calls already wait for jobs of queue {request.queue!r}; try again later"
+                raise PenstockError(Reason.OVERLOADED, text)
+        if request.worker:
+            self.workers[request.worker] = now_ms
+        results = call.results = []
+        for settlement in request.settlements:
+            partitions = self.partitions.get(settlement.topic_id, ())
+            is_known = 0 <= settlement.partition < len(partitions)
+            results.append(partitions[settlement.partition].settle(settlement, request.worker) if is_known else GONE)
+        if selection is None:
+            self._answer(call)
+            return
+        call.selection = selection
+        selection.waiting[call] = self._awaited[selection] = None
+        self._waiting += 1
+        wait_ms = request.wait_ms if request.yield_ms is None else min(request.wait_ms, request.yield_ms)
+        call.timer_ms = self._waits.add(call, call.arrived_ms + wait_ms)
+
+    def on_waited(self, call: WorkerCall) -> None:
+        """A timer of a call is due, and this step has had no job for it."""
+        request, selection = call.request, call.selection
+        if selection is None:
+            return
+        waited_ms = self._coordinator.now_ms - call.arrived_ms
+        if waited_ms < request.wait_ms:
+            selection.yielding[call] = None
+            call.timer_ms = self._waits.add(call, call.arrived_ms + request.wait_ms)
+        elif waited_ms < READ_WAIT_MS and not request.settlements and self._is_coming(selection):
+            selection.yielding[call] = None
+            call.timer_ms = self._waits.add(call, call.arrived_ms + READ_WAIT_MS)
+        else:
+            self._answer(call)
+
+    def withdraw(self, call: WorkerCall) -> None:
+        """The caller has left."""
+        self._end_wait(call)
+
+    def _answer(self, call: WorkerCall, jobs: Sequence[Job] = (), lease: Lease | None = None) -> None:
+        self._end_wait(call)
+        waited_ms = max(0, self._coordinator.now_ms - call.arrived_ms - 1)  # both times are rounded down
+        number = b"" if lease is None else lease.number
+        self._answers.append((call, WorkerResponse(call.results, jobs, number, self._lease_ms(call), waited_ms)))
+
+    def _lease_ms(self, call: WorkerCall) -> int:
+        return call.request.lease_ms or self.info.settings.lease_ms
+
+    def _end_wait(self, call: WorkerCall) -> None:
+        selection, call.selection = call.selection, None
+        if selection is None:
+            return
+        self._waits.remove(call, call.timer_ms)
+        self._waiting -= 1
+        selection.used_ms = self._coordinator.now_ms
+        if call.request.worker:
+            self.workers[call.request.worker] = selection.used_ms
+        del selection.waiting[call]
+        selection.yielding.pop(call, None)
+        if not selection.waiting:
+            del self._awaited[selection]
+
+    # ---- selections
+
+    def _select(self, key: _SelectionKey) -> Selection:
+        selection = self._selections.get(key)
+        if selection is None:
+            selection = Selection((*key[0], *(topic_id for topic_id, _ in key[1])))
+        for topic_id in selection.topic_ids:
+            if (topic := self._coordinator.image.topics.get(topic_id)) is not None:
+                self._check_source(topic)
+                if topic_id not in self.partitions:
+                    text = f"queue {self.info.name!r} was just reset, and has not begun in {topic.name!r}; try again"
+                    raise PenstockError(Reason.COORDINATOR_LOADING, text)
+        if key not in self._selections:
+            if len(self._selections) - len(self._awaited) >= IDLE_SELECTIONS:
+                idle = (other for other, known in self._selections.items() if not known.waiting)
+                self._drop_selection(min(idle, key=lambda other: self._selections[other].used_ms))
+            self._selections[key] = selection
+            self._fill(key, selection)
+        return selection
+
+    def _fill(self, key: _SelectionKey, selection: Selection) -> None:
+        members = [partition for topic_id in key[0] for partition in self.partitions.get(topic_id, ())]
+        for topic_id, index in key[1]:
+            members += self.partitions.get(topic_id, [])[index : index + 1]
+        for partition in members:
+            if partition not in self._selected:
+                self._selected[partition] = {}
+                self.reads.activate(partition)
+            self._selected[partition][selection] = selection.members[partition] = None
+
+    def _drop_selection(self, key: _SelectionKey) -> None:
+        selection = self._selections.pop(key)
+        for partition in selection.members:
+            del self._selected[partition][selection]
+            if not self._selected[partition]:
+                del self._selected[partition]
+                self.reads.deactivate(partition)
+
+    def _is_awaited(self, partition: QueuePartition) -> bool:
+        return any(selection.waiting for selection in self._selected.get(partition, ()))
+
+    def _is_coming(self, selection: Selection) -> bool:
+        reads, members = self.reads, selection.members
+        coming = (*reads.unknown, *reads.stocked, *self.context.offering)
+        return not self.context.is_full and any(
+            partition in members and (reads.is_coming(partition) or partition.at_hand) for partition in coming
+        )
+
+    # ---- the end of a step
+
+    def serve(self) -> bool:
+        """Give jobs to the waiting calls. Return whether the next step has more to do."""
+        context = self.context
+        for partition in list(context.to_sweep):
+            if partition.sweep():
+                del context.to_sweep[partition]
+        for selection in list(self._awaited):
+            if context.offering:
+                self._serve(selection)
+        return bool(context.to_sweep or (self._awaited and self._coordinator.changes >= STEP_CHANGES))
+
+    def _serve(self, selection: Selection) -> None:
+        """Repeats go first, partitions take turns, and the calls share what there is."""
+        offering = self.context.offering
+        partitions = [partition for partition in offering if partition in selection.members]
+        known = sum(partition.at_hand + partition.unread for partition in partitions)
+        share = -(-known // len(selection.waiting))
+        while partitions and selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
+            call = next(iter(selection.waiting))
+            request = call.request
+            lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
+            delivery = Delivery(lease, min(request.max_jobs, share), request.max_bytes)
+            for partition in partitions:
+                partition.give_ready(delivery)
+            for partition in partitions:
+                if delivery.jobs_left > 0:
+                    partition.give_next(delivery)
+            first = partitions.pop(0)
+            partitions.append(first)
+            offering[first] = offering.pop(first)
+            if not delivery.jobs:
+                break
+            self._answer(call, delivery.jobs, lease)
+            if selection in self._awaited:
+                self._awaited[selection] = self._awaited.pop(selection)
+        for partition in partitions:
+            if not partition.at_hand:
+                self.context.to_plan[partition] = None
+                if not partition.ahead:
+                    del offering[partition]
+
+    def end_waits(self) -> None:
+        """Answer the calls that wait for reads which have brought nothing, or that would find jobs at other nodes."""
+        now_ms = self._coordinator.now_ms
+        for selection in [selection for selection in self._awaited if selection.yielding]:
+            if self._is_coming(selection):
+                continue
+            is_elsewhere = not self.context.is_full and any(
+                partition.topic_id in selection.topic_ids and partition not in selection.members
+                for partition in (*self.context.offering, *self.reads.stocked)
+            )
+            for call in list(selection.yielding):
+                if is_elsewhere or now_ms - call.arrived_ms >= call.request.wait_ms:
+                    self._answer(call)
+
+    def tick(self) -> None:
+        """Forget who has not called for some time, and let refused parcels be sent again."""
+        now_ms = self._coordinator.now_ms
+        self.workers = {worker: seen_ms for worker, seen_ms in self.workers.items() if now_ms - seen_ms < IDLE_MS}
+        for key, selection in list(self._selections.items()):
+            if not selection.waiting and now_ms - selection.used_ms >= IDLE_MS:
+                self._drop_selection(key)
+        for parcel, due_ms in list(self._refused.items()):
+            if parcel not in self.context.parcels:
+                del self._refused[parcel]
+            elif due_ms <= now_ms:
+                del self._refused[parcel]
+                self.context.unsent[parcel] = None
+        if not self.context.parcels:
+            self.dead_letter_error = None
+
+    @property
+    def has_tick_work(self) -> bool:
+        """Whether a tick may do something."""
+        return bool(self.workers or self._selections or self.dead_letter_error or self.reads.has_tick_work)
+
+    # ---- dead letters
+
+    def parcels_to_send(self) -> list[ParcelOrder]:
+        """Return the parcels that are next. Only the deletion of its target gives a parcel a new address."""
+        context, image, orders = self.context, self._coordinator.image, []
+        name = self.info.settings.dead_letter_topic
+        while context.unsent and self._sending < SENDING_PARCELS and self._coordinator.changes < 3 * STEP_CHANGES:
+            parcel = next(iter(context.unsent))
+            if not name:
+                context.dropped += parcel.entries
+                parcel.source.finish(parcel)
+            elif parcel.target_id in image.topics:
+                del context.unsent[parcel]
+                self._sending += 1
+                orders.append(self._order(parcel))
+            elif name in image.topic_ids:
+                parcel.source.repack(parcel)
+            else:
+                del context.unsent[parcel]
+                self._refuse(
+                    parcel, PenstockError(Reason.UNKNOWN_TOPIC, f"no topic is named {name!r}", {"topic": name})
+                )
+        return orders
+
+    def _order(self, parcel: Parcel) -> ParcelOrder:
+        source = parcel.source
+        source.close_parcel(parcel)
+        name = self._coordinator.image.topics[source.topic_id].name
+        origin = LetterOrigin(self.info.name, name, self.topics[name].source, source.index)
+        entries = sorted(parcel.entries, key=lambda entry: entry.offset)
+        jobs = [DyingJob(one.offset, one.deliveries, one.reason, source.content_of(one.offset)) for one in entries]
+        return ParcelOrder(parcel, self.info, origin, jobs)
+
+    def on_parcel(self, parcel: Parcel, error: PenstockError | None) -> None:
+        """The letters of a parcel are committed, or were refused."""
+        self._sending -= 1
+        if parcel not in self.context.parcels:
+            return
+        if error is not None:
+            self._refuse(parcel, error)
+            return
+        parcel.source.finish(parcel)
+        if not self._refused:
+            self.dead_letter_error = None
+
+    def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
+        self.dead_letter_error = error
+        self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS

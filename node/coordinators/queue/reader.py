@@ -1,0 +1,113 @@
+"""Reads the records of a partition for a queue: asks its leader, and splits the batches. Loop thread only."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.node.coordinators.queue.contents import BatchSplitter, JobContent, without_content
+from penstock.node.coordinators.queue.partition import NO_EPOCH
+from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResult
+from penstock.node.partitions.batch_formats import AT_ONCE_BYTES
+from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.transcoding import PIECE_RECORDS
+
+KEPT_RECORDS = 20_000
+KEPT_BYTES = 8 * 1024 * 1024
+"""A read ends with the record that exceeds one of these, also within a batch."""
+RECORDS_BYTES = 256 * 1024
+
+
+class QueueReader:
+    """The reader of all queues of a node. `ask` asks a partition's leader once. Methods raise PenstockError."""
+
+    def __init__(self, ask: Callable[[pb.QueueReadRequest], Awaitable[pb.QueueReadResponse]]) -> None:
+        self._ask = ask
+        self._large = asyncio.Lock()
+        """Held while a large batch is decompressed and split, which may take 128 MiB."""
+
+    async def read(self, read: QueueRead) -> ReadResult:
+        """Make a read that the core has planned."""
+        request = pb.QueueReadRequest(
+            topic_id=read.partition.topic_id,
+            partition=read.partition.index,
+            offset=read.offset,
+            last_fetched_epoch=None if read.last_epoch == NO_EPOCH else read.last_epoch,
+            max_bytes=read.max_bytes,
+            wait_ms=read.wait_ms,
+            known_start=read.known_start,
+            known_end=read.known_end,
+            peek=read.kind is ReadKind.WATCH,
+        )
+        return await self._read(request)
+
+    async def records(self, topic_id: bytes, partition: int, offset: int) -> ReadResult:
+        """Return some records from an offset on, or from the log start if that is higher."""
+        request = pb.QueueReadRequest(topic_id=topic_id, partition=partition, offset=offset, max_bytes=RECORDS_BYTES)
+        return await self._read(request)
+
+    async def _read(self, request: pb.QueueReadRequest) -> ReadResult:
+        response = await self._ask(request)
+        first, kept = max(request.offset, response.log_start_offset), _KeptContents()
+        next_offset, last_epoch = -1, NO_EPOCH
+        for batch in response.batches:
+            is_whole = not batch.batch or await self._split(batch, first, kept)
+            next_offset = batch.last_offset + 1 if is_whole else kept.contents[-1].offset + 1
+            last_epoch = batch.leader_epoch
+            if kept.is_full:
+                break
+        peeked_ms = response.peeked_append_time_ms if response.HasField("peeked_append_time_ms") else None
+        ends = response.log_start_offset, response.last_stable_offset
+        return ReadResult(*ends, kept.contents, next_offset, last_epoch, peeked_ms)
+
+    async def _split(self, batch: StoredBatch, first: int, kept: "_KeptContents") -> bool:
+        """Keep the records of a batch. Return whether these were all. What is unreadable stands at its last offset."""
+        try:
+            splitter = BatchSplitter(batch)
+            try:
+                data = splitter.decompress(AT_ONCE_BYTES)
+            except InvalidBatchError:
+                async with self._large:
+                    return await kept.take(splitter, await asyncio.to_thread(splitter.decompress), first)
+            return await kept.take(splitter, data, first)
+        except InvalidBatchError as error:
+            if not kept.contents or kept.contents[-1].offset < batch.last_offset:
+                text = f"the batch of offsets {batch.base_offset} to {batch.last_offset} is not readable: {error}"
+                kept.contents.append(without_content(batch, batch.last_offset, text))
+            return True
+
+
+class _KeptContents:
+    """The records of one read, up to its limits."""
+
+    def __init__(self) -> None:
+        self.contents: list[JobContent] = []
+        self._bytes = 0
+        self._in_a_row = 0
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.contents) >= KEPT_RECORDS or self._bytes >= KEPT_BYTES
+
+    async def take(self, splitter: BatchSplitter, data: bytes, first: int) -> bool:
+        """Return False if records are left."""
+        for piece in splitter.pieces(data, first):
+            size = sum(content.size for content in piece)
+            if self._bytes + size < KEPT_BYTES and len(self.contents) < KEPT_RECORDS:
+                self.contents += piece
+                self._bytes += size
+            elif not self._take_some(piece):
+                return False
+            self._in_a_row += len(piece) or PIECE_RECORDS
+            if self._in_a_row >= PIECE_RECORDS:
+                self._in_a_row = 0
+                await asyncio.sleep(0)
+        return True
+
+    def _take_some(self, piece: list[JobContent]) -> bool:
+        for content in piece:
+            if self.is_full:
+                return False
+            self.contents.append(content)
+            self._bytes += content.size
+        return True

@@ -1,0 +1,255 @@
+"""Decides which partitions of a queue are read, and how much, and takes what the reads return. Pure.
+
+A partition is active while workers ask for it. Only active ones have records in memory. The others are watched, so
+that their ends and log starts are known. Reads of a backlog are few at a time and take turns; a partition without a
+backlog has one small read that waits at its leader.
+"""
+
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import NamedTuple
+
+from penstock.node.coordinators.queue.contents import JobContent
+from penstock.node.coordinators.queue.partition import NO_EPOCH, QueueContext, QueuePartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+BACKLOG_BYTES = 256 * 1024
+TAIL_BYTES = 64 * 1024
+BACKLOG_READS = 4
+"""Of one queue at a time."""
+AHEAD_BYTES = 512 * 1024
+"""A partition is read no further while the records ahead of its cursor take so much memory."""
+QUEUE_AHEAD_BYTES = 8 * 1024 * 1024
+"""Above this, a queue reads only for calls that wait."""
+READY_JOBS = 2_000
+"""Nothing is read again while so many are at hand."""
+TAIL_WAIT_MS = 10_000
+WATCH_WAIT_MS = 30_000
+WATCH_PAUSE_MS = 1_000
+"""Least time between news of a partition and the next watch."""
+
+
+class ReadKind(Enum):
+    """Why a partition is read."""
+
+    AHEAD = "ahead"  # what follows the records that were read
+    AGAIN = "again"  # open records whose contents were not kept
+    WATCH = "watch"  # no records: the log start, the end, and the age of the next record
+
+
+class QueueRead(NamedTuple):
+    """A read that the shell makes at the partition's leader. See QueueReadRequest."""
+
+    partition: QueuePartition
+    generation: int
+    kind: ReadKind
+    offset: int
+    last_epoch: int
+    max_bytes: int
+    wait_ms: int = 0
+    known_start: int = 0
+    known_end: int = -1
+    is_backlog: bool = False
+
+
+class ReadResult(NamedTuple):
+    """What a read has found. Only committed records are in it (rule 58)."""
+
+    log_start_offset: int
+    end_offset: int
+    contents: Sequence[JobContent] = ()
+    next_offset: int = -1
+    """The log has no other records between the read's offset and this one."""
+    last_epoch: int = NO_EPOCH
+    peeked_append_time_ms: int | None = None
+
+
+class ReadPlanner:
+    """The planner of one queue's reads. `is_awaited`: whether a call waits for jobs of a partition."""
+
+    def __init__(self, queue: QueueContext, is_awaited: Callable[[QueuePartition], bool]) -> None:
+        self._queue = queue
+        self._is_awaited = is_awaited
+        self.active: dict[QueuePartition, None] = {}
+        self.unknown: dict[QueuePartition, None] = {}
+        """Active partitions of which no read has said since then how much they have."""
+        self.stocked: dict[QueuePartition, None] = {}
+        """Partitions that are known to have jobs which must be read first."""
+        self._backlog: dict[QueuePartition, None] = {}
+        """Wait for their turn."""
+        self._backlog_reads = 0
+        self._under_way: dict[tuple[QueuePartition, ReadKind], QueueRead] = {}
+        self._failed: dict[QueuePartition, None] = {}
+        """Not read until the next tick."""
+        self._unwatched: dict[QueuePartition, int] = {}
+        """With the time from which on they may be watched."""
+
+    def add(self, partition: QueuePartition) -> None:
+        """The queue has another partition."""
+        self._unwatched[partition] = 0
+
+    def remove(self, partition: QueuePartition) -> None:
+        """The queue no longer has a partition."""
+        for partitions in (self.active, self.unknown, self.stocked, self._backlog, self._failed, self._unwatched):
+            partitions.pop(partition, None)
+        for kind in ReadKind:
+            self._under_way.pop((partition, kind), None)
+
+    def activate(self, partition: QueuePartition) -> None:
+        """Workers ask for a partition."""
+        self.active[partition] = self.unknown[partition] = self._queue.to_plan[partition] = None
+
+    def deactivate(self, partition: QueuePartition) -> None:
+        """No worker has asked for a partition for some time."""
+        for partitions in (self.active, self.unknown, self._backlog):
+            partitions.pop(partition, None)
+        partition.forget_contents()
+
+    def is_coming(self, partition: QueuePartition) -> bool:
+        """Whether a read may soon bring jobs that exist already."""
+        return partition.error is None and (partition in self.unknown or partition in self.stocked)
+
+    # ---- planning
+
+    def tick(self) -> list[QueueRead]:
+        """Let failed reads be planned again, and return the watches that are due."""
+        self._queue.to_plan |= self._failed
+        self._failed = {}
+        now_ms, watches = self._queue.coordinator.now_ms, []
+        for partition in [partition for partition, due_ms in self._unwatched.items() if due_ms <= now_ms]:
+            if self._is_reading(partition, ReadKind.AHEAD):
+                continue
+            del self._unwatched[partition]
+            is_unseen = partition.unread and not partition.ahead and partition.next_append_time_ms is None
+            wait_ms = 0 if is_unseen or partition.error else WATCH_WAIT_MS
+            watches.append(self._begin(self._following(partition, ReadKind.WATCH, 0, wait_ms)))
+        return watches
+
+    @property
+    def has_tick_work(self) -> bool:
+        """Whether `tick` may do something."""
+        return bool(self._failed or self._unwatched or self._backlog)
+
+    def plan(self) -> list[QueueRead]:
+        """Return the reads to begin now."""
+        reads, queue = [], self._queue
+        while queue.to_plan:
+            planned, queue.to_plan = queue.to_plan, {}
+            reads += [read for partition in planned if (read := self._plan(partition)) is not None]
+        coordinator = queue.coordinator
+        most = BACKLOG_READS if coordinator.cached_bytes < coordinator.cache_limit else 1
+        is_early = coordinator.has_spare_cache and queue.ahead_bytes < QUEUE_AHEAD_BYTES
+        turns: list[QueuePartition] = []
+        for partition in self._backlog:
+            if self._backlog_reads + len(turns) >= most:
+                break
+            if (is_early or self._is_awaited(partition)) and (not queue.is_full or self._lacks(partition)):
+                turns.append(partition)
+        for partition in turns:
+            del self._backlog[partition]
+            queue.to_plan[partition] = None  # it may need the other kind of read too
+            if (read := self._of_backlog(partition)) is not None:
+                reads.append(self._begin(read))
+        return reads
+
+    def _plan(self, partition: QueuePartition) -> QueueRead | None:
+        if partition.unread or partition.first_lacking() is not None:
+            self.stocked[partition] = None
+        else:
+            self.stocked.pop(partition, None)
+        if partition not in self.active or partition in self._failed:
+            return None
+        if self._lacks(partition):
+            self._backlog[partition] = None
+        if partition.ahead_bytes >= AHEAD_BYTES or self._is_reading(partition, ReadKind.AHEAD):
+            return None
+        if partition in self.unknown:
+            return self._begin(self._following(partition, ReadKind.AHEAD, 0, 0))
+        if partition.unread:
+            self._backlog[partition] = None
+            return None
+        size = TAIL_BYTES if self._has_room() else 0
+        return self._begin(self._following(partition, ReadKind.AHEAD, size, TAIL_WAIT_MS))
+
+    def _has_room(self) -> bool:
+        coordinator = self._queue.coordinator
+        return coordinator.cached_bytes < coordinator.cache_limit and not self._queue.is_full
+
+    def _lacks(self, partition: QueuePartition) -> bool:
+        if partition.first_lacking() is None or self._is_reading(partition, ReadKind.AGAIN):
+            return False
+        return partition.at_hand - len(partition.ahead) < READY_JOBS
+
+    def _of_backlog(self, partition: QueuePartition) -> QueueRead | None:
+        if partition in self._failed:
+            return None
+        if self._lacks(partition) and (offset := partition.first_lacking()) is not None:
+            read = QueueRead(partition, partition.generation, ReadKind.AGAIN, offset, NO_EPOCH, BACKLOG_BYTES)
+        elif partition.ahead_bytes < AHEAD_BYTES and not self._is_reading(partition, ReadKind.AHEAD):
+            read = self._following(partition, ReadKind.AHEAD, BACKLOG_BYTES, 0)
+        else:
+            return None
+        self._backlog_reads += 1
+        return read._replace(is_backlog=True)
+
+    def _following(self, partition: QueuePartition, kind: ReadKind, max_bytes: int, wait_ms: int) -> QueueRead:
+        known_end = -1 if partition.end_offset is None else partition.end_offset
+        position = partition.read_offset, partition.read_epoch
+        known = partition.log_start_offset, known_end
+        return QueueRead(partition, partition.generation, kind, *position, max_bytes, wait_ms, *known)
+
+    def _begin(self, read: QueueRead) -> QueueRead:
+        self._under_way[read.partition, read.kind] = read
+        return read
+
+    def _is_reading(self, partition: QueuePartition, kind: ReadKind) -> bool:
+        read = self._under_way.get((partition, kind))
+        return read is not None and read.generation == partition.generation
+
+    # ---- results
+
+    def on_read(self, read: QueueRead, result: ReadResult | PenstockError) -> None:
+        """Take what a read has found, or why it has failed."""
+        partition, queue = read.partition, self._queue
+        self._backlog_reads -= read.is_backlog
+        if self._under_way.get((partition, read.kind)) is not read:
+            return
+        del self._under_way[partition, read.kind]
+        if read.kind is ReadKind.WATCH or partition in self._unwatched:
+            self._unwatched[partition] = queue.coordinator.now_ms + WATCH_PAUSE_MS
+        queue.to_plan[partition] = None
+        if read.generation != partition.generation:
+            return
+        if isinstance(result, PenstockError):
+            self._on_error(partition, result)
+            return
+        partition.error = None
+        if read.kind is not ReadKind.WATCH or partition.end_offset is None or result.end_offset > partition.end_offset:
+            partition.end_offset = result.end_offset
+        partition.on_log_start(result.log_start_offset)
+        self._take(read, result)
+
+    def _take(self, read: QueueRead, result: ReadResult) -> None:
+        partition = read.partition
+        if read.kind is ReadKind.WATCH:
+            if read.offset <= partition.read_offset == max(read.offset, result.log_start_offset):
+                partition.next_append_time_ms = result.peeked_append_time_ms
+            return
+        if read.is_backlog and result.next_offset < 0:  # an empty read proves nothing
+            self._failed[partition] = None
+        elif read.kind is ReadKind.AGAIN:
+            partition.take_again(result.contents, read.offset, result.next_offset)
+        else:
+            self.unknown.pop(partition, None)
+            if read.is_backlog or self._has_room():
+                partition.take_ahead(result.contents, result.next_offset, result.last_epoch)
+
+    def _on_error(self, partition: QueuePartition, error: PenstockError) -> None:
+        if error.reason is Reason.DIVERGED:
+            partition.diverge(int(error.metadata["end_offset"]))
+        elif error.reason is Reason.OFFSET_ABOVE_END:
+            partition.diverge(int(error.metadata["log_end_offset"]))
+        else:
+            partition.error = error
+            self._failed[partition] = None

@@ -1,0 +1,194 @@
+"""The records of __queues: writes what a step has changed, and replays such records. Pure.
+
+A record states values, never differences. So the log says the same from any offset on after which everything was
+written again (rule 55).
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeAlias
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.coordinators.queue.messages import TopicPartition
+from penstock.node.coordinators.queue.partition import Entry, Lease, Parcel, QueuePartition
+from penstock.node.coordinators.queue.queue import Queue, QueueTopic
+from penstock.raft.metadata.image import MetadataImage
+
+_Alike: TypeAlias = tuple[int, bool, int, Lease | None, Parcel | None, str]
+
+
+def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
+    """Add to a record what has changed in a queue since this was last called."""
+    context = queue.context
+    if not (context.dirty or queue.changed_topics or queue.changed_retried):
+        return
+    change = record.queues.add(queue_id=queue.info.queue_id)
+    for name in queue.changed_topics:
+        topic_id, source = queue.topics.get(name, (b"", b""))
+        change.topics.add(name=name, topic_id=topic_id, source=source)
+    for key in queue.changed_retried:
+        change.retried.add(topic_id=key[0], partition=key[1], offset=queue.retried.get(key, 0))
+    for partition in context.dirty:
+        _write_partition(partition, change.partitions.add())
+        partition.on_written()
+    context.dirty, queue.changed_topics, queue.changed_retried = {}, {}, {}
+
+
+def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -> None:
+    written.topic_id, written.partition, written.cleared = partition.topic_id, partition.index, partition.is_cleared
+    written.cursor, written.cursor_epoch = partition.cursor, partition.cursor_epoch
+    written.floor, written.log_start_offset = partition.floor, partition.log_start_offset
+    written.totals.extend(partition.totals)
+    gone: list[int] = []
+    alike: dict[_Alike, list[Entry]] = {}
+    for offset in partition.changed:
+        entry = partition.entries.get(offset)
+        if entry is None:
+            gone.append(offset)
+        else:
+            state = entry.deliveries, entry.has_expired, entry.due_ms, entry.lease, entry.parcel, entry.reason
+            alike.setdefault(state, []).append(entry)
+    written.gone.extend(gone)
+    is_ordered = partition.queue.info.settings.ordered
+    for (deliveries, has_expired, due_ms, lease, parcel, reason), entries in alike.items():
+        group = written.entries.add(deliveries=deliveries, has_expired=has_expired, due_ms=due_ms, reason=reason)
+        group.offsets.extend([entry.offset for entry in entries])
+        group.sizes.extend([entry.size for entry in entries])
+        group.append_times_ms.extend([entry.append_time_ms for entry in entries])
+        if is_ordered:
+            group.key_hashes.extend([entry.key_hash for entry in entries])
+        if lease is not None:
+            group.lease.number, group.lease.worker, group.lease.duration_ms = lease
+        if parcel is not None:
+            group.parcel.number, group.parcel.topic_id = parcel.number, parcel.target_id
+            group.parcel.partition = parcel.target_partition
+
+
+# ---- replaying
+
+
+class StoredState(NamedTuple):
+    """What some entries have in common."""
+
+    deliveries: int
+    has_expired: bool
+    due_ms: int
+    lease: Lease | None
+    parcel: tuple[bytes, bytes, int] | None
+    """Number, and the topic id and partition of its target."""
+    reason: str
+
+
+@dataclass(slots=True)
+class StoredPartition:
+    """What the log says of a partition."""
+
+    cursor: int = 0
+    cursor_epoch: int = 0
+    floor: int = 0
+    log_start_offset: int = 0
+    totals: list[int] = field(default_factory=list)
+    entries: dict[int, tuple[int, int, int, StoredState]] = field(default_factory=dict)
+    """By offset: size, hash of the key, append time, and the rest."""
+
+
+@dataclass(slots=True)
+class StoredQueue:
+    """What the log says of a queue."""
+
+    topics: dict[str, QueueTopic] = field(default_factory=dict)
+    partitions: dict[TopicPartition, StoredPartition] = field(default_factory=dict)
+    """Also of topics that were forgotten or deleted."""
+    retried: dict[TopicPartition, int] = field(default_factory=dict)
+
+
+class QueueLogTable:
+    """The result of replaying a partition of __queues."""
+
+    def __init__(self) -> None:
+        self.queues: dict[int, StoredQueue] = {}
+        """By id, also those that were deleted."""
+        self.metadata_version = 0
+        self.log_bytes = 0
+
+    def apply(self, value: bytes) -> None:
+        """Apply the next record. Raises DecodeError."""
+        record = pb.QueueLogRecord.FromString(value)
+        self.log_bytes += len(value)
+        self.metadata_version = max(self.metadata_version, record.metadata_version)
+        for change in record.queues:
+            queue = self.queues.setdefault(change.queue_id, StoredQueue())
+            for topic in change.topics:
+                queue.topics[topic.name] = QueueTopic(topic.topic_id, topic.source)
+                if not topic.topic_id:
+                    del queue.topics[topic.name]
+            for retried in change.retried:
+                queue.retried[retried.topic_id, retried.partition] = retried.offset
+            for written in change.partitions:
+                _apply(written, queue.partitions.setdefault((written.topic_id, written.partition), StoredPartition()))
+
+
+def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
+    stored.cursor, stored.cursor_epoch, stored.totals = written.cursor, written.cursor_epoch, written.totals[:]
+    stored.floor, stored.log_start_offset = written.floor, written.log_start_offset
+    if written.cleared:
+        stored.entries = {}
+    for offset in written.gone:
+        stored.entries.pop(offset, None)
+    for group in written.entries:
+        lease, parcel = group.lease, group.parcel
+        state = StoredState(
+            group.deliveries,
+            group.has_expired,
+            group.due_ms,
+            Lease(lease.number, lease.worker, lease.duration_ms) if lease.number else None,
+            (parcel.number, parcel.topic_id, parcel.partition) if parcel.number else None,
+            group.reason,
+        )
+        hashes = group.key_hashes or [0] * len(group.offsets)
+        for offset, *own in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
+            stored.entries[offset] = (own[0], own[1], own[2], state)
+
+
+LOADED_ENTRIES = 5_000
+"""`load_queue` pauses after so many."""
+
+
+def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Iterator[None]:
+    """Give a new queue the state that the log has, and empty that. Yields now and then, so that others can work.
+
+    What the metadata lacks was deleted. Leases go on (rule 48), and parcels keep their numbers (rule 54).
+    """
+    queue.topics, queue.retried = stored.topics, stored.retried
+    for met in stored.topics.values():
+        if (topic := image.topics.get(met.topic_id)) is None:
+            continue
+        queue.grow(topic)
+        for partition in queue.partitions[met.topic_id]:
+            if (own := stored.partitions.pop((met.topic_id, partition.index), None)) is not None:
+                yield from _load_partition(partition, own)
+    queue.context.dirty = {}
+
+
+def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Iterator[None]:
+    context, parcels = partition.queue, dict[bytes, Parcel]()
+    partition.cursor = partition.read_offset = stored.cursor
+    partition.cursor_epoch = partition.read_epoch = stored.cursor_epoch
+    partition.floor, partition.log_start_offset = stored.floor, stored.log_start_offset
+    partition.totals[: len(stored.totals)] = stored.totals
+    for count, offset in enumerate(sorted(stored.entries), 1):
+        size, hashed, append_time_ms, state = stored.entries.pop(offset)
+        entry = Entry(partition, offset, size, hashed, append_time_ms)
+        entry.deliveries, entry.has_expired, entry.due_ms, entry.lease, address, entry.reason = state
+        if address is not None:
+            if address[0] not in parcels:
+                parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])
+                context.parcels[parcel] = context.unsent[parcel] = None
+            entry.parcel = parcels[address[0]]
+            entry.parcel.entries.append(entry)
+        partition.add(entry)
+        if not count % LOADED_ENTRIES:
+            partition.on_written()
+            yield
+    partition.on_written()
+    context.to_sweep[partition] = None

@@ -1,0 +1,1 @@
+"""What any node does for queues, whatever the protocol: finds their coordinators, changes settings, and reads."""

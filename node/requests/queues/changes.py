@@ -1,0 +1,147 @@
+"""Creates, changes and deletes queues, and waits until every node knows it. Loop thread only."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+
+from penstock.internal.v1 import controller_pb2
+from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
+from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
+from penstock.node.guard.access.authorizer import CallerPermissions
+from penstock.node.process.clock import loop_s
+from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
+from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.command import QUEUE_LEVEL, check_level
+from penstock.raft.metadata.queues import QueueInfo, QueueSettings, settings_problem, settings_record
+from penstock.raft.metadata.view import MetadataCache
+from penstock.v1 import queue_service_pb2 as v1
+from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
+
+SPREAD_S = 2.0
+"""A node that is later than this learns of a change after it was confirmed."""
+_REASONS = {
+    metadata.REFUSAL_LIMIT: Reason.QUEUE_LIMIT,
+    metadata.REFUSAL_NAME_TAKEN: Reason.INVALID_QUEUE_NAME,
+    metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT,
+    metadata.REFUSAL_INVALID: Reason.INVALID_ARGUMENT,
+}
+
+Change = Callable[[QueueSettings], QueueSettings]
+
+
+class QueueChanges:
+    """The submitter of changes of queues. Timeouts are in seconds, and every coroutine raises PenstockError.
+
+    The caller's rights on the queue are checked before; those on a dead-letter topic are checked here.
+    """
+
+    def __init__(
+        self,
+        view: MetadataCache,
+        controller: ControllerClient,
+        others: MetadataPropagationWaiter,
+        coordinators: LocalQueueCoordinators,
+        router: QueueRouter,
+    ) -> None:
+        self._view = view
+        self._controller = controller
+        self._others = others
+        self._coordinators = coordinators
+        self._router = router
+        self._creating = asyncio.Lock()
+        """So that a hundred workers which begin together make one change."""
+
+    async def prepare(self, name: str, timeout_s: float) -> None:
+        """Check that a queue may have this name, and see to it that it has a coordinator. Raises UNSUPPORTED."""
+        self._coordinators.check_serving()
+        check_name(self._view.image, name)
+        check_level(self._view.image, QUEUE_LEVEL)
+        await self._coordinators.ensure_topic(timeout_s)
+
+    async def ensure(self, name: str, settings: QueueSettings, timeout_s: float) -> QueueInfo:
+        """Return a queue. If it does not exist, it is created with these settings, which have no dead-letter topic."""
+        deadline_s = loop_s() + timeout_s
+        while (info := self._view.image.queues.get(name)) is None:
+            async with self._creating:
+                if name not in self._view.image.queues:
+                    await self.prepare(name, deadline_s - loop_s())
+                    await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
+        return info
+
+    async def create(
+        self, name: str, settings: QueueSettings, caller: CallerPermissions, timeout_s: float, *, validate_only: bool
+    ) -> QueueSettings:
+        """Create a queue, and return its settings. Raises QUEUE_EXISTS."""
+        deadline_s = loop_s() + timeout_s
+        self._coordinators.check_serving()
+        check_name(self._view.image, name)
+        settings = self._checked(settings, QueueSettings(ordered=settings.ordered), caller)
+        is_attempted = False
+        while (present := self._view.image.queues.get(name)) is None:
+            if validate_only:
+                check_level(self._view.image, QUEUE_LEVEL)
+                return settings
+            await self.prepare(name, deadline_s - loop_s())
+            await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
+            is_attempted = True
+        if not is_attempted or present.settings != settings:  # with the same ones, a refusal may be of a repetition
+            raise PenstockError(Reason.QUEUE_EXISTS, f"queue {name!r} already exists", {"queue": name})
+        return settings
+
+    async def alter(
+        self, name: str, change: Change, caller: CallerPermissions, timeout_s: float, *, validate_only: bool
+    ) -> QueueSettings:
+        """Change the settings of a queue, and return them. `change` may be called again. Raises UNKNOWN_QUEUE."""
+        deadline_s = loop_s() + timeout_s
+        while True:
+            info = self._router.info(name)
+            settings = self._checked(change(info.settings), info.settings, caller)
+            target = settings.dead_letter_topic
+            if target and target != info.settings.dead_letter_topic:
+                described = await self._router.describe(name, deadline_s - loop_s())
+                if target in described.summary.topics:
+                    text = f"queue {name!r} takes jobs from topic {target!r}, so that cannot be its dead-letter topic"
+                    raise PenstockError(Reason.INVALID_ARGUMENT, text)
+            altered = metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, settings=settings_record(settings))
+            if validate_only or await self._submit(altered, deadline_s):
+                return settings
+
+    async def delete(self, name: str, timeout_s: float, *, force: bool, validate_only: bool) -> None:
+        """Delete a queue. Raises UNKNOWN_QUEUE, and without `force` QUEUE_IN_USE."""
+        deadline_s, queue_id = loop_s() + timeout_s, self._router.info(name).queue_id
+        if not force:
+            await self._router.call(CHECK_UNUSED, v1.DeleteQueueRequest(queue=name), timeout_s)
+        while not validate_only and (info := self._view.image.queues.get(name)) and info.queue_id == queue_id:
+            await self._submit(metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, delete=True), deadline_s)
+
+    def _checked(self, settings: QueueSettings, former: QueueSettings, caller: CallerPermissions) -> QueueSettings:
+        """Return the settings to store. The caller is noted if it sets the dead-letter topic, or if nobody is."""
+        if settings.ordered != former.ordered:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
+        if problem := settings_problem(settings):
+            raise PenstockError(Reason.INVALID_ARGUMENT, problem)
+        if not settings.dead_letter_topic:
+            return settings._replace(dead_letter_user="", dead_letter_host="")
+        if settings.dead_letter_topic == former.dead_letter_topic and settings.dead_letter_user:
+            return settings
+        caller.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, settings.dead_letter_topic)
+        check_dead_letter_topic(self._view.image, settings.dead_letter_topic)
+        return settings._replace(dead_letter_user=caller.identity.user, dead_letter_host=caller.identity.host)
+
+    async def _submit(self, change: metadata.AlterQueue, deadline_s: float) -> bool:
+        """Return False if it was decided on metadata that was old. This node has the newer one then."""
+        if loop_s() >= deadline_s:
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, f"queue {change.name!r} was not changed in time; try again")
+        request = controller_pb2.ChangeQueueRequest(change=change)
+        response = await self._controller.change_queue(request, deadline_s - loop_s())
+        refusal = response.result.refusal
+        if refusal not in {metadata.REFUSAL_UNSPECIFIED, metadata.REFUSAL_STALE}:
+            raise PenstockError(_REASONS.get(refusal, Reason.INTERNAL), response.result.detail)
+        with contextlib.suppress(TimeoutError):
+            await self._view.wait_for(response.metadata_version, deadline_s - loop_s())
+        await self._others.apply(response.metadata_version, max(0.0, min(SPREAD_S, (deadline_s - loop_s()) / 2)))
+        return refusal == metadata.REFUSAL_UNSPECIFIED

@@ -1,0 +1,103 @@
+"""Reads for a queue's coordinator at a partition's leader, on this node or another. Loop thread only."""
+
+import asyncio
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.cluster.multiplexer import MultiplexClient
+from penstock.node.partitions import Partition, PartitionReadRequest
+from penstock.node.process.clock import loop_s, wait_with_timeout
+from penstock.node.requests.locator import PartitionLocator
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import NO_LEADER
+from penstock.storage import LogBatch, StorageError
+from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
+
+METHOD = "QueueRead"
+ANSWER_S = 10.0
+"""How long a leader may take besides the wait of the request."""
+PEEK_BYTES = 1
+"""A read returns at least one batch."""
+
+
+class LeaderReads:
+    """Both ends of a queue's reads. Each is one attempt, and raises PenstockError."""
+
+    def __init__(self, node_id: int, locator: PartitionLocator, peers: MultiplexClient) -> None:
+        self._node_id = node_id
+        self._locator = locator
+        self._peers = peers
+
+    async def ask(self, request: pb.QueueReadRequest) -> pb.QueueReadResponse:
+        """Ask the leader. One that is older than what was read must not answer: its log may be shorter."""
+        topic, info = self._locator.known(request.topic_id, request.partition)
+        request.leader_epoch = max(info.leader_epoch, request.last_fetched_epoch)
+        if info.leader == self._node_id:
+            return await self._read(request)
+        if info.leader == NO_LEADER or topic.config.restoring:
+            what = "is being restored" if topic.config.restoring else "has no leader now"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"partition {info.partition} of {topic.name!r} {what}")
+        timeout_s = request.wait_ms / 1000 + ANSWER_S
+        answer = await self._peers.call(info.leader, METHOD, request.SerializeToString(), timeout_s)
+        return pb.QueueReadResponse.FromString(answer)
+
+    async def answer(self, request: bytes, timeout_s: float) -> bytes:
+        """Read for another node."""
+        del timeout_s
+        return (await self._read(pb.QueueReadRequest.FromString(request))).SerializeToString()
+
+    async def _read(self, request: pb.QueueReadRequest) -> pb.QueueReadResponse:
+        partition = self._locator.leader_of(request.topic_id, request.partition)
+        topic = self._locator.topic_of(request.topic_id)
+        if topic.config.restoring:  # it is not as long yet as it will be
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {topic.name!r} is being restored")
+        if request.wait_ms:
+            await _wait(partition, request)
+        start, end = partition.log_start_offset, partition.latest(request.leader_epoch, ISOLATION_READ_COMMITTED).offset
+        response = pb.QueueReadResponse(log_start_offset=start, last_stable_offset=end)
+        batches = await _batches(partition, request, start, end)
+        if request.peek:
+            if batches:
+                response.peeked_append_time_ms = batches[0].append_time_ms
+        elif request.max_bytes:
+            for batch in batches:
+                response.batches.add(
+                    base_offset=batch.base_offset,
+                    last_offset=batch.last_offset,
+                    leader_epoch=batch.leader_epoch,
+                    append_time_ms=batch.append_time_ms,
+                    batch=batch.payload if batch.header.record_count else b"",
+                    timestamp_type=batch.timestamp_type,
+                )
+        return response
+
+
+async def _batches(partition: Partition, request: pb.QueueReadRequest, start: int, end: int) -> list[LogBatch]:
+    """Read committed batches (rule 58). Raises DIVERGED and OFFSET_ABOVE_END also if none are asked for."""
+    has_epoch = request.HasField("last_fetched_epoch") and request.offset >= start
+    last_epoch, offset = request.last_fetched_epoch if has_epoch else None, max(start, request.offset)
+    read = PartitionReadRequest(
+        offset, request.max_bytes or PEEK_BYTES, ISOLATION_READ_COMMITTED, request.leader_epoch, last_epoch
+    )
+    if not (request.max_bytes or request.peek) and offset < end:
+        partition.check_position(read)
+        return []
+    try:
+        return await partition.read(read)
+    except StorageError as error:
+        raise PenstockError(Reason.INTERNAL, f"partition {partition.name} cannot be read: {error}") from error
+
+
+async def _wait(partition: Partition, request: pb.QueueReadRequest) -> None:
+    """Wait until the log start or end is another than the asker knows. Raises an error when the leadership ends."""
+    progress, deadline_s = asyncio.Event(), loop_s() + request.wait_ms / 1000
+    unsubscribe = partition.on_progress(progress.set)
+    try:
+        while (left_s := deadline_s - loop_s()) > 0:
+            end = partition.latest(request.leader_epoch, ISOLATION_READ_COMMITTED).offset
+            if end != request.known_end or partition.log_start_offset > request.known_start:
+                return
+            progress.clear()
+            await wait_with_timeout(progress, left_s)
+    finally:
+        unsubscribe()

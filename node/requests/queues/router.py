@@ -1,0 +1,258 @@
+"""Sends the calls of workers and operators to a queue's coordinator, on this node or another. Loop thread only.
+
+Decides what is repeated. A call is forwarded at most once. ACLs and quotas are checked before, by the protocol's own
+handlers.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from google.protobuf.message import Message
+
+from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexedHandler
+from penstock.node.coordinators.queue import administration
+from penstock.node.coordinators.queue.coordinator import QueueCoordinator
+from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
+from penstock.node.coordinators.queue.messages import (
+    WorkerRequest,
+    WorkerResponse,
+    decode_request,
+    decode_response,
+    encode_request,
+    encode_response,
+    unknown_queue,
+)
+from penstock.node.process.clock import loop_s
+from penstock.node.requests.queues.settings import settings_message
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.metadata.image import NO_LEADER, queues_index
+from penstock.raft.metadata.queues import QueueInfo
+from penstock.raft.metadata.view import MetadataCache
+from penstock.v1 import queue_service_pb2 as v1
+
+MOVING_S = 10.0
+"""How long to wait for a coordinator that moves or loads, within the call's timeout."""
+RETRY_S = 0.05
+NEWS_S = 2.0
+"""How long to wait for metadata that another node has."""
+WORK, SUMMARIZE = "QueueWork", "SummarizeQueues"
+_MOVING = {
+    Reason.NOT_COORDINATOR,
+    Reason.COORDINATOR_LOADING,
+    Reason.LEADER_NOT_AVAILABLE,
+    Reason.NOT_LEADER,
+    Reason.NOT_SERVING,
+    Reason.METADATA_BEHIND,
+}
+
+Request = TypeVar("Request", bound=Message)
+Response = TypeVar("Response", bound=Message)
+Result = TypeVar("Result")
+
+
+class QueueMethod(Generic[Request, Response]):
+    """A call for the coordinator of the queue that its request names. `repeatable`: a second copy does no harm."""
+
+    def __init__(
+        self,
+        types: tuple[type[Request], type[Response]],
+        handler: Callable[[QueueCoordinator, Request, float], Awaitable[Response]],
+        *,
+        repeatable: bool = True,
+    ) -> None:
+        self.request_type, self.response_type = types
+        self.name = self.request_type.__name__.removesuffix("Request")
+        self.handler = handler
+        self.repeatable = repeatable
+
+
+DESCRIBE = QueueMethod((v1.DescribeQueueRequest, v1.DescribeQueueResponse), administration.describe)
+LIST_LEASES = QueueMethod((v1.ListLeasesRequest, v1.ListLeasesResponse), administration.list_leases)
+PURGE = QueueMethod((v1.PurgeQueueRequest, v1.PurgeQueueResponse), administration.purge)
+RESET = QueueMethod((v1.ResetQueueRequest, v1.ResetQueueResponse), administration.reset, repeatable=False)
+RETRY = QueueMethod((v1.RetryJobsRequest, v1.RetryJobsResponse), administration.retry, repeatable=False)
+READ_STATE = QueueMethod((v1.ReadQueueStateRequest, v1.ReadQueueStateResponse), administration.read_state)
+RESTORE_STATE = QueueMethod((v1.RestoreQueueStateRequest, v1.RestoreQueueStateResponse), administration.restore_state)
+CHECK_UNUSED = QueueMethod((v1.DeleteQueueRequest, v1.DeleteQueueResponse), administration.check_unused)
+ATTACH = QueueMethod((pb.AttachTopicsRequest, pb.AttachTopicsRequest), administration.attach)
+_METHODS: Sequence[QueueMethod[Any, Any]] = (
+    *(DESCRIBE, LIST_LEASES, PURGE, RESET, RETRY),
+    *(READ_STATE, RESTORE_STATE, CHECK_UNUSED, ATTACH),
+)
+
+
+class QueueRouter:
+    """The way to the coordinators of queues. Timeouts are in seconds, and every coroutine raises PenstockError."""
+
+    def __init__(
+        self, node_id: int, view: MetadataCache, coordinators: LocalQueueCoordinators, peers: MultiplexClient
+    ) -> None:
+        self._node_id = node_id
+        self._view = view
+        self._coordinators = coordinators
+        self._peers = peers
+
+    def info(self, name: str) -> QueueInfo:
+        """Return a queue from this node's metadata. Raises UNKNOWN_QUEUE, NOT_SERVING."""
+        info = self._view.image.queues.get(name)
+        if info is None:
+            self._coordinators.check_serving()  # outdated metadata must not report a queue as unknown
+            raise unknown_queue(name)
+        return info
+
+    def coordinator_of(self, name: str) -> int:
+        """Return the node that coordinates a queue of this name, or NO_LEADER."""
+        topic = self._coordinators.topic
+        return NO_LEADER if topic is None else topic.partitions[queues_index(name, len(topic.partitions))].leader
+
+    async def await_metadata(self, version: int) -> None:
+        """Wait a moment until this node has a version of the metadata. Raises METADATA_BEHIND."""
+        try:
+            await self._view.wait_for(version, NEWS_S)
+        except TimeoutError:
+            text = f"this node does not have metadata version {version} yet, only {self._view.image.version}; try again"
+            raise PenstockError(Reason.METADATA_BEHIND, text) from None
+
+    # ---- calls
+
+    async def work(self, request: WorkerRequest, timeout_s: float) -> WorkerResponse:
+        """Make a worker's settlements, and take jobs. `timeout_s` must be longer than the request's wait.
+
+        Cancelling it withdraws the wait. It is repeated while the coordinator moves, also after an unknown outcome.
+        """
+        began_s = loop_s()
+
+        async def once(left_s: float, is_repeated: bool) -> WorkerResponse:
+            passed_ms = int(1000 * (loop_s() - began_s))
+            own = request._replace(wait_ms=max(0, request.wait_ms - passed_ms)) if passed_ms else request
+            node_id = self._elsewhere(own.queue)
+            if node_id is None:
+                response = await self._coordinators.find(own.queue).work(own, left_s)
+            else:
+                response = decode_response(await self._forward(node_id, WORK, encode_request(own), left_s))
+            if passed_ms or is_repeated:
+                return response._replace(waited_ms=response.waited_ms + passed_ms, is_repeated=is_repeated)
+            return response
+
+        return await self._persist(once, timeout_s, MOVING_S + request.wait_ms / 1000, repeatable=True)
+
+    async def call(self, method: QueueMethod[Request, Response], request: Request, timeout_s: float) -> Response:
+        """Let the coordinator answer an operator. Raises UNKNOWN_QUEUE."""
+        name: str = request.queue  # type: ignore[attr-defined]  # each of these requests has it
+        self.info(name)
+
+        async def once(left_s: float, _: bool) -> Response:
+            node_id = self._elsewhere(name)
+            if node_id is None:
+                return await method.handler(self._coordinators.find(name), request, left_s)
+            answer = await self._forward(node_id, method.name, request.SerializeToString(), left_s)
+            return method.response_type.FromString(answer)
+
+        return await self._persist(once, timeout_s, MOVING_S, repeatable=method.repeatable)
+
+    async def attach(self, name: str, topic_ids: Iterable[bytes], timeout_s: float) -> None:
+        """Let a queue begin in topics now. Otherwise it does so when a worker first asks for them."""
+        await self.call(ATTACH, pb.AttachTopicsRequest(queue=name, topic_ids=topic_ids), timeout_s)
+
+    async def describe(self, name: str, timeout_s: float) -> v1.DescribeQueueResponse:
+        """Return all that is known of a queue."""
+        info = self.info(name)
+        response = await self.call(DESCRIBE, v1.DescribeQueueRequest(queue=name), timeout_s)
+        self._complete(response.summary, info)
+        return response
+
+    async def summaries(self, queues: Sequence[QueueInfo], timeout_s: float) -> list[v1.QueueSummary]:
+        """Ask each coordinator once. Where one does not answer, the summary has the error."""
+        by_node: dict[int, list[str]] = {}
+        for info in queues:
+            by_node.setdefault(self.coordinator_of(info.name), []).append(info.name)
+        answers = await asyncio.gather(*(self._summaries_at(*asked, timeout_s) for asked in by_node.items()))
+        found = {summary.queue: summary for answer in answers for summary in answer}
+        for info in queues:
+            self._complete(found[info.name], info)
+        return [found[info.name] for info in queues]
+
+    async def _summaries_at(self, node_id: int, names: list[str], timeout_s: float) -> Sequence[v1.QueueSummary]:
+        request = pb.SummarizeQueuesRequest(queues=names).SerializeToString()
+        try:
+            if node_id in {self._node_id, NO_LEADER}:
+                answer = await self._summarize(request, timeout_s)
+            else:
+                answer = await self._forward(node_id, SUMMARIZE, request, timeout_s)
+        except PenstockError as error:
+            return [v1.QueueSummary(queue=name, error=to_status(error)) for name in names]
+        return v1.ListQueuesResponse.FromString(answer).queues
+
+    def _complete(self, summary: v1.QueueSummary, info: QueueInfo) -> None:
+        summary.settings.CopyFrom(settings_message(info.settings))
+        if (node_id := self.coordinator_of(info.name)) != NO_LEADER:
+            summary.coordinator = node_id
+
+    def _elsewhere(self, name: str) -> int | None:
+        """Return the other node that coordinates a queue. None: this one does, or says why nobody does."""
+        self._coordinators.check_serving()
+        node_id = self.coordinator_of(name)
+        return None if node_id in {self._node_id, NO_LEADER} else node_id
+
+    async def _forward(self, node_id: int, method: str, request: bytes, timeout_s: float) -> bytes:
+        call = pb.QueueCall(metadata_version=self._view.image.version, request=request)
+        return await self._peers.call(node_id, method, call.SerializeToString(), timeout_s)
+
+    async def _persist(
+        self, once: Callable[[float, bool], Awaitable[Result]], timeout_s: float, patience_s: float, *, repeatable: bool
+    ) -> Result:
+        """Make attempts. After an unknown outcome, a later refusal says nothing about the first one."""
+        deadline_s, is_unknown = loop_s() + timeout_s, False
+        last_s = loop_s() + min(patience_s, 0.9 * timeout_s)
+        while True:
+            try:
+                return await once(deadline_s - loop_s(), is_unknown)
+            except PenstockError as error:
+                is_lost = error.outcome is Outcome.UNKNOWN
+                is_unknown = is_unknown or is_lost
+                again = error.reason in _MOVING or (repeatable and is_lost and error.reason is not Reason.INTERNAL)
+                if not again or loop_s() + RETRY_S >= last_s:
+                    if is_unknown and error.outcome is Outcome.RETRIABLE:
+                        text = f"an earlier attempt was not answered; last error: {error.message}"
+                        raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+    # ---- for other nodes
+
+    def handlers(self) -> dict[str, MultiplexedHandler]:
+        """Return the methods for MultiplexService."""
+        plain: dict[str, MultiplexedHandler] = {WORK: self._work_here, SUMMARIZE: self._summarize}
+        plain |= {method.name: partial(self._call_here, method) for method in _METHODS}
+        return {name: partial(self._forwarded, handler) for name, handler in plain.items()}
+
+    async def _forwarded(self, handler: MultiplexedHandler, data: bytes, timeout_s: float) -> bytes:
+        call = pb.QueueCall.FromString(data)
+        if call.metadata_version > self._view.image.version:  # the queue or a topic may be new
+            await self.await_metadata(call.metadata_version)
+        return await handler(call.request, timeout_s)
+
+    async def _work_here(self, data: bytes, timeout_s: float) -> bytes:
+        request = decode_request(data)
+        return encode_response(await self._coordinators.find(request.queue).work(request, timeout_s))
+
+    async def _call_here(self, method: QueueMethod[Any, Any], data: bytes, timeout_s: float) -> bytes:
+        request = method.request_type.FromString(data)
+        response: Message = await method.handler(self._coordinators.find(request.queue), request, timeout_s)
+        return response.SerializeToString()
+
+    async def _summarize(self, data: bytes, timeout_s: float) -> bytes:
+        del timeout_s
+        response = v1.ListQueuesResponse()
+        for name in pb.SummarizeQueuesRequest.FromString(data).queues:
+            try:
+                described = administration.description(self._coordinators.find(name), name, with_details=False)
+                response.queues.append(described.summary)
+            except PenstockError as error:
+                response.queues.add(queue=name, error=to_status(error))
+            await asyncio.sleep(0)
+        return response.SerializeToString()

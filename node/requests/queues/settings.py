@@ -1,0 +1,53 @@
+"""The settings of queues as the API has them, and what they must agree with in the cluster. Pure."""
+
+from google.protobuf.duration_pb2 import Duration
+
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.queues import QueueSettings, name_of_group, name_problem
+from penstock.v1 import queue_service_pb2 as v1
+
+_PLAIN = ("max_deliveries", "dead_letter_topic", "ordered", "start", "max_open")
+
+
+def ms_of(duration: Duration) -> int:
+    """Return a duration in ms, whatever its numbers are."""
+    return duration.seconds * 1000 + duration.nanos // 1_000_000
+
+
+def settings_message(settings: QueueSettings) -> v1.QueueSettings:
+    """Return all settings, in the API's form."""
+    message = v1.QueueSettings(**{name: getattr(settings, name) for name in _PLAIN})
+    message.lease.FromMilliseconds(settings.lease_ms)
+    if settings.start == v1.QUEUE_START_BY_DURATION:
+        message.start_duration.FromMilliseconds(settings.start_duration_ms)
+    return message
+
+
+def changed_by(message: v1.QueueSettings, settings: QueueSettings) -> QueueSettings:
+    """Return the settings with those that a message has."""
+    given = {name: getattr(message, name) for name in _PLAIN if message.HasField(name)}  # type: ignore[arg-type]  # ours
+    if message.HasField("lease"):
+        given["lease_ms"] = ms_of(message.lease)
+    if message.HasField("start_duration"):
+        given["start_duration_ms"] = ms_of(message.start_duration)
+        given.setdefault("start", v1.QUEUE_START_BY_DURATION)
+    return settings._replace(**given)
+
+
+def check_name(image: MetadataImage, name: str) -> None:
+    """Raise INVALID_QUEUE_NAME if no queue can have this name."""
+    problem = name_problem(name) or (name_of_group(name) if name in image.groups else None)
+    if problem is not None:
+        raise PenstockError(Reason.INVALID_QUEUE_NAME, problem)
+
+
+def check_dead_letter_topic(image: MetadataImage, name: str) -> None:
+    """Raise an error if a topic would refuse dead letters, or lose them."""
+    topic = image.topics.get(image.topic_ids.get(name, b""))
+    if topic is None:
+        raise PenstockError(Reason.UNKNOWN_TOPIC, f"the dead-letter topic {name!r} does not exist", {"topic": name})
+    if topic.internal or topic.config.reads_records:
+        what = "is internal" if topic.internal else "is compacted" if topic.config.compacts else "checks schemas"
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {name!r} {what}, so it cannot take dead letters")

@@ -1,0 +1,105 @@
+"""The messages of Take and Settle: checks them, and makes and reads receipts. Pure."""
+
+import struct
+from collections.abc import Mapping, Sequence
+
+from google.protobuf.duration_pb2 import Duration
+
+from penstock.node.coordinators.queue.messages import AGAIN, DONE, NUMBER, UNTOUCHED, Settlement, WorkerResponse
+from penstock.node.coordinators.queue.operations import shortened
+from penstock.node.requests.queues.settings import ms_of
+from penstock.node.services.rpc.record_fields import (
+    KEY,
+    KEY_TEXT,
+    OFFSET,
+    VALUE,
+    VALUE_TEXT,
+    encode_headers,
+    encode_time,
+    is_text,
+    length_delimited,
+)
+from penstock.protocol import limits
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.protocol.record_set import varint
+from penstock.protocol.tuples import new
+from penstock.v1 import queue_service_pb2 as pb
+
+RECEIPT = struct.Struct(f">Q16sI{NUMBER.size}sq")
+"""Queue id, topic id, partition, lease number, offset."""
+DEFAULT_WAIT_MS = 5_000
+_JOBS, _RECEIPT, _DELIVERIES = b"\x0a", b"\x52" + varint(RECEIPT.size), b"\x58"
+
+
+def _invalid(text: str) -> PenstockError:
+    return PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def _within(name: str, duration: Duration, least_ms: int, most_ms: int) -> int:
+    duration_ms = ms_of(duration)
+    if not least_ms <= duration_ms <= most_ms:
+        raise _invalid(f"{name} is {duration_ms / 1000:g} s, not between {least_ms // 1000} and {most_ms // 1000} s")
+    return duration_ms
+
+
+def check_take(request: pb.TakeRequest) -> tuple[int, int]:
+    """Check all of a request but its queue and its settlements. Return the lease, or 0, and the wait, in ms."""
+    if not request.topics:
+        raise _invalid("topics is empty: name at least one topic to take jobs from")
+    for name, value, most in (
+        ("the number of topics", len(request.topics), limits.MAX_QUEUE_TOPICS),
+        ("the length of worker", len(request.worker), limits.MAX_WORKER_NAME),
+        ("max_jobs", request.max_jobs, limits.MAX_TAKEN_JOBS),
+    ):
+        if value > most:
+            raise _invalid(f"{name} is {value}, the limit is {most}")
+    has = request.HasField
+    lease_ms = _within("lease", request.lease, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS) if has("lease") else 0
+    return lease_ms, _within("wait", request.wait, 0, limits.MAX_TAKE_WAIT_MS) if has("wait") else DEFAULT_WAIT_MS
+
+
+def settlements_of(messages: Sequence[pb.Settlement]) -> tuple[list[int], list[Settlement]]:
+    """Return the queue id and the content of each settlement. Raises INVALID_ARGUMENT."""
+    if len(messages) > limits.MAX_SETTLEMENTS:
+        raise _invalid(f"the request has {len(messages)} settlements, the limit is {limits.MAX_SETTLEMENTS}")
+    queue_ids, settlements = list[int](), list[Settlement]()
+    for message in messages:
+        receipt, action, delay_ms, reason = message.receipt, message.action, 0, ""
+        if len(receipt) != RECEIPT.size:
+            raise _invalid(f"the receipt of settlement {len(settlements)} is not one of a job: send it as it came")
+        if action != DONE:
+            if not DONE < action <= UNTOUCHED:
+                text = "DONE, AGAIN, GIVE_UP, EXTEND or UNTOUCHED"
+                raise _invalid(f"settlement {len(settlements)} has no action: set {text}")
+            delay_ms = _within("delay", message.delay, 0, limits.MAX_JOB_DELAY_MS) if action == AGAIN else 0
+            reason = shortened(message.reason)
+        queue_id, topic_id, partition, lease, offset = RECEIPT.unpack(receipt)
+        queue_ids.append(queue_id)
+        settlements.append(new(Settlement, (topic_id, partition, offset, lease, action, delay_ms, reason, False)))
+    return queue_ids, settlements
+
+
+def take_response(queue_id: int, response: WorkerResponse, names: Mapping[bytes, str], *, as_text: bool) -> bytes:
+    """Return a serialized TakeResponse. Jobs are encoded by hand, as the records of Subscribe are, and as fast."""
+    rest = pb.TakeResponse(results=response.results)  # type: ignore[arg-type]  # plain ints of the enum
+    rest.lease.FromMilliseconds(response.lease_ms)
+    rest.waited.FromMilliseconds(response.waited_ms)
+    parts: list[bytes] = []
+    place, stamp_ms, opening, time = None, None, b"", b""
+    for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _ in response.jobs:
+        if (topic_id, partition) != place:
+            place = topic_id, partition
+            opening = pb.Job(topic=names[topic_id], partition=partition).SerializeToString()
+        if time_ms != stamp_ms:
+            stamp_ms, time = time_ms, encode_time(time_ms)
+        body = opening + (OFFSET + varint(offset) if offset else b"") + time
+        if key is not None:
+            body += length_delimited(KEY_TEXT if as_text and is_text(key) else KEY, key)
+        if value is not None:
+            body += length_delimited(VALUE_TEXT if as_text and is_text(value) else VALUE, value)
+        if headers:
+            body += encode_headers(headers, as_text=as_text)
+        receipt = RECEIPT.pack(queue_id, topic_id, partition, response.lease, offset)
+        parts.append(length_delimited(_JOBS, body + _RECEIPT + receipt + _DELIVERIES + varint(deliveries)))
+    return b"".join((*parts, rest.SerializeToString()))

@@ -1,0 +1,242 @@
+"""QueueService on any node: checks the calls, and passes them to the queue's coordinator or to the controller."""
+
+import asyncio
+from collections.abc import MutableSequence, Sequence
+from functools import partial
+from typing import Any
+
+import grpc
+
+from penstock.node.coordinators.queue.messages import ANSWER_BYTES, GONE, Settlement, WorkerRequest, WorkerResponse
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.quotas.interceptor import meter_of
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.guard.quotas.rules import CONSUMED
+from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, debt_of, pause_of
+from penstock.node.network.addresses import host_of
+from penstock.node.process.clock import loop_s
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.queues import router as methods
+from penstock.node.requests.queues.changes import QueueChanges
+from penstock.node.requests.queues.router import QueueMethod, QueueRouter
+from penstock.node.requests.queues.settings import changed_by, check_name, settings_message
+from penstock.node.services.coordination.queue_messages import check_take, settlements_of, take_response
+from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.node.services.rpc.paging import page
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUEUE_TOPICS, MAX_TAKE_WAIT_MS
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import NO_LEADER, TopicInfo
+from penstock.raft.metadata.queues import QueueInfo, QueueSettings
+from penstock.v1 import queue_service_pb2 as pb
+from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
+
+DEFAULT_TIMEOUT_S = 30.0
+"""For calls without a deadline, and the most for any, besides the wait of Take."""
+ANSWER_S = 1.0
+"""A Take stops waiting so long before its deadline, or at half of it, so that its jobs still arrive."""
+SUMMARY_S = 3.0
+
+
+def _timeout_s(context: Context, more_s: float = 0.0) -> float:
+    most_s = DEFAULT_TIMEOUT_S + more_s
+    return min(most_s, context.time_remaining() or most_s)
+
+
+def _keep_visible(items: MutableSequence[Any]) -> None:
+    """Leave out what is of topics that the caller may not describe."""
+    permissions = PERMISSIONS.get()
+    for at in reversed(range(len(items) if permissions.is_enforced else 0)):
+        name = items[at] if isinstance(items[at], str) else items[at].topic
+        if not permissions.may(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, name):
+            del items[at]
+
+
+class QueueService:
+    """The gRPC handlers of QueueService."""
+
+    def __init__(
+        self,
+        router: QueueRouter,
+        changes: QueueChanges,
+        locator: PartitionLocator,
+        reader: MetadataReader,
+        quotas: QuotaManager,
+    ) -> None:
+        self._router = router
+        self._changes = changes
+        self._locator = locator
+        self._reader = reader
+        self._quotas = quotas
+
+    def handler(self) -> grpc.GenericRpcHandler:
+        """Return the service for the client listener."""
+        service = pb.DESCRIPTOR.services_by_name["QueueService"]
+        passed_on = (methods.RESET, methods.RETRY, methods.READ_STATE, methods.RESTORE_STATE)
+        behaviors = {method.name: partial(self._pass_on, method) for method in passed_on}
+        handlers: dict[str, Any] = {
+            name: grpc.unary_unary_rpc_method_handler(
+                behaviors.get(name) or getattr(self, name),
+                getattr(pb, method.input_type.name).FromString,
+                bytes if name == "Take" else getattr(pb, method.output_type.name).SerializeToString,
+            )
+            for name, method in service.methods_by_name.items()
+        }
+        return grpc.method_handlers_generic_handler(service.full_name, handlers)
+
+    # ---- workers
+
+    async def Take(self, request: pb.TakeRequest, context: Context) -> bytes:  # noqa: N802
+        """Make settlements, and lease jobs. A client above its quota pauses before it gets leases, never after."""
+        began_s, (lease_ms, wait_ms) = loop_s(), check_take(request)
+        queue_ids, settlements = settlements_of(request.settlements)
+        topics = {topic.topic_id: topic.name for topic in self._topics(request.topics)}
+        max_jobs, max_bytes, meter = request.max_jobs or 1, ANSWER_BYTES, None
+        if self._quotas.measures or self._quotas.table():
+            meter = meter_of(self._quotas, context)
+            max_bytes = meter.at_once(CONSUMED, ANSWER_BYTES)
+            if settlements:
+                max_jobs = 0 if debt_of(meter, CONSUMED)[0] else max_jobs
+            elif pause_s := pause_of(meter, (CONSUMED,), min(PATIENCE_S, _timeout_s(context) / 2)):
+                context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
+                await asyncio.sleep(pause_s)
+        info = await self._queue_of(request.queue, queue_ids)
+        info = info or await self._changes.ensure(request.queue, QueueSettings(), _timeout_s(context))
+        timeout_s, passed_ms = _timeout_s(context, MAX_TAKE_WAIT_MS / 1000), int(1000 * (loop_s() - began_s))
+        wait_ms = min(wait_ms - passed_ms, int(1000 * max(timeout_s / 2, timeout_s - ANSWER_S)))
+        own = WorkerRequest(info.name, info.queue_id, request.worker or host_of(context.peer()), (), tuple(topics))
+        own = own._replace(max_jobs=max_jobs, max_bytes=max_bytes, lease_ms=lease_ms)
+        own = own if settlements or wait_ms <= 0 else own._replace(wait_ms=wait_ms)
+        response = await self._work(own, queue_ids, settlements, timeout_s)
+        if meter is not None:
+            meter.charge(CONSUMED, sum(job.size for job in response.jobs))
+        response = response._replace(waited_ms=response.waited_ms + passed_ms)
+        return take_response(info.queue_id, response, topics, as_text=request.text)
+
+    async def Settle(self, request: pb.SettleRequest, context: Context) -> pb.SettleResponse:  # noqa: N802
+        """Make settlements. Those of a queue that was deleted are GONE."""
+        queue_ids, settlements = settlements_of(request.settlements)
+        info = await self._queue_of(request.queue, queue_ids)
+        results: Sequence[Any] = [GONE] * len(settlements)
+        if info is None:
+            check_name(self._locator.image, request.queue)
+        else:
+            own = WorkerRequest(info.name, info.queue_id, "")
+            results = (await self._work(own, queue_ids, settlements, _timeout_s(context))).results
+        return pb.SettleResponse(results=results)
+
+    def _topics(self, names: Sequence[str]) -> list[TopicInfo]:
+        return [self._locator.topic_named(name) for name in sorted(set(names))]
+
+    async def _queue_of(self, name: str, queue_ids: Sequence[int]) -> QueueInfo | None:
+        """Return a queue, by metadata that is no older than the queues of these receipts: an id is a Raft index."""
+        self._locator.check_serving()
+        if queue_ids and (newest := max(queue_ids)) > self._locator.image.version:
+            await self._router.await_metadata(newest)
+        info = self._locator.image.queues.get(name)
+        if queue_ids and (info is None or any(queue_id != info.queue_id for queue_id in queue_ids)):
+            named = set(queue_ids)
+            if any(other.queue_id in named for other in self._locator.image.queues.values() if other is not info):
+                raise PenstockError(Reason.INVALID_ARGUMENT, f"a receipt is of another queue than {name!r}")
+        return info
+
+    async def _work(
+        self, request: WorkerRequest, queue_ids: Sequence[int], settlements: Sequence[Settlement], timeout_s: float
+    ) -> WorkerResponse:
+        """Pass on the settlements that are of this queue, and not of an earlier one with its name (rule 58)."""
+        own = [one for queue_id, one in zip(queue_ids, settlements, strict=True) if queue_id == request.queue_id]
+        response = await self._router.work(request._replace(settlements=own), timeout_s)
+        if len(own) == len(settlements):
+            return response
+        results = iter(response.results)
+        return response._replace(results=[next(results) if one == request.queue_id else GONE for one in queue_ids])
+
+    async def FindQueueCoordinator(  # noqa: N802
+        self, request: pb.FindQueueCoordinatorRequest, context: Context
+    ) -> pb.FindQueueCoordinatorResponse:
+        """Return the node that coordinates a queue."""
+        await self._changes.prepare(request.queue, _timeout_s(context))
+        node_id = self._router.coordinator_of(request.queue)
+        if node_id == NO_LEADER:
+            text = f"queue {request.queue!r} has no coordinator now; try again"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+        host, port = self._locator.image.nodes[node_id].client_address
+        return pb.FindQueueCoordinatorResponse(node_id=node_id, host=host, port=port)
+
+    # ---- settings
+
+    async def CreateQueue(self, request: pb.CreateQueueRequest, context: Context) -> pb.CreateQueueResponse:  # noqa: N802
+        """Create a queue, and let it begin in its topics."""
+        if len(request.topics) > MAX_QUEUE_TOPICS:
+            text = f"the request has {len(request.topics)} topics, the limit is {MAX_QUEUE_TOPICS}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        topics, asked = self._topics(request.topics), changed_by(request.settings, QueueSettings())
+        if asked.dead_letter_topic in request.topics:
+            text = f"topic {asked.dead_letter_topic!r} cannot be both a topic of the queue and its dead-letter topic"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        settings = await self._changes.create(
+            request.queue, asked, PERMISSIONS.get(), _timeout_s(context), validate_only=request.validate_only
+        )
+        if topics and not request.validate_only:
+            try:
+                await self._router.attach(request.queue, [topic.topic_id for topic in topics], _timeout_s(context))
+            except PenstockError as error:
+                text = f"queue {request.queue!r} was created, but may not have begun in its topics: {error.message}"
+                raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
+        return pb.CreateQueueResponse(settings=settings_message(settings), metadata_version=self._locator.image.version)
+
+    async def AlterQueue(self, request: pb.AlterQueueRequest, context: Context) -> pb.AlterQueueResponse:  # noqa: N802
+        """Change settings. Who names the dead-letter topic again lends it their rights from now on."""
+
+        def change(settings: QueueSettings) -> QueueSettings:
+            is_named = request.settings.HasField("dead_letter_topic")
+            return changed_by(request.settings, settings._replace(dead_letter_user="") if is_named else settings)
+
+        settings = await self._changes.alter(
+            request.queue, change, PERMISSIONS.get(), _timeout_s(context), validate_only=request.validate_only
+        )
+        return pb.AlterQueueResponse(settings=settings_message(settings), metadata_version=self._locator.image.version)
+
+    async def DeleteQueue(self, request: pb.DeleteQueueRequest, context: Context) -> pb.DeleteQueueResponse:  # noqa: N802
+        """Delete a queue."""
+        timeout_s = _timeout_s(context)
+        await self._changes.delete(request.queue, timeout_s, force=request.force, validate_only=request.validate_only)
+        return pb.DeleteQueueResponse(metadata_version=self._locator.image.version)
+
+    # ---- looking and operating
+
+    async def ListQueues(self, request: pb.ListQueuesRequest, context: Context) -> pb.ListQueuesResponse:  # noqa: N802
+        """Return the queues that the caller may describe."""
+        queues, may = (await self._reader.at_least(request.min_metadata_version, context)).queues, PERMISSIONS.get().may
+        names = sorted(name for name in queues if may(OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP, name))
+        shown, token = page(names, request.page_size, request.page_token)
+        timeout_s = min(SUMMARY_S, _timeout_s(context) / 2)
+        summaries = await self._router.summaries([queues[name] for name in shown], timeout_s)
+        for summary in summaries:
+            _keep_visible(summary.topics)
+        return pb.ListQueuesResponse(queues=summaries, next_page_token=token)
+
+    async def DescribeQueue(  # noqa: N802
+        self, request: pb.DescribeQueueRequest, context: Context
+    ) -> pb.DescribeQueueResponse:
+        """Return the counts, partitions and workers of a queue."""
+        response = await self._router.describe(request.queue, _timeout_s(context))
+        _keep_visible(response.summary.topics)
+        _keep_visible(response.partitions)
+        return response
+
+    async def ListLeases(self, request: pb.ListLeasesRequest, context: Context) -> pb.ListLeasesResponse:  # noqa: N802
+        """Return which worker holds what."""
+        response = await self._router.call(methods.LIST_LEASES, request, _timeout_s(context))
+        _keep_visible(response.leases)
+        return response
+
+    async def PurgeQueue(self, request: pb.PurgeQueueRequest, context: Context) -> pb.PurgeQueueResponse:  # noqa: N802
+        """Drop waiting jobs."""
+        response = await self._router.call(methods.PURGE, request, _timeout_s(context))
+        _keep_visible(response.below)
+        return response
+
+    async def _pass_on(self, method: QueueMethod[Any, Any], request: Any, context: Context) -> Any:
+        return await self._router.call(method, request, _timeout_s(context))

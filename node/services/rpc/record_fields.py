@@ -1,0 +1,52 @@
+"""Encodes by hand the fields that v1.SubscribedRecord and v1.Job have in common. Pure."""
+
+from collections.abc import Sequence
+
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from penstock.protocol.record_set import TABLE_SIZE, varint
+from penstock.v1 import consumer_service_pb2 as pb
+
+OFFSET, _TIME, _HEADERS = b"\x18", b"\x22", b"\x4a"
+KEY, VALUE, KEY_TEXT, VALUE_TEXT = b"\x2a", b"\x32", b"\x3a", b"\x42"
+VARINTS = [varint(number) for number in range(TABLE_SIZE)]
+_FIRST_MS, _LAST_MS = -62_135_596_800_000, 253_402_300_799_999
+"""The years 1 to 9999, which google.protobuf.Timestamp has."""
+_NONE_MS = -1
+
+
+def length_delimited(tag: bytes, content: bytes) -> bytes:
+    """Return a field with bytes, text or a message."""
+    size = len(content)
+    return tag + (VARINTS[size] if size < TABLE_SIZE else varint(size)) + content
+
+
+def is_text(content: bytes) -> bool:
+    """Whether it is UTF-8."""
+    if content.isascii():
+        return True
+    try:
+        content.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def encode_headers(headers: Sequence[tuple[str, bytes | None]], *, as_text: bool) -> bytes:
+    """Return the field `headers`."""
+    found = b""
+    for key, value in headers:
+        if value is not None and as_text and is_text(value):
+            header = pb.SubscribedHeader(key=key, value_text=value.decode())
+        else:
+            header = pb.SubscribedHeader(key=key, value=value)
+        found += length_delimited(_HEADERS, header.SerializeToString())
+    return found
+
+
+def encode_time(timestamp_ms: int) -> bytes:
+    """Return the field `time`, or nothing if the record has no time that JSON could show."""
+    if timestamp_ms == _NONE_MS or not _FIRST_MS <= timestamp_ms <= _LAST_MS:
+        return b""
+    seconds, ms = divmod(timestamp_ms, 1000)
+    return length_delimited(_TIME, Timestamp(seconds=seconds, nanos=ms * 1_000_000).SerializeToString())
