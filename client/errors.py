@@ -80,6 +80,22 @@ class GroupNotEmptyError(PenstockError):
     """The group has members. Stop them first."""
 
 
+class UnknownQueueError(PenstockError):
+    """No queue has this name."""
+
+
+class QueueExistsError(PenstockError):
+    """A queue with this name exists already."""
+
+
+class QueueInUseError(PenstockError):
+    """The queue has workers, leases or dead letters that are not written yet. Stop the workers first."""
+
+
+class QueueLimitError(PenstockError):
+    """The cluster cannot have more queues, or the queue no more topics or partitions. The message names the limit."""
+
+
 class RecordTooLargeError(PenstockError):
     """A record is larger than the topic's limit."""
 
@@ -185,6 +201,11 @@ _CLASSES: dict[Reason, type[PenstockError]] = {
     Reason.TOPIC_EXISTS: TopicExistsError,
     Reason.UNKNOWN_GROUP: UnknownGroupError,
     Reason.GROUP_NOT_EMPTY: GroupNotEmptyError,
+    Reason.INVALID_QUEUE_NAME: InvalidRequestError,
+    Reason.UNKNOWN_QUEUE: UnknownQueueError,
+    Reason.QUEUE_EXISTS: QueueExistsError,
+    Reason.QUEUE_IN_USE: QueueInUseError,
+    Reason.QUEUE_LIMIT: QueueLimitError,
     Reason.RECORD_TOO_LARGE: RecordTooLargeError,
     Reason.UNKNOWN_SUBJECT: UnknownSchemaError,
     Reason.UNKNOWN_SCHEMA: UnknownSchemaError,

@@ -43,6 +43,7 @@ from penstock.v1 import (
     consumer_service_pb2_grpc,
     group_service_pb2_grpc,
     producer_service_pb2_grpc,
+    queue_service_pb2_grpc,
     schema_service_pb2_grpc,
     topic_service_pb2_grpc,
     transaction_service_pb2_grpc,
@@ -104,6 +105,7 @@ class BrokerConnection:
         self.producer = producer_service_pb2_grpc.ProducerServiceStub(self.channel)
         self.consumer = consumer_service_pb2_grpc.ConsumerServiceStub(self.channel)
         self.groups = group_service_pb2_grpc.GroupServiceStub(self.channel)
+        self.queues = queue_service_pb2_grpc.QueueServiceStub(self.channel)
         self.schemas = schema_service_pb2_grpc.SchemaServiceStub(self.channel)
         self.transactions = transaction_service_pb2_grpc.TransactionServiceStub(self.channel)
         self.access = access_service_pb2_grpc.AccessServiceStub(self.channel)
