@@ -18,7 +18,9 @@ from penstock.client import Admin
 from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.protocol.errors import PenstockError
 from tests.cluster.conftest import CALM
+from tests.cluster.queueing import OK, raw_queue
 from tests.cluster.reading import healthy, read_all, until
 from tests.cluster.writing import check
 from tests.nodes import running
@@ -147,6 +149,9 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
             for node_id in (1, 2):
                 await upgrade(cluster, admin, node_id)
                 await work()
+            async with raw_queue(cluster, create=False, letters=False) as queue:
+                with pytest.raises(PenstockError, match="UNSUPPORTED: this needs feature level 13"):
+                    await queue.take()
             await go_back(cluster, admin, 2, former)  # possible while one node has the former version
             await work()
             assert not await has_uuid()
@@ -155,6 +160,9 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
                 await work()
             await until(has_uuid)
             await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")
+            async with raw_queue(cluster, create=False, letters=False) as queue:
+                await queue.send(b"job")
+                assert await queue.settle(await queue.take_exactly(1)) == [OK]
             await healthy(cluster)
             await work()
             for topic, told in zip(applications, await work("end"), strict=True):
