@@ -43,6 +43,18 @@ from penstock.client.admin.groups import (
     Shift,
 )
 from penstock.client.admin.move_plans import MovePlan, PlannedMove
+from penstock.client.admin.queues import (
+    JobLease,
+    PurgedJobs,
+    QueueCounts,
+    QueueDescription,
+    QueueOffset,
+    QueuePartitionDescription,
+    QueueSettings,
+    QueueSummary,
+    QueueWorker,
+    RetriedJobs,
+)
 from penstock.client.admin.quotas import Quota
 from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
 from penstock.client.admin.schemas import (
@@ -173,6 +185,7 @@ __all__ = [
     "InstanceFencedError",
     "InvalidRequestError",
     "InvalidSchemaError",
+    "JobLease",
     "LogDamagedError",
     "LogDescription",
     "LogDivergedError",
@@ -195,9 +208,17 @@ __all__ = [
     "ProcessingStatistics",
     "Producer",
     "ProducerFencedError",
+    "PurgedJobs",
+    "QueueCounts",
+    "QueueDescription",
     "QueueExistsError",
     "QueueInUseError",
     "QueueLimitError",
+    "QueueOffset",
+    "QueuePartitionDescription",
+    "QueueSettings",
+    "QueueSummary",
+    "QueueWorker",
     "Quota",
     "RebalanceListener",
     "Reassignment",
@@ -205,6 +226,7 @@ __all__ = [
     "RecordTooLargeError",
     "RequestTimeoutError",
     "ResetPoint",
+    "RetriedJobs",
     "Schema",
     "SchemaCheck",
     "SchemaProblem",

@@ -14,7 +14,17 @@ from typing import Any, Literal, Self
 
 import grpc
 
-from penstock.client.admin import access, cluster, groups, quotas, reassignments, schemas, topic_requests, transactions
+from penstock.client.admin import (
+    access,
+    cluster,
+    groups,
+    queues,
+    quotas,
+    reassignments,
+    schemas,
+    topic_requests,
+    transactions,
+)
 from penstock.client.admin.access import (
     AccessCheck,
     Acl,
@@ -61,6 +71,17 @@ from penstock.client.admin.move_plans import (
     without_nodes,
 )
 from penstock.client.admin.partition_logs import ListLogsFilter, list_logs
+from penstock.client.admin.queues import (
+    JobLease,
+    PurgedJobs,
+    QueueDescription,
+    QueueOffset,
+    QueueResetPoint,
+    QueueSettings,
+    QueueStart,
+    QueueSummary,
+    RetriedJobs,
+)
 from penstock.client.admin.quotas import Quota
 from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
 from penstock.client.admin.schemas import Compatibility, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
@@ -96,7 +117,7 @@ from penstock.v1 import transaction_service_pb2 as transaction_pb
 
 
 class Admin:
-    """The client that manages topics, groups, transactions, schemas, users, quotas, brokers and the cluster.
+    """The client that manages topics, groups, queues, transactions, schemas, users, quotas, brokers and the cluster.
 
     Use it as an async context manager.
 
@@ -104,8 +125,8 @@ class Admin:
     call, retries included. None: 30,000, but only about 1,000 while the cluster refuses connections and was never
     reached.
 
-    Methods that need a group raise UnknownGroupError if it does not exist. Voters change one node at a time:
-    `describe_cluster` shows the change until it is complete.
+    Methods that need a group or a queue raise UnknownGroupError or UnknownQueueError if it does not exist. Voters
+    change one node at a time: `describe_cluster` shows the change until it is complete.
     """
 
     def __init__(
@@ -558,6 +579,129 @@ class Admin:
         find = partial(self.reset_offsets, group_id, topics=names, partitions=wanted, validate_only=True)
         resets = groups.before_end(await find("earliest"), await find("latest"), point.offsets)
         return resets if validate_only else await groups.commit_resets(resets, partial(self.alter_offsets, group_id))
+
+    # -- queues
+
+    async def create_queue(  # noqa: PLR0913  the settings of a queue
+        self,
+        name: str,
+        topics: Iterable[str] = (),
+        *,
+        lease_ms: int | None = None,
+        max_deliveries: int | None = None,
+        dead_letter_topic: str | None = None,
+        ordered: bool = False,
+        start: QueueStart | None = None,
+        start_duration_ms: int | None = None,
+        max_open: int | None = None,
+        validate_only: bool = False,
+    ) -> QueueSettings:
+        """Create a queue, and return all its settings. QueueSettings explains them; None is the default.
+
+        The queue begins in `topics` now, and in others when a worker first names them. The dead-letter topic must
+        exist, and dead letters are written with this user's rights. Raises QueueExistsError, UnknownTopicError,
+        InvalidRequestError, QueueLimitError, and OutcomeUnknownError if the answer was lost.
+        """
+        settings = queues.settings_message(
+            lease_ms=lease_ms,
+            max_deliveries=max_deliveries,
+            dead_letter_topic=dead_letter_topic,
+            ordered=ordered,
+            start=start,
+            start_duration_ms=start_duration_ms,
+            max_open=max_open,
+        )
+        return await queues.create_queue(self._caller, name, topics, settings, validate_only=validate_only)
+
+    async def alter_queue(  # noqa: PLR0913  the settings of a queue
+        self,
+        name: str,
+        *,
+        lease_ms: int | None = None,
+        max_deliveries: int | None = None,
+        dead_letter_topic: str | None = None,
+        start: QueueStart | None = None,
+        start_duration_ms: int | None = None,
+        max_open: int | None = None,
+        validate_only: bool = False,
+    ) -> QueueSettings:
+        """Change settings of a queue, and return all. What is None stays as it is.
+
+        An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
+        user's rights from now on.
+        """
+        settings = queues.settings_message(
+            lease_ms=lease_ms,
+            max_deliveries=max_deliveries,
+            dead_letter_topic=dead_letter_topic,
+            start=start,
+            start_duration_ms=start_duration_ms,
+            max_open=max_open,
+        )
+        return await queues.alter_queue(self._caller, name, settings, validate_only=validate_only)
+
+    async def delete_queue(self, name: str, *, force: bool = False, validate_only: bool = False) -> None:
+        """Delete a queue, which forgets what is settled. Its topics stay, and a worker that calls creates it anew.
+
+        Raises OutcomeUnknownError if the answer was lost. Without `force`, raises QueueInUseError while the queue has
+        workers, leases or unwritten dead letters.
+        """
+        await queues.delete_queue(self._caller, name, force=force, validate_only=validate_only)
+
+    async def list_queues(self) -> list[QueueSummary]:
+        """Return all queues, sorted by name. One whose coordinator does not answer has an `error`."""
+        return await queues.list_queues(self._caller)
+
+    async def describe_queue(self, name: str) -> QueueDescription:
+        """Return a queue with its partitions and workers."""
+        return await queues.describe_queue(self._caller, name)
+
+    async def list_leases(self, queue: str, *, worker: str | None = None, limit: int | None = None) -> list[JobLease]:
+        """Return which worker holds what, by topic, partition and offset. `limit`: only the first so many."""
+        return await queues.list_leases(self._caller, queue, worker, limit)
+
+    async def purge_queue(
+        self,
+        name: str,
+        *,
+        topics: Iterable[str] | None = None,
+        below: Iterable[QueueOffset] | None = None,
+        validate_only: bool = False,
+    ) -> PurgedJobs:
+        """Drop the jobs that wait now, in all topics that the user may describe, or in `topics`. The records stay.
+
+        Leased jobs may still be settled, but do not come again. With `below`, as in the result of a call with
+        `validate_only`, only jobs below these offsets go. A lost answer is asked for again with the same offsets:
+        newer jobs are spared, but the count may be too low.
+        """
+        return await queues.purge_queue(self._caller, name, topics, below, validate_only=validate_only)
+
+    async def reset_queue(
+        self,
+        name: str,
+        to: QueueResetPoint | Mapping[TopicPartition, int],
+        *,
+        topics: Iterable[str] | None = None,
+        partitions: Iterable[TopicPartition] | None = None,
+        validate_only: bool = False,
+    ) -> list[QueueOffset]:
+        """Let a queue begin anew: all records from `to` on are jobs, and none before. Return the offsets.
+
+        This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all topics of the
+        queue. A mapping has an offset for each partition instead. Raises QueueInUseError while the queue has workers,
+        leases or unwritten dead letters. It is never repeated: a lost answer raises OutcomeUnknownError.
+        """
+        scope = queues.ResetScope(topics, partitions)
+        return await queues.reset_queue(self._caller, name, to, scope, validate_only=validate_only)
+
+    async def retry_jobs(self, queue: str, *, max_jobs: int | None = None, validate_only: bool = False) -> RetriedJobs:
+        """Open the jobs again whose dead letters were not retried yet, at most `max_jobs`, or else a million.
+
+        Nothing is published, and the letters stay. It takes as many calls as it needs, and ends early if the queue
+        is full. None is repeated: a lost answer raises OutcomeUnknownError, and some jobs may be open again then, as
+        after any error. Raises InvalidRequestError if the queue has no dead-letter topic.
+        """
+        return await queues.retry_jobs(self._caller, queue, max_jobs, validate_only=validate_only)
 
     # -- transactions
 

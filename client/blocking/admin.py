@@ -38,6 +38,17 @@ from penstock.client.admin.groups import (
     ResetPoint,
 )
 from penstock.client.admin.move_plans import MovePlan
+from penstock.client.admin.queues import (
+    JobLease,
+    PurgedJobs,
+    QueueDescription,
+    QueueOffset,
+    QueueResetPoint,
+    QueueSettings,
+    QueueStart,
+    QueueSummary,
+    RetriedJobs,
+)
 from penstock.client.admin.quotas import Quota
 from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
 from penstock.client.admin.schemas import Compatibility, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
@@ -377,6 +388,135 @@ class Admin(BlockingClient):
         return self._run(
             self._inner.reset_offsets(group_id, to, topics=topics, partitions=partitions, validate_only=validate_only)
         )
+
+    def create_queue(  # noqa: PLR0913  the settings of a queue
+        self,
+        name: str,
+        topics: Iterable[str] = (),
+        *,
+        lease_ms: int | None = None,
+        max_deliveries: int | None = None,
+        dead_letter_topic: str | None = None,
+        ordered: bool = False,
+        start: QueueStart | None = None,
+        start_duration_ms: int | None = None,
+        max_open: int | None = None,
+        validate_only: bool = False,
+    ) -> QueueSettings:
+        """Create a queue, and return all its settings. QueueSettings explains them; None is the default.
+
+        The queue begins in `topics` now, and in others when a worker first names them. The dead-letter topic must
+        exist, and dead letters are written with this user's rights. Raises QueueExistsError, UnknownTopicError,
+        InvalidRequestError, QueueLimitError, and OutcomeUnknownError if the answer was lost.
+        """
+        return self._run(
+            self._inner.create_queue(
+                name,
+                topics,
+                lease_ms=lease_ms,
+                max_deliveries=max_deliveries,
+                dead_letter_topic=dead_letter_topic,
+                ordered=ordered,
+                start=start,
+                start_duration_ms=start_duration_ms,
+                max_open=max_open,
+                validate_only=validate_only,
+            )
+        )
+
+    def alter_queue(  # noqa: PLR0913  the settings of a queue
+        self,
+        name: str,
+        *,
+        lease_ms: int | None = None,
+        max_deliveries: int | None = None,
+        dead_letter_topic: str | None = None,
+        start: QueueStart | None = None,
+        start_duration_ms: int | None = None,
+        max_open: int | None = None,
+        validate_only: bool = False,
+    ) -> QueueSettings:
+        """Change settings of a queue, and return all. What is None stays as it is.
+
+        An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
+        user's rights from now on.
+        """
+        return self._run(
+            self._inner.alter_queue(
+                name,
+                lease_ms=lease_ms,
+                max_deliveries=max_deliveries,
+                dead_letter_topic=dead_letter_topic,
+                start=start,
+                start_duration_ms=start_duration_ms,
+                max_open=max_open,
+                validate_only=validate_only,
+            )
+        )
+
+    def delete_queue(self, name: str, *, force: bool = False, validate_only: bool = False) -> None:
+        """Delete a queue, which forgets what is settled. Its topics stay, and a worker that calls creates it anew.
+
+        Raises OutcomeUnknownError if the answer was lost. Without `force`, raises QueueInUseError while the queue has
+        workers, leases or unwritten dead letters.
+        """
+        self._run(self._inner.delete_queue(name, force=force, validate_only=validate_only))
+
+    def list_queues(self) -> list[QueueSummary]:
+        """Return all queues, sorted by name. One whose coordinator does not answer has an `error`."""
+        return self._run(self._inner.list_queues())
+
+    def describe_queue(self, name: str) -> QueueDescription:
+        """Return a queue with its partitions and workers."""
+        return self._run(self._inner.describe_queue(name))
+
+    def list_leases(self, queue: str, *, worker: str | None = None, limit: int | None = None) -> list[JobLease]:
+        """Return which worker holds what, by topic, partition and offset. `limit`: only the first so many."""
+        return self._run(self._inner.list_leases(queue, worker=worker, limit=limit))
+
+    def purge_queue(
+        self,
+        name: str,
+        *,
+        topics: Iterable[str] | None = None,
+        below: Iterable[QueueOffset] | None = None,
+        validate_only: bool = False,
+    ) -> PurgedJobs:
+        """Drop the jobs that wait now, in all topics that the user may describe, or in `topics`. The records stay.
+
+        Leased jobs may still be settled, but do not come again. With `below`, as in the result of a call with
+        `validate_only`, only jobs below these offsets go. A lost answer is asked for again with the same offsets:
+        newer jobs are spared, but the count may be too low.
+        """
+        return self._run(self._inner.purge_queue(name, topics=topics, below=below, validate_only=validate_only))
+
+    def reset_queue(
+        self,
+        name: str,
+        to: QueueResetPoint | Mapping[TopicPartition, int],
+        *,
+        topics: Iterable[str] | None = None,
+        partitions: Iterable[TopicPartition] | None = None,
+        validate_only: bool = False,
+    ) -> list[QueueOffset]:
+        """Let a queue begin anew: all records from `to` on are jobs, and none before. Return the offsets.
+
+        This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all topics of the
+        queue. A mapping has an offset for each partition instead. Raises QueueInUseError while the queue has workers,
+        leases or unwritten dead letters. It is never repeated: a lost answer raises OutcomeUnknownError.
+        """
+        return self._run(
+            self._inner.reset_queue(name, to, topics=topics, partitions=partitions, validate_only=validate_only)
+        )
+
+    def retry_jobs(self, queue: str, *, max_jobs: int | None = None, validate_only: bool = False) -> RetriedJobs:
+        """Open the jobs again whose dead letters were not retried yet, at most `max_jobs`, or else a million.
+
+        Nothing is published, and the letters stay. It takes as many calls as it needs, and ends early if the queue
+        is full. None is repeated: a lost answer raises OutcomeUnknownError, and some jobs may be open again then, as
+        after any error. Raises InvalidRequestError if the queue has no dead-letter topic.
+        """
+        return self._run(self._inner.retry_jobs(queue, max_jobs=max_jobs, validate_only=validate_only))
 
     def list_transactions(
         self, states: Iterable[TransactionState] | None = None, *, min_duration_ms: int | None = None

@@ -1,0 +1,482 @@
+"""Queues for `Admin`: descriptions, messages and requests. Any broker answers."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
+from penstock.client.checks import MAX_OFFSET, between, invalid, one_of
+from penstock.client.errors import UnknownPartitionError, error_of
+from penstock.client.places import Place, named
+from penstock.client.records import BeforeEnd, Timestamp, TopicPartition
+from penstock.protocol import limits
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import queue_service_pb2 as pb
+
+# ---- What `Admin` returns about queues. Immutable.
+
+QueueStart: TypeAlias = Literal["earliest", "latest", "by_duration"]
+"""Where a queue begins in a topic that it meets for the first time."""
+QueueResetPoint: TypeAlias = int | Literal["earliest", "latest", "forget"] | Timestamp | BeforeEnd | str
+"""Where a queue begins anew: an offset, an end of the log, the first record at or after a time, or the text of a place,
+like "-100", "-2h" or "2026-01-31". With "forget" it is as if it had never met the topics."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueSettings:
+    """The settings of a queue."""
+
+    lease_ms: int
+    """How long a worker holds a job, unless it asks for another time."""
+    max_deliveries: int
+    """A job is given up after so many."""
+    dead_letter_topic: str | None
+    """None: jobs that are given up are only counted and logged."""
+    ordered: bool
+    """A job waits until those before it in its partition with the same key are settled."""
+    start: QueueStart | str
+    start_duration_ms: int | None
+    """With "by_duration": the queue begins at the first record that is not older than this."""
+    max_open: int
+    """With so many open jobs, no further ones are begun."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueCounts:
+    """The jobs of a queue, or of one of its partitions. Totals count since it began, was reset or restored."""
+
+    waiting: int
+    """Neither leased nor given up. Records that the queue has not read yet are counted by their offsets."""
+    put_back: int
+    """Of the waiting: they were delivered before."""
+    delayed: int
+    """Of the waiting: they are known not to be due."""
+    leased: int
+    dying: int
+    """Given up, and their dead letters are not written yet."""
+    open: int
+    """What counts towards `max_open`."""
+    oldest_age_ms: int | None
+    """Since the oldest unsettled job was appended. None: there is none, or it is not known."""
+    done: int
+    given_up: int
+    expired: int
+    """Leases that ran out."""
+    purged: int
+    vanished: int
+    """Deleted by retention, a trim or compaction before they were settled."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueSummary:
+    """A queue in a list."""
+
+    name: str
+    settings: QueueSettings
+    topics: tuple[str, ...]
+    """Those that the user may describe."""
+    counts: QueueCounts | None
+    """None: see `error`."""
+    workers: int
+    coordinator: int | None
+    """Node id. None: the queue has none now."""
+    full: bool
+    """No further jobs are begun, because too many are open."""
+    dead_letter_error: PenstockError | None = None
+    """Why dead letters cannot be written."""
+    write_error: PenstockError | None = None
+    """Why the queue cannot write its state. Nobody takes or settles jobs meanwhile."""
+    error: PenstockError | None = None
+    """The coordinator did not answer, and only the name and the settings are known."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueuePartitionDescription:
+    """A partition whose records are jobs of a queue."""
+
+    topic: str
+    partition: int
+    start_offset: int | None
+    """All jobs below are settled. None, here and below: it is not known yet."""
+    end_offset: int | None
+    """Of the committed records, at most a second ago."""
+    counts: QueueCounts
+    error: PenstockError | None = None
+    """Why the partition cannot be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueWorker:
+    """A worker that holds jobs, waits for some, or has called within 10 s."""
+
+    worker: str
+    leased: int
+    idle_ms: int | None
+    """Since its last call. None: that was over 10 s ago, or at a former coordinator."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueDescription:
+    """A queue with its partitions and workers."""
+
+    summary: QueueSummary
+    partitions: tuple[QueuePartitionDescription, ...]
+    """By topic and partition."""
+    workers: tuple[QueueWorker, ...]
+    """By name."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobLease:
+    """A job that a worker holds."""
+
+    topic: str
+    partition: int
+    offset: int
+    worker: str
+    deliveries: int
+    """1: this is the first."""
+    remaining_ms: int
+
+
+class QueueOffset(NamedTuple):
+    """An offset in a partition of a queue. `topic_id`, unless it is empty: the topic must still be this one."""
+
+    topic: str
+    partition: int
+    offset: int
+    topic_id: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class PurgedJobs:
+    """The result of `Admin.purge_queue`."""
+
+    purged: int
+    below: tuple[QueueOffset, ...]
+    """The waiting jobs below these offsets are dropped."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetriedJobs:
+    """The result of `Admin.retry_jobs`."""
+
+    retried: int
+    skipped: int
+    """Dead letters whose jobs are open already, were purged, or are deleted from their topic."""
+    more: bool
+    """Dead letters are left for another call: because of `max_jobs`, or because the queue is full."""
+
+
+# ---- Turns messages into descriptions, and settings into messages.
+
+_STARTS = {
+    "earliest": pb.QUEUE_START_EARLIEST,
+    "latest": pb.QUEUE_START_LATEST,
+    "by_duration": pb.QUEUE_START_BY_DURATION,
+}
+_START_NAMES = {int(number): name for name, number in _STARTS.items()}
+_RANGES = {
+    "lease_ms": (limits.MIN_LEASE_MS, limits.MAX_LEASE_MS),
+    "max_deliveries": (1, limits.MAX_DELIVERIES),
+    "start_duration_ms": (0, limits.MAX_DURATION_MS),
+    "max_open": (1, limits.MAX_OPEN_JOBS),
+}
+_COUNTED = tuple(one.name for one in fields(QueueCounts) if one.name != "oldest_age_ms")
+_MAX_UINT32 = (1 << 32) - 1
+
+
+def settings_message(**settings: Any) -> pb.QueueSettings:
+    """Make a message of those fields of QueueSettings that are not None. Raises InvalidRequestError."""
+    given = {name: value for name, value in settings.items() if value is not None}
+    for name, (least, most) in _RANGES.items():
+        if name in given:
+            _check_number(name, given[name], least, most)
+    if "start" in given:
+        one_of("start", given["start"], _STARTS)
+        if (given["start"] == "by_duration") != ("start_duration_ms" in given):
+            raise invalid('start_duration_ms goes with start="by_duration", and with no other')
+        given["start"] = _STARTS[given["start"]]
+    durations = {name: given.pop(f"{name}_ms") for name in ("lease", "start_duration") if f"{name}_ms" in given}
+    message = pb.QueueSettings(**given)
+    for name, ms in durations.items():
+        getattr(message, name).FromMilliseconds(ms)
+    return message
+
+
+def _check_number(name: str, value: object, least: int, most: int) -> None:
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise invalid(f"{name} is {value!r}, not an integer")
+    between(name, value, least, most)
+
+
+def _names(topics: Iterable[str]) -> list[str]:
+    if isinstance(topics, str):
+        raise invalid(f"topics is a list of names, as in [{topics!r}]")
+    return list(dict.fromkeys(topics))
+
+
+def _ms(message: Any, name: str) -> int | None:
+    return getattr(message, name).ToMilliseconds() if message.HasField(name) else None
+
+
+def _number(message: Any, name: str) -> int | None:
+    return getattr(message, name) if message.HasField(name) else None
+
+
+def _error(message: Any, name: str) -> PenstockError | None:
+    return error_of(getattr(message, name)) if message.HasField(name) else None
+
+
+def _settings(found: pb.QueueSettings) -> QueueSettings:
+    return QueueSettings(
+        lease_ms=found.lease.ToMilliseconds(),
+        max_deliveries=found.max_deliveries,
+        dead_letter_topic=found.dead_letter_topic or None,
+        ordered=found.ordered,
+        start=_START_NAMES.get(found.start, str(found.start)),
+        start_duration_ms=_ms(found, "start_duration"),
+        max_open=found.max_open,
+    )
+
+
+def _counts(found: pb.QueueCounts) -> QueueCounts:
+    return QueueCounts(**{name: getattr(found, name) for name in _COUNTED}, oldest_age_ms=_ms(found, "oldest_age"))
+
+
+def _summary(found: pb.QueueSummary) -> QueueSummary:
+    return QueueSummary(
+        name=found.queue,
+        settings=_settings(found.settings),
+        topics=tuple(found.topics),
+        counts=None if found.HasField("error") else _counts(found.counts),
+        workers=found.workers,
+        coordinator=_number(found, "coordinator"),
+        full=found.full,
+        dead_letter_error=_error(found, "dead_letter_error"),
+        write_error=_error(found, "write_error"),
+        error=_error(found, "error"),
+    )
+
+
+def _partition(found: pb.QueuePartition) -> QueuePartitionDescription:
+    start, end = _number(found, "start_offset"), _number(found, "end_offset")
+    return QueuePartitionDescription(
+        found.topic, found.partition, start, end, _counts(found.counts), _error(found, "error")
+    )
+
+
+def _offsets(found: Iterable[pb.QueueOffset]) -> list[QueueOffset]:
+    return [QueueOffset(one.topic, one.partition, one.offset, one.topic_id) for one in found]
+
+
+def _offset_messages(offsets: Iterable[QueueOffset]) -> list[pb.QueueOffset]:
+    wanted = [QueueOffset(*one) for one in offsets]
+    for one in wanted:
+        _check_number("a partition", one.partition, 0, _MAX_UINT32)
+        _check_number("an offset", one.offset, 0, MAX_OFFSET)
+    return [pb.QueueOffset(**one._asdict()) for one in wanted]
+
+
+# ---- Settings, and looking.
+
+
+async def create_queue(
+    caller: AdminCaller, name: str, topics: Iterable[str], settings: pb.QueueSettings, *, validate_only: bool
+) -> QueueSettings:
+    """See `Admin.create_queue`."""
+    request = pb.CreateQueueRequest(queue=name, settings=settings, topics=_names(topics), validate_only=validate_only)
+    answer = await caller.change(
+        lambda c: c.queues.CreateQueue, request, pb.CreateQueueResponse, repeatable=validate_only
+    )
+    return _settings(answer.settings)
+
+
+async def alter_queue(
+    caller: AdminCaller, name: str, settings: pb.QueueSettings, *, validate_only: bool
+) -> QueueSettings:
+    """See `Admin.alter_queue`."""
+    request = pb.AlterQueueRequest(queue=name, settings=settings, validate_only=validate_only)
+    answer = await caller.change(lambda c: c.queues.AlterQueue, request, pb.AlterQueueResponse, repeatable=True)
+    return _settings(answer.settings)
+
+
+async def delete_queue(caller: AdminCaller, name: str, *, force: bool, validate_only: bool) -> None:
+    """See `Admin.delete_queue`."""
+    request = pb.DeleteQueueRequest(queue=name, force=force, validate_only=validate_only)
+    await caller.change(lambda c: c.queues.DeleteQueue, request, pb.DeleteQueueResponse, repeatable=validate_only)
+
+
+async def list_queues(caller: AdminCaller) -> list[QueueSummary]:
+    """See `Admin.list_queues`."""
+    queues: list[QueueSummary] = []
+    request = pb.ListQueuesRequest(page_size=PAGE_SIZE, min_metadata_version=caller.version)
+    while True:
+        answer = await caller.read(lambda c: c.queues.ListQueues, request, pb.ListQueuesResponse)
+        queues += map(_summary, answer.queues)
+        request.page_token = answer.next_page_token
+        if not request.page_token:
+            return queues
+
+
+async def describe_queue(caller: AdminCaller, name: str) -> QueueDescription:
+    """See `Admin.describe_queue`."""
+    request = pb.DescribeQueueRequest(queue=name)
+    answer = await caller.read(lambda c: c.queues.DescribeQueue, request, pb.DescribeQueueResponse)
+    workers = tuple(QueueWorker(one.worker, one.leased, _ms(one, "idle")) for one in answer.workers)
+    return QueueDescription(_summary(answer.summary), tuple(map(_partition, answer.partitions)), workers)
+
+
+async def list_leases(caller: AdminCaller, name: str, worker: str | None, limit: int | None) -> list[JobLease]:
+    """See `Admin.list_leases`."""
+    most = limits.MAX_OPEN_JOBS if limit is None else limit
+    _check_number("limit", most, 1, MAX_OFFSET)
+    leases: list[JobLease] = []
+    request = pb.ListLeasesRequest(queue=name, worker=worker)
+    while True:
+        request.page_size = min(PAGE_SIZE, most - len(leases))
+        answer = await caller.read(lambda c: c.queues.ListLeases, request, pb.ListLeasesResponse)
+        leases += [
+            JobLease(one.topic, one.partition, one.offset, one.worker, one.deliveries, one.remaining.ToMilliseconds())
+            for one in answer.leases
+        ]
+        request.page_token = answer.next_page_token
+        if not request.page_token or len(leases) >= most:
+            return leases
+
+
+# ---- Purge, reset and retry.
+
+
+async def purge_queue(
+    caller: AdminCaller,
+    name: str,
+    topics: Iterable[str] | None,
+    below: Iterable[QueueOffset] | None,
+    *,
+    validate_only: bool,
+) -> PurgedJobs:
+    """See `Admin.purge_queue`. The call that drops jobs names its offsets, so that a repetition spares newer ones."""
+    if topics is not None and below is not None:
+        raise invalid("give topics or below, not both")
+    offsets = await _ends(caller, name, topics) if below is None else below
+    request = pb.PurgeQueueRequest(queue=name, below=_offset_messages(offsets), validate_only=validate_only)
+    if not request.below:  # an empty list in the request would mean all
+        return PurgedJobs(0, ())
+    answer = await _purge(caller, request)
+    return PurgedJobs(answer.purged, tuple(_offsets(answer.below)))
+
+
+async def _ends(caller: AdminCaller, name: str, topics: Iterable[str] | None) -> list[QueueOffset]:
+    """Return the present ends of a queue's partitions, in these topics or in all that the user may describe."""
+    wanted = None if topics is None else _names(topics)
+    answer = await _purge(caller, pb.PurgeQueueRequest(queue=name, validate_only=True))
+    if answer.purged and not answer.below:
+        raise invalid(f"queue {name!r} has waiting jobs, but this user may not describe any of its topics")
+    present = {one.topic for one in answer.below}
+    for topic in wanted or ():
+        if topic not in present:
+            raise invalid(f"queue {name!r} takes no jobs from a topic {topic!r}")
+    return [one for one in _offsets(answer.below) if wanted is None or one.topic in wanted]
+
+
+async def _purge(caller: AdminCaller, request: pb.PurgeQueueRequest) -> pb.PurgeQueueResponse:
+    """A call that only validates has no outcome that could be unknown."""
+    if request.validate_only:
+        return await caller.read(lambda c: c.queues.PurgeQueue, request, pb.PurgeQueueResponse)
+    return await caller.change(lambda c: c.queues.PurgeQueue, request, pb.PurgeQueueResponse, repeatable=True)
+
+
+class ResetScope(NamedTuple):
+    """The topics and partitions in which a queue begins anew. Both None: all of its topics."""
+
+    topics: Iterable[str] | None
+    partitions: Iterable[TopicPartition] | None
+
+
+async def reset_queue(
+    caller: AdminCaller,
+    name: str,
+    to: QueueResetPoint | Mapping[TopicPartition, int],
+    scope: ResetScope,
+    *,
+    validate_only: bool,
+) -> list[QueueOffset]:
+    """See `Admin.reset_queue`."""
+    topics, partitions = _names(scope.topics or ()), [TopicPartition(*one) for one in scope.partitions or ()]
+    request = pb.ResetQueueRequest(queue=name, validate_only=validate_only)
+    if isinstance(to, Mapping):
+        if scope != (None, None):
+            raise invalid("a mapping of offsets names its partitions itself: give neither topics nor partitions")
+        offsets = [QueueOffset(topic, partition, offset) for (topic, partition), offset in to.items()]
+    elif scope != (None, None) and not (topics or partitions):  # an empty list in the request would mean all
+        offsets = []
+    elif to == "forget":
+        if partitions:
+            raise invalid("a queue forgets whole topics, not partitions")
+        request.MergeFrom(pb.ResetQueueRequest(topics=topics, forget=True))
+        return await _reset(caller, request)
+    else:
+        place = named(to, caller.open_session().clock.wall_ms()) if isinstance(to, str) else to
+        if not partitions and not isinstance(place, int | BeforeEnd):
+            return await _reset(caller, _at(request, topics, place))
+        offsets = await _offsets_at(caller, name, place, topics, partitions)
+    request.offsets.extend(_offset_messages(offsets))
+    return await _reset(caller, request) if offsets else []
+
+
+async def _offsets_at(
+    caller: AdminCaller, name: str, place: Place, topics: Sequence[str], partitions: Sequence[TopicPartition]
+) -> list[QueueOffset]:
+    """Look up a place that the coordinator takes only as offsets. It raises them to the starts of the logs."""
+    request = pb.ResetQueueRequest(queue=name, validate_only=True)
+    names = _names([*topics, *(one.topic for one in partitions)])
+    found = await _reset(caller, _at(request, names, "latest" if isinstance(place, int | BeforeEnd) else place))
+    wanted = set(partitions)
+    for topic, partition in sorted(wanted - {TopicPartition(one.topic, one.partition) for one in found}):
+        raise UnknownPartitionError(Reason.UNKNOWN_PARTITION, f"topic {topic!r} has no partition {partition}")
+    found = [one for one in found if not wanted or one.topic in topics or (one.topic, one.partition) in wanted]
+    if isinstance(place, BeforeEnd):
+        return [one._replace(offset=max(0, one.offset - place.offsets)) for one in found]
+    return [one._replace(offset=place) for one in found] if isinstance(place, int) else found
+
+
+def _at(request: pb.ResetQueueRequest, topics: Sequence[str], place: object) -> pb.ResetQueueRequest:
+    """Complete a request for whole topics."""
+    request.topics.extend(topics)
+    if isinstance(place, Timestamp):
+        _check_number("a time in ms", place.ms, -MAX_OFFSET, MAX_OFFSET)
+        request.timestamp_ms = place.ms
+    else:
+        one_of("to", place, ("earliest", "latest"))
+        getattr(request, str(place)).SetInParent()
+    return request
+
+
+async def _reset(caller: AdminCaller, request: pb.ResetQueueRequest) -> list[QueueOffset]:
+    """A second reset would undo what workers have done since the first, so none is repeated."""
+    if request.validate_only:
+        answer = await caller.read(lambda c: c.queues.ResetQueue, request, pb.ResetQueueResponse)
+    else:
+        answer = await caller.change(lambda c: c.queues.ResetQueue, request, pb.ResetQueueResponse, repeatable=False)
+    return _offsets(answer.offsets)
+
+
+async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, validate_only: bool) -> RetriedJobs:
+    """See `Admin.retry_jobs`. It counts the letters first: jobs that fail again at once must not keep it going."""
+    most = limits.MAX_OPEN_JOBS if max_jobs is None else max_jobs
+    _check_number("max_jobs", most, 1, _MAX_UINT32)
+    request = pb.RetryJobsRequest(queue=name, max_jobs=most, validate_only=True)
+    answer = await caller.read(lambda c: c.queues.RetryJobs, request, pb.RetryJobsResponse)
+    if validate_only:
+        return RetriedJobs(answer.retried, answer.skipped, answer.more)
+    if not answer.more:
+        most = min(most, max(1, answer.retried + answer.skipped))
+    retried = skipped = 0
+    while True:
+        request = pb.RetryJobsRequest(queue=name, max_jobs=most - retried)
+        answer = await caller.change(lambda c: c.queues.RetryJobs, request, pb.RetryJobsResponse, repeatable=False)
+        retried, skipped = retried + answer.retried, skipped + answer.skipped
+        if not (answer.more and (answer.retried or answer.skipped) and retried < most):
+            return RetriedJobs(retried, skipped, answer.more)
