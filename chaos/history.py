@@ -68,6 +68,19 @@ for more. Each of these has one line, of type `ok`, with `began`:
 | | `began` on and had finished by `at` |
 | `group_offset` | group, topic, partition, offset: the committed offset at the end, as the coordinator says |
 
+Workers of queues send their lines in the same way, and keep their names too. The `send` of a job has `key` if it has
+one, and `due` if it is delayed. A delivery is named by [take, topic, partition, offset]; `take` counts a worker's takes:
+
+| f | fields |
+| --- | --- |
+| `queue` | queue, topics, lease_s, max_deliveries, ordered, dead_letter_topic: it was created |
+| `take` | queue, client, take, at, lease_s, waited_s, jobs: [[topic, partition, offset, value, deliveries], …]: their |
+| | leases began between `began` + `waited_s` and `at`. Kafka's clients have no receipts, and no `waited_s` |
+| `settle` | two lines, as a write. invoke: queue, at, settlements: [[*delivery, action, delay_s], …], with the |
+| | actions done, again, give_up, extend, untouched. ok: at, results: ok, gone, lost or unknown for each |
+| `job_handled` | job (a delivery), until: `process` had not cancelled its handler by then |
+| `dead_letters` | queue, letters: [[its offset, topic, partition, offset, value, attempts], …]: all, at the end |
+
 The runner's own actions have type `info` and process `nemesis` or `runner`:
 
 | f | fields |
@@ -81,6 +94,8 @@ The runner's own actions have type `info` and process `nemesis` or `runner`:
 | `end_of_log` | topic, partition, offset: where the final reading ended, after everything was healed |
 | `group_drained` | group, drained: true if it committed everything, after `waited_s`; false if it made no progress |
 | | for that long although the cluster was healthy; unread: [[topic, partition, committed, end], …] |
+| `workers_upset` | queue, what (`kill`, `freeze`, `leave`), workers (their number); `process` names their process |
+| `queue_drained` | queue, drained and waited_s as above; ends: [[topic, partition, end], …]; counts: the queue's own |
 
 Values are whole numbers, unique in a run. A record contains the number's decimal digits, and if it must be longer a
 space and padding. A tombstone is empty and has the digits in its header `value`.

@@ -24,12 +24,15 @@ LENGTHS_S: Mapping[str, Range] = {
     "pause-controller": (3.0, 15.0),
     "pause-node": (3.0, 15.0),
     "pause-coordinator": (3.0, 15.0),
+    "pause-queue-node": (3.0, 15.0),
     "leader-transfer": (14.0, 20.0),  # longer than preferred_leader_delay_ms, so that leaderships move
 }
 """Lengths of faults that need a special one. A profile can override them."""
 STEPWISE = frozenset({"kill-repeatedly", "restart-node", "rolling-restart"})
 """Faults that stop and start processes in steps. They never overlap with another fault of processes."""
-OF_PROCESSES = frozenset({"kill-coordinator", "pause-coordinator", "new-address", "new-addresses"})
+OF_PROCESSES = frozenset(
+    {"kill-coordinator", "pause-coordinator", "kill-queue-node", "pause-queue-node", "new-address", "new-addresses"}
+)
 """Faults of other groups that also kill or freeze processes."""
 SECOND_BEGINS = (0.1, 0.9)
 """When an overlapping fault begins, as a share of the first one's length."""

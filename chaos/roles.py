@@ -11,6 +11,8 @@ from penstock.chaos.cluster import Cluster
 from penstock.client import Admin, ClusterDescription, PenstockError
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1 import group_service_pb2_grpc
+from penstock.v1.queue_service_pb2 import FindQueueCoordinatorRequest
+from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 
 ASK_TIMEOUT_MS = 1_500
 """A node that does not answer within this time is skipped."""
@@ -61,11 +63,17 @@ class Roles:
     async def coordinator(self, group: str) -> int | None:
         """Return the coordinator of a consumer group, according to the first node that answers."""
         request = pb.FindCoordinatorRequest(group_id=group)
+        return await self._find(group_service_pb2_grpc.GroupServiceStub, "FindCoordinator", request)
+
+    async def queue_coordinator(self, queue: str) -> int | None:
+        """Return the coordinator of a queue, according to the first node that answers."""
+        return await self._find(QueueServiceStub, "FindQueueCoordinator", FindQueueCoordinatorRequest(queue=queue))
+
+    async def _find(self, stub: Any, method: str, request: object) -> int | None:
         for node_id in self._cluster.node_ids:
             async with grpc.aio.insecure_channel(self._cluster.client_address(node_id), _CHANNEL) as channel:
-                stub: Any = group_service_pb2_grpc.GroupServiceStub(channel)
                 try:
-                    return int((await stub.FindCoordinator(request, timeout=ASK_TIMEOUT_MS / 1000)).node_id)
+                    return int((await getattr(stub(channel), method)(request, timeout=ASK_TIMEOUT_MS / 1000)).node_id)
                 except grpc.aio.AioRpcError:
                     continue
         return None

@@ -197,7 +197,8 @@ class Run:
         if self._options.cluster_file is not None:  # an earlier run may have left faults
             options = replace(options, prefix=f"chaos-{secrets.token_hex(4)}-")
         workload = Workload(recorder, testbed.access, options, self._options.seed, _observed(testbed))
-        site = replace(testbed.site, groups=_groups(options))
+        queues = tuple(options.prefix + workers.queue for workers in options.workers)
+        site = replace(testbed.site, groups=_groups(options), queues=queues)
         nemesis = Nemesis(site, plan, recorder, registry.FAULTS)
         await _until_healthy(testbed, HEALTH_PATIENCE_S)
         is_healed = False

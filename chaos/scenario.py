@@ -10,6 +10,9 @@ from penstock.chaos.plan import Profile, Range
 from penstock.chaos.programs import prepare
 from penstock.chaos.workload import (
     COMPACTED,
+    DEAD_JOBS,
+    JOBS,
+    KAFKA_WORKER,
     MOVED,
     ORDERS,
     SIZED,
@@ -27,6 +30,7 @@ from penstock.chaos.workload import (
     TopicPlan,
     Transactors,
     Trimmers,
+    Workers,
     WorkloadOptions,
 )
 
@@ -248,7 +252,7 @@ GROUP_LIMITS = {"offsets_topic_partitions": 4}
 GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
-_APART = ("change", "address", "machine")
+_APART = ("change", "address", "machine", "queue")
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
@@ -278,6 +282,34 @@ def _changing(rate: float) -> WorkloadOptions:
     return replace(
         WorkloadOptions(topics=(TopicPlan(ORDERS, 6),), senders=(senders,)).only("senders"), members=(group,)
     )
+
+
+def working(workers: Workers, *senders: Senders) -> WorkloadOptions:
+    """Return a load of one queue, with these workers and senders."""
+    topics = (TopicPlan(JOBS, 6), TopicPlan(DEAD_JOBS, 2))
+    senders = tuple(replace(group, topics=(JOBS,)) for group in senders)
+    return WorkloadOptions(topics, senders, workers=(workers,)).only("senders", "workers")
+
+
+HUNDRED_WORKERS = working(
+    Workers(clients=("stub",)), Senders(count=1, rate=60.0), Senders(count=1, rate=40.0, compression="lz4")
+)
+KEYED_JOBS = Senders(count=2, rate=25.0, keyed=True, keys=120, delayed=0.05)
+"""Each key has a job every few seconds, so some usually wait behind one that is delayed or whose worker has died."""
+IN_ORDER = Workers(processes=6, per_process=8, ordered=True, lease_s=3.0, max_deliveries=3, pace_s=0.2, delay_s=3.0)
+QUEUE_LIMITS = GROUP_LIMITS | {"queues_topic_partitions": 2}
+_KILLS = {"kill-queue-node": 4.0, **dict.fromkeys(("kill-leader", "kill-controller", "kill-node", "kill-all"), 1.0)}
+_LINKS_AND_PAUSES = {
+    "pause-queue-node": 4.0,
+    **dict.fromkeys(("pause-leader", "pause-controller", "pause-all-briefly"), 1.0),
+    **{fault.name: 1.0 for fault in registry.GROUPS["link"]},
+}
+
+
+def _of_queues(name: str, summary: str, weights: Mapping[str, float], workload: WorkloadOptions) -> Scenario:
+    profile = Profile(weights, (2.0, 8.0), quiet_s=(6.0, 12.0), warm_up_s=10.0, overlap=0.2)
+    kafka = any(KAFKA_WORKER in workers.clients for workers in workload.workers)
+    return Scenario(name, summary, profile, 600.0, workload, limits=QUEUE_LIMITS, tail_s=10.0, kafka=kafka)
 
 
 _ALL: tuple[Scenario, ...] = (
@@ -412,6 +444,14 @@ _ALL: tuple[Scenario, ...] = (
         limits=GROUP_LIMITS,
         kafka=True,
     ),
+    _of_queues("queues", "100 workers on one queue while nodes and workers are killed", _KILLS, HUNDRED_WORKERS),
+    _of_queues("queue-links", "the same workers while links fail and nodes freeze", _LINKS_AND_PAUSES, HUNDRED_WORKERS),
+    _of_queues(
+        "queue-order",
+        "an ordered queue with delays and dead letters, under faults of nodes, links and workers",
+        _KILLS | {"pause-queue-node": 2.0, "cut-node": 2.0, "reset-links": 1.0, "rolling-restart": 1.0},
+        working(IN_ORDER, KEYED_JOBS),
+    ),
     replace(
         Scenario("quick-control", "no faults: everything must be acknowledged", Profile({}), 8.0, _PATIENT, tail_s=0.0),
         quick=True,
@@ -473,6 +513,17 @@ _ALL: tuple[Scenario, ...] = (
             members=(replace(MOVERS, count=3, at_first=2, every_s=1.5),),
         ),
         limits=GROUP_LIMITS,
+    ),
+    _quick(
+        "quick-queues",
+        "kill -9 of the coordinator and the workers of an ordered queue with delays and dead letters",
+        ["kill-queue-node"],
+        11.0,
+        workload=working(
+            replace(IN_ORDER, processes=3, per_process=4, lease_s=2.0, pace_s=0.1, delay_s=1.0, freeze_s=(0.5, 3.0)),
+            replace(KEYED_JOBS, delay_s=2.0),
+        ),
+        limits=QUEUE_LIMITS,
     ),
     _quick(
         "quick-kafka",

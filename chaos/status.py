@@ -18,6 +18,7 @@ def summary(verdict: Json, run: Json, folder: Path | None = None) -> str:
         *_verdict(verdict, run),
         *_shares(verdict),
         *_latency(verdict),
+        *_queues(verdict),
         *_aims(verdict),
         *_faults(verdict),
         *_anomalies(verdict),
@@ -53,6 +54,11 @@ def _latency(verdict: Json) -> Iterator[str]:
 
 def _is_known(found: Json, name: str) -> bool:
     return name in found and found[name]["p99_ms"] is not None
+
+
+def _queues(verdict: Json) -> Iterator[str]:
+    for queue in verdict.get("measures", {}).get("queues", ()):
+        yield from _wrapped(f"Queue {queue['queue']}: {words.queue_line(queue)}", 2)
 
 
 def _aims(verdict: Json) -> Iterator[str]:

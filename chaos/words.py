@@ -79,6 +79,17 @@ def first_of_each_kind(verdict: Json) -> list[tuple[Json, int]]:
     return [(anomaly, verdict.get("found", {}).get(kind, 1)) for kind, anomaly in firsts.items()]
 
 
+def queue_line(queue: Json) -> str:
+    """Describe what became of the jobs of a queue in one line."""
+    workers = sum(client["workers"] for client in queue["clients"].values())
+    drained = "not drained" if queue["drained_in_s"] is None else f"drained in {seconds(queue['drained_in_s'])}"
+    return (
+        f"{number(queue['counts'].get('done'))} jobs done by {workers} workers, "
+        f"{number(queue['dead_letters'])} dead letters, {number(queue['counts'].get('expired'))} leases ran out; "
+        f"longest time without a job done: {seconds(queue['longest_pause_s'])}; {drained}"
+    )
+
+
 def anomaly_line(anomaly: Json) -> str:
     """Describe an anomaly in one line."""
     place = [str(part) for part in (anomaly.get("topic"), anomaly.get("partition")) if part is not None]

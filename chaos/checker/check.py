@@ -52,7 +52,8 @@ def _reasons(facts: Facts) -> list[str]:
         more = f" and {len(unread) - NAMED} more" if len(unread) > NAMED else ""
         where = ", ".join(unread[:NAMED]) + more
         reasons.append(f"the final reading, in both isolation levels and to a known end, is incomplete for {where}")
-    return reasons
+    unfinished = [queue.name for queue in facts.queues if queue.drain is None or queue.letters_read is None]
+    return reasons + [f"queue {name} was not drained, or its dead letters were not read" for name in unfinished]
 
 
 def _due_spots(facts: Facts) -> list[int]:

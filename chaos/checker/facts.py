@@ -14,6 +14,7 @@ from penstock.chaos.checker.metadata import Metadata
 from penstock.chaos.checker.names import Names
 from penstock.chaos.checker.partition_logs import FINAL_COMMITTED, FINAL_UNCOMMITTED, Claim, PartitionLog
 from penstock.chaos.checker.polls import COMMITTED, UNCOMMITTED, Polls
+from penstock.chaos.checker.queues import Queues
 from penstock.chaos.checker.trims import Trim
 from penstock.chaos.checker.verdict import Operation
 from penstock.chaos.checker.writes import APPEND, FAIL, NEVER, OK, UNKNOWN, Appends, Writes
@@ -70,7 +71,7 @@ class Facts:
         self.final_ranges: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)
         """Positions before and after each poll of the final reading, by spot and isolation level."""
         self.metadata = Metadata()
-        self.groups = Memberships()
+        self.groups, self.queues = Memberships(), Queues()
         self.transactions = Transactions()
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
         self.line = 0

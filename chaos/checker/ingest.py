@@ -12,6 +12,7 @@ from penstock.chaos.checker.facts import Facts
 from penstock.chaos.checker.ingest_atomic import TransactionsReader
 from penstock.chaos.checker.ingest_groups import GroupsReader
 from penstock.chaos.checker.ingest_metadata import MetadataReader
+from penstock.chaos.checker.ingest_queues import QueuesReader
 from penstock.chaos.checker.ingest_reads import ReadsReader
 from penstock.chaos.checker.ingest_trims import TrimsReader
 from penstock.chaos.checker.ingest_writes import WritesReader
@@ -27,7 +28,8 @@ def ingest(path: Path) -> Facts:
     facts = Facts()
     reads = ReadsReader(facts)
     groups = GroupsReader(facts, reads.reposition)
-    handlers = _handlers(facts, reads, groups)
+    queues = QueuesReader(facts)
+    handlers = _handlers(facts, reads, groups, queues)
     try:
         with path.open(encoding="utf-8") as file:
             _read(file, facts, handlers)
@@ -40,6 +42,7 @@ def ingest(path: Path) -> Facts:
     except (TypeError, ValueError, OverflowError, AttributeError) as error:
         raise HistoryError(f"{path}:{facts.line}: a field has the wrong type: {error}") from error
     groups.finish()
+    queues.finish()
     _count_unfinished(facts)
     return facts
 
@@ -59,12 +62,16 @@ def _read(lines: Iterable[str], facts: Facts, handlers: dict[str, Handler]) -> N
         handlers[entry["f"]](entry)
 
 
-def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader) -> dict[str, Handler]:
+def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader, queues: QueuesReader) -> dict[str, Handler]:
     """Return the handler of each function of the history. Add new functions here."""
 
     def poll(entry: Entry) -> None:
         reads.poll(entry)
         groups.polled(entry)
+
+    def send(entry: Entry) -> None:
+        writes.send(entry)
+        queues.sent(entry)
 
     def remade(entry: Entry) -> None:
         facts.counts["remade"]["ok"] += 1
@@ -72,7 +79,9 @@ def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader) -> dict[st
 
     writes, metadata = WritesReader(facts), MetadataReader(facts)
     transactions = TransactionsReader(facts, writes)
+    own: dict[str, Handler]
     own = {"trim": TrimsReader(facts).trim, "poll": poll, "remade": remade, "remade_told": lambda _: None}
+    own |= {"send": send, **queues.handlers}
     return {**writes.handlers, **reads.handlers, **metadata.handlers, **groups.handlers, **transactions.handlers, **own}
 
 

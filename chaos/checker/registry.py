@@ -7,7 +7,26 @@ from penstock.chaos.checker.elections import ElectionSafety, MetadataBack, Metad
 from penstock.chaos.checker.epochs import EpochBack, EpochMismatch
 from penstock.chaos.checker.group_offsets import CommitRegressed, CommitSkip, GroupLost
 from penstock.chaos.checker.groups import DualOwner, GenerationBack, GroupStalled, ReleasedTooSoon, ZombieCommit
+from penstock.chaos.checker.jobs import (
+    DeadLetterTooSoon,
+    DuplicateDeadLetter,
+    JobLost,
+    JobSettledTwice,
+    QueueMiscounted,
+    QueueStalled,
+    WrongJob,
+)
 from penstock.chaos.checker.keys import LostLatest, Resurrected
+from penstock.chaos.checker.leases import (
+    DeliveryNotCounted,
+    JobHeldTwice,
+    JobTooEarly,
+    KeyHeldTwice,
+    KeyOutOfOrder,
+    Redelivered,
+    SettledJobReturns,
+    TooManyDeliveries,
+)
 from penstock.chaos.checker.missing import (
     AckedPastFinalLog,
     Compacted,
@@ -89,6 +108,20 @@ CHECKS: tuple[type[Check], ...] = (
     GroupStalled,
     GenerationBack,
     RemadeUnread,
+    JobLost,
+    JobHeldTwice,
+    SettledJobReturns,
+    JobSettledTwice,
+    WrongJob,
+    KeyHeldTwice,
+    KeyOutOfOrder,
+    JobTooEarly,
+    TooManyDeliveries,
+    DeliveryNotCounted,
+    DuplicateDeadLetter,
+    DeadLetterTooSoon,
+    QueueMiscounted,
+    QueueStalled,
 )
-ALLOWANCES: tuple[type[Allowance], ...] = (IntSendSkip, RepeatedSend, UnexplainedGap, Dropped, Compacted)
+ALLOWANCES: tuple[type[Allowance], ...] = (IntSendSkip, RepeatedSend, UnexplainedGap, Dropped, Compacted, Redelivered)
 KINDS: tuple[str, ...] = tuple(check.kind for check in CHECKS)

@@ -49,6 +49,8 @@ class Site:
     """A folder for files that faults need."""
     groups: tuple[Group, ...] = ()
     """Empty: the workload has no consumer groups."""
+    queues: tuple[str, ...] = ()
+    """The names of the workload's queues."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from penstock.chaos.faults import addresses, changes, clock, disks, groups, links, membership, process, silence
+from penstock.chaos.faults import addresses, changes, clock, disks, groups, links, membership, process, queues, silence
 from penstock.chaos.faults.base import Fault
 
 GROUPS: Mapping[str, tuple[Fault, ...]] = {
@@ -14,6 +14,7 @@ GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "disk": disks.FAULTS,
     "clock": clock.FAULTS,
     "group": groups.FAULTS,
+    "queue": queues.FAULTS,
     "change": changes.FAULTS,
 }
 FAULTS: Mapping[str, Fault] = {fault.name: fault for faults in GROUPS.values() for fault in faults}

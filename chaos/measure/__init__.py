@@ -11,6 +11,8 @@ from typing import Any
 
 from penstock.chaos.history import Entry
 from penstock.chaos.measure.aims import Aim, Availability, aims_of, availability_of
+from penstock.chaos.measure.jobs import FUNCTIONS as OF_QUEUES
+from penstock.chaos.measure.jobs import Jobs
 from penstock.chaos.measure.judged import Judged
 from penstock.chaos.measure.latency import Latency, latency_of
 from penstock.chaos.measure.recovery import Recovery, recoveries
@@ -64,6 +66,8 @@ class Measures:
     series: Series
     latency: Latency
     """Of sends."""
+    queues: tuple[dict[str, Any], ...] = ()
+    """See `jobs`."""
 
     def to_json(self) -> dict[str, Any]:
         """Return everything except the aims, which the verdict has separately."""
@@ -81,6 +85,7 @@ class Measures:
             "faults": [found.to_json() for found in self.faults],
             "series": self.series.to_json(),
             "latency": self.latency.to_json(),
+            "queues": list(self.queues),
         }
 
 
@@ -99,6 +104,7 @@ class _Gathered:
         self.writes = Writes()
         self.reads = Reads()
         self.faults = Faults()
+        self.jobs = Jobs()
         self.phases: list[tuple[str, float]] = []
         self.end = 0.0
 
@@ -108,6 +114,8 @@ class _Gathered:
             self.writes.feed(entry)
         elif f == "poll":
             self.reads.feed(entry)
+        elif f in OF_QUEUES:
+            self.jobs.feed(entry)
         elif f == "fault":
             self.faults.feed(entry)
         elif f == "phase":
@@ -122,6 +130,7 @@ class _Gathered:
         overall = judged.within(0.0, self.end + 1)
         by_f = _shares(self.writes, self.writes.f, WRITES)
         records = bytes(WRITES[f] in RECORD_WRITES for f in self.writes.f)
+        series = series_of(self.writes, self.reads, self.end)
         return Measures(
             duration_s=self.end,
             load=load,
@@ -135,8 +144,9 @@ class _Gathered:
             records_read=self.reads.records,
             faults=tuple(FaultMeasure(fault, found, _of(fault, back)) for fault, found in served),
             aims=aims_of(overall, served, back),
-            series=series_of(self.writes, self.reads, self.end),
+            series=series,
             latency=latency_of(self.writes, load, faults),
+            queues=self.jobs.result(load, series.bin_s, len(series.records_read)),
         )
 
     def _load(self) -> tuple[float, float]:

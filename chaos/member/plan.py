@@ -1,4 +1,4 @@
-"""The options of members, and of senders with Kafka's clients. Pure. The runner sends them as a line of JSON."""
+"""The options of members, workers, and senders with Kafka's clients. Pure. The runner sends them as a line of JSON."""
 
 import json
 from collections.abc import Mapping
@@ -8,6 +8,8 @@ from typing import Literal, Self
 Commits = Literal["auto", "manual", "process", "transactions"]
 Stall = Literal["block", "wait"]
 """How a handler takes too long: `block` blocks the event loop, `wait` does not."""
+WorkerClient = Literal["stub", "process", "librdkafka"]
+"""What a worker uses: the generated gRPC stub, `Consumer.process`, or confluent-kafka's ShareConsumer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,37 @@ class MemberPlan:
     program: tuple[str, ...] = ()
     """The command that runs the client's program; empty if the member's own process can do it."""
     job: str = "member"
+
+    def to_line(self) -> bytes:
+        """Return the plan as a line, which `from_line` reads."""
+        return json.dumps(asdict(self)).encode() + b"\n"
+
+    @classmethod
+    def from_line(cls, line: bytes) -> Self:
+        """Read a plan."""
+        found = json.loads(line)
+        return cls(**{**found, "topics": tuple(found["topics"])})
+
+
+@dataclass(frozen=True, slots=True)
+class WorkersPlan:
+    """The options of a process with workers of a queue. `Workers` in the workload's options explains most."""
+
+    bootstrap: str
+    address_map: Mapping[str, str]
+    queue: str
+    topics: tuple[str, ...]
+    clock_zero: float
+    client: WorkerClient
+    name: str
+    seed: str
+    count: int
+    lease_s: float
+    most_jobs: int
+    pace_s: float
+    delay_s: float
+    in_hurry: bool
+    job: str = "work"
 
     def to_line(self) -> bytes:
         """Return the plan as a line, which `from_line` reads."""

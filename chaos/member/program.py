@@ -16,8 +16,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from penstock.chaos.history import value_of
+from penstock.chaos.member import stub_workers
+from penstock.chaos.member.jobs import Orders
 from penstock.chaos.member.mover import Mover
-from penstock.chaos.member.plan import MemberPlan, SenderPlan, Stall
+from penstock.chaos.member.plan import MemberPlan, SenderPlan, Stall, WorkersPlan
 from penstock.chaos.member.voice import Voice
 from penstock.chaos.member.witness import Witness
 from penstock.client import Consumer, PenstockError, Record
@@ -33,6 +35,9 @@ def live(connection: socket.socket) -> None:
     reader = connection.makefile("rb", buffering=0)  # what follows the plan may be for another program
     line = reader.readline()
     asked = json.loads(line)
+    if asked["job"] == "work":
+        _work(WorkersPlan.from_line(line), connection, reader)
+        return
     if asked["program"]:
         for standard in (sys.stdin, sys.stdout):
             os.dup2(connection.fileno(), standard.fileno())
@@ -56,6 +61,17 @@ def live(connection: socket.socket) -> None:
         return
     logging.getLogger("penstock").addHandler(logging.NullHandler())  # the client's warnings are expected here
     asyncio.run(Member(plan, Voice(connection, plan.clock_zero)).run(reader))
+
+
+def _work(plan: WorkersPlan, connection: socket.socket, reader: Iterable[bytes]) -> None:
+    """Run the workers of a queue."""
+    orders = Orders(reader, in_hurry=plan.in_hurry)
+    if plan.client == "librdkafka":
+        from penstock.chaos.member import share_workers  # noqa: PLC0415  it must not be loaded before the fork
+
+        share_workers.live(plan, connection, orders)
+    else:
+        stub_workers.live(plan, connection, orders)
 
 
 class _Watched(Consumer):

@@ -85,7 +85,7 @@ def _draw(measures: Json) -> "Figure":
     _lane(lane, faults, rows, duration)
     _throughput(throughput, measures["series"])
     _latency(latency, measures["series"])
-    _reading(reading, measures["series"])
+    _reading(reading, measures["series"], measures.get("queues", ()))
     _shade((throughput, latency, reading), faults, duration)
     _phases((throughput, latency, reading), measures)
     reading.set_xlim(0, duration)
@@ -164,10 +164,12 @@ def _latency(axes: "Axes", series: Json) -> None:
     axes.legend(loc="upper left", bbox_to_anchor=(0, 1.14), ncols=3, frameon=False, fontsize=8)
 
 
-def _reading(axes: "Axes", series: Json) -> None:
-    rates = [count / series["bin_s"] for count in series["records_read"]]
+def _reading(axes: "Axes", series: Json, queues: Sequence[Json]) -> None:
+    """Draw the records that were read, or the jobs that were done if the run has queues."""
+    columns = [queue["done"] for queue in queues] or [series["records_read"]]
+    rates = [sum(counts) / series["bin_s"] for counts in zip(*columns, strict=True)]
     axes.stackplot(_times(series), rates, colors=["#8fb9a8"], step="post", linewidth=0)
-    axes.set_ylabel("read / s")
+    axes.set_ylabel("jobs done / s" if queues else "read / s")
     _limit(axes, rates)
 
 

@@ -1,11 +1,15 @@
 """Clients that write, read and change topics while faults happen, and record their operations and the results.
 
 Each part has a module. To add one, write a Process subclass and its options, and add a line to `workload`. Members of
-consumer groups run in separate system processes: `crews`, `slots`, `lives`, and penstock.chaos.member.
+consumer groups run in separate system processes: `crews`, `slots`, `lives`, and penstock.chaos.member. So do the
+workers of queues: `pools`.
 """
 
 from penstock.chaos.workload.options import (
     COMPACTED,
+    DEAD_JOBS,
+    JOBS,
+    KAFKA_WORKER,
     LEDGER,
     MOVED,
     ORDERS,
@@ -26,6 +30,7 @@ from penstock.chaos.workload.options import (
     TopicPlan,
     Transactors,
     Trimmers,
+    Workers,
     WorkloadOptions,
 )
 from penstock.chaos.workload.process import FinalReadError, Progress, WorkloadError
@@ -33,6 +38,9 @@ from penstock.chaos.workload.workload import Workload
 
 __all__ = [
     "COMPACTED",
+    "DEAD_JOBS",
+    "JOBS",
+    "KAFKA_WORKER",
     "LEDGER",
     "MOVED",
     "ORDERS",
@@ -55,6 +63,7 @@ __all__ = [
     "TopicPlan",
     "Transactors",
     "Trimmers",
+    "Workers",
     "Workload",
     "WorkloadError",
     "WorkloadOptions",

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from penstock.chaos.member.plan import MemberPlan, SenderPlan, Stall
+from penstock.chaos.member.plan import MemberPlan, SenderPlan, Stall, WorkersPlan
 from penstock.client import TopicPartition
 
 PROGRAM = (sys.executable, "-P", "-m", "penstock.chaos.member.nursery")
@@ -142,7 +142,7 @@ class Nursery:
         await asyncio.gather(*(life.ended() for life in self._lives), return_exceptions=True)
         self._folder.cleanup()
 
-    async def birth(self, plan: MemberPlan | SenderPlan, told: Told) -> Life:
+    async def birth(self, plan: MemberPlan | SenderPlan | WorkersPlan, told: Told) -> Life:
         """Start a member. Raises OSError, TimeoutError if the nursery has ended."""
         async with asyncio.timeout(BIRTH_PATIENCE_S):
             reader, writer = await asyncio.open_unix_connection(self._address, limit=MOST_LINE_BYTES)

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal, Self
 
-from penstock.chaos.member.plan import Commits, Stall
+from penstock.chaos.member.plan import Commits, Stall, WorkerClient
 from penstock.client.records import Isolation
 
 Acks = Literal["none", "leader", "all"]
@@ -20,6 +20,10 @@ TRANSFERS = "transfers"
 """A topic that is written to in transactions only."""
 MOVED = "moved"
 """A topic to which members of groups copy what they read, in transactions."""
+JOBS = "jobs"
+"""A topic that is worked off as a queue."""
+DEAD_JOBS = "dead-jobs"
+KAFKA_WORKER: WorkerClient = "librdkafka"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +77,10 @@ class Senders:
     """Limit of each sender's records without an outcome. Above it, due records are skipped and counted."""
     crash_every_s: float | None = None
     """About this often, a producer is abandoned without closing, and a new one is opened."""
+    delayed: float = 0.0
+    """Share of records that a queue must not give at once."""
+    delay_s: float = 5.0
+    """Their longest delay."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,6 +288,33 @@ class Members:
 
 
 @dataclass(frozen=True, slots=True)
+class Workers:
+    """The workers of one queue, several in each process. Its topics must delete nothing, and have no transactions."""
+
+    processes: int = 10
+    per_process: int = 10
+    clients: tuple[WorkerClient, ...] = ("stub",)
+    """The processes take these in turn."""
+    queue: str = "work"
+    topics: tuple[str, ...] = (JOBS,)
+    dead_letter_topic: str = DEAD_JOBS
+    ordered: bool = False
+    lease_s: float = 5.0
+    max_deliveries: int = 4
+    most_jobs: int = 4
+    """Maximum number of jobs that a worker takes at once."""
+    pace_s: float = 0.3
+    """How long a worker needs for them, on average."""
+    delay_s: float = 0.0
+    """Longest delay with which a job is put back."""
+    every_s: float = 2.0
+    """About this often something happens to a process."""
+    upsets: Mapping[str, float] = field(default_factory=lambda: {"kill": 3.0, "freeze": 1.0, "leave": 1.0})
+    freeze_s: tuple[float, float] = (0.5, 9.0)
+    """From shorter to longer than a lease."""
+
+
+@dataclass(frozen=True, slots=True)
 class WorkloadOptions:
     """The options of a whole workload. There can be several groups of senders with different options."""
 
@@ -299,6 +334,8 @@ class WorkloadOptions:
     prefix: str = ""
     """Prefix of all topic names. A cluster that was used in an earlier run needs a new one."""
     remakers: Remakers = Remakers()
+    workers: tuple[Workers, ...] = ()
+    """Queues with different names and dead-letter topics."""
 
     @property
     def rate(self) -> float:
@@ -318,4 +355,5 @@ class WorkloadOptions:
             trimmers=self.trimmers if "trimmers" in parts else replace(self.trimmers, count=0),
             transactors=self.transactors if "transactors" in parts else replace(self.transactors, count=0),
             members=self.members if "members" in parts else (),
+            workers=self.workers if "workers" in parts else (),
         )

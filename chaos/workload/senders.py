@@ -9,6 +9,8 @@ after later ones, but acknowledged records are in order even then.
 
 import asyncio
 import functools
+import math
+import time
 from typing import Any, NamedTuple
 
 from penstock.chaos.history import HEADER, payload
@@ -17,6 +19,7 @@ from penstock.chaos.workload.process import Common, Pending, Process, WorkloadEr
 from penstock.client import NO_OFFSET, Delivery, PenstockError, Producer, TopicPartition
 from penstock.client.producer.options import ProducerOptions
 from penstock.protocol.keys import partition_of
+from penstock.protocol.limits import NOT_BEFORE_HEADER
 from penstock.protocol.reasons import Reason
 
 TICK_S = 0.1
@@ -40,6 +43,7 @@ class Sender(Process):
         self._group = group
         self._targets = self._make_targets()
         self._droppers = common.droppers()
+        self._queued = {common.topic(name) for workers in common.options.workers for name in workers.topics}
         self._fields = {"acks": group.acks, "idempotent": group.idempotent}
         self._due = 0.0
         """Records that are due but neither sent nor skipped yet."""
@@ -98,6 +102,13 @@ class Sender(Process):
         is_tombstone = self._group.tombstones > 0 and self.rng.random() < self._group.tombstones
         record = None if is_tombstone else payload(value, size)
         fields = self._fields | self._dropping_fields(target, record)
+        headers = [(HEADER, payload(value))] if is_tombstone else []
+        if topic in self._queued and target.key is not None:
+            fields["key"] = target.key.decode()
+        if self._group.delayed > 0 and self.rng.random() < self._group.delayed:
+            delay_s = self.rng.uniform(0, self._group.delay_s)
+            fields["due"] = round(self.recorder.now() + delay_s, 6)
+            headers.append((NOT_BEFORE_HEADER, b"%d" % math.ceil(1000 * (time.time() + delay_s))))
         self.common.wrote(target.partition)
         pending = self.invoke("send", topic=topic, partition=partition, value=value, **fields)
         self.under_way += 1
@@ -106,7 +117,7 @@ class Sender(Process):
                 topic,
                 record,
                 key=target.key,
-                headers=((HEADER, payload(value)),) if is_tombstone else (),
+                headers=tuple(headers),
                 partition=None if target.key is not None else partition,
                 on_delivery=functools.partial(self._told, pending, target.partition),
             )

@@ -17,6 +17,7 @@ from penstock.chaos.workload.final import FinalReading
 from penstock.chaos.workload.kafka_senders import KafkaSender
 from penstock.chaos.workload.observers import Observer
 from penstock.chaos.workload.options import Access, WorkloadOptions
+from penstock.chaos.workload.pools import Pool
 from penstock.chaos.workload.preparing import Preparer
 from penstock.chaos.workload.process import Common, Process, Progress, WorkloadError
 from penstock.chaos.workload.program_senders import ProgramSender
@@ -48,7 +49,7 @@ class Workload:
         self._access = dict(access)
         self._observed = dict(observed or {})
         self._tasks: dict[asyncio.Task[None], Process] = {}
-        self._crews: list[Crew] = []
+        self._crews: list[Crew | Pool] = []
 
     @property
     def progress(self) -> Progress:
@@ -65,7 +66,7 @@ class Workload:
         return next(iter(self._common.faults), None)
 
     async def prepare(self, patience_s: float = PREPARE_PATIENCE_S) -> None:
-        """Create the topics, wait for their leaders, and start the first members of groups. Raises WorkloadError."""
+        """Create the topics, wait for their leaders, and start the first members and workers. Raises WorkloadError."""
         host, access = next(iter(self._access.items()))
         await Preparer(self._common, host, access).prepare(patience_s)
         for members in self._common.options.members:
@@ -75,6 +76,10 @@ class Workload:
                 await crew.open()
             except (OSError, TimeoutError) as error:
                 raise WorkloadError(f"no member of group {members.group} could be started: {error}") from error
+        for workers in self._common.options.workers:
+            pool = Pool(self._common, self._access, workers)
+            self._crews.append(pool)
+            await pool.open(patience_s)
 
     def start(self) -> None:
         """Start the clients."""
@@ -90,12 +95,12 @@ class Workload:
     async def stop(self, patience_s: float, *, is_sound: bool = False) -> None:
         """Begin no more operations, and wait until all are complete, for about `patience_s`. The rest is then unknown.
 
-        `is_sound`: the cluster is healthy, so consumer groups must read everything, which takes more time.
+        `is_sound`: the cluster is healthy, so groups and queues must get through everything, which takes more time.
         Raises WorkloadError if the workload itself failed.
         """
         self._common.patience_s = patience_s
         self._common.stopping.set()
-        crews = {task for task, process in self._tasks.items() if isinstance(process, Crew | Remaker)}
+        crews = {task for task, process in self._tasks.items() if isinstance(process, Crew | Pool | Remaker)}
         await _wait(self._tasks.keys() - crews, patience_s + 5)
         self._common.is_sound = is_sound
         self._common.settled.set()

@@ -1,0 +1,172 @@
+"""Checks what became of the jobs of a queue: each was done, or is one dead letter."""
+
+from collections.abc import Iterator, Sequence
+from typing import ClassVar
+
+from penstock.chaos.checker.anomaly import at
+from penstock.chaos.checker.facts import Facts
+from penstock.chaos.checker.partition_logs import FINAL
+from penstock.chaos.checker.queues import DONE, GIVE_UP, Delivery, Drain, Job, Queue
+from penstock.chaos.checker.verdict import Anomaly, Operation
+
+OPEN_COUNTS = ("waiting", "leased", "dying")
+
+
+def _drained(facts: Facts) -> Iterator[tuple[Queue, Drain]]:
+    """Return the queues that had no open job at the end, and whose letters were read."""
+    for queue in facts.queues:
+        if queue.drain is not None and queue.drain.is_drained and queue.letters_read is not None:
+            yield queue, queue.drain
+
+
+def _records(facts: Facts, queue: Queue, drain: Drain) -> dict[Job, int]:
+    """Return the values of a queue's jobs: what was acknowledged, or was in the log when the queue was drained."""
+    writes, found = facts.writes, {}
+    for spot, end in drain.ends.items():
+        log = facts.logs[spot]
+        found |= {Job(spot, offset): log.values[offset] for offset in range(min(end, len(log))) if log.seen[offset]}
+    for row in writes.acknowledged:
+        if facts.spots[writes.spots[row]].topic in queue.topics:
+            found[Job(writes.spots[row], writes.offsets[row])] = writes.values[row]
+    return found
+
+
+def _may_end_by(action: str, deliveries: Sequence[Delivery]) -> bool:
+    """Whether such a settlement may have ended a job. With a receipt, only that of its last delivery can."""
+    last = max((delivery.number for delivery in deliveries), default=0)
+    return any(any(one.settled(action)) for one in deliveries if one.number == last or not one.has_receipt)
+
+
+def _operations(queue: Queue, job: Job) -> list[Operation]:
+    deliveries = queue.deliveries.get(job, ())
+    found = [part.operation for delivery in deliveries for part in (delivery, *delivery.settlements)]
+    return [*found, queue.letters_read] if job in queue.letters and queue.letters_read else found
+
+
+class JobLost:
+    """A queue has no open jobs, but a record was neither done nor is it a dead letter (rules 50 and 54).
+
+    A DONE without an answer counts, since it may have arrived.
+    """
+
+    kind: ClassVar[str] = "job-lost"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue, drain in _drained(facts):
+            for job, value in _records(facts, queue, drain).items():
+                deliveries = queue.deliveries.get(job, [])
+                if job not in queue.letters and not _may_end_by(DONE, deliveries):
+                    message = (
+                        f"value {value} at offset {job.offset} was neither done nor is it a dead letter of queue "
+                        f"{queue.name}; deliveries: {len(deliveries)}"
+                    )
+                    row = facts.writes.rows.get(value)
+                    sent = [] if row is None else [facts.write_operation(row)]
+                    yield at(facts, self.kind, message, job.spot, *sent, *_operations(queue, job))
+
+
+class JobSettledTwice:
+    """Two DONE or GIVE_UP of a job were answered OK, or a job that was done is a dead letter too (rule 49).
+
+    Kafka's clients are left out: a node that has repeated their settlement reports success if the job is gone.
+    """
+
+    kind: ClassVar[str] = "job-settled-twice"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue in facts.queues:
+            for job, deliveries in queue.deliveries.items():
+                ends = [f"done by {one.worker}" for one in deliveries if one.surely(DONE)]
+                given_up = [f"given up by {one.worker}" for one in deliveries if one.surely(GIVE_UP)]
+                ends += given_up or ["a dead letter"] * (job in queue.letters)
+                if len(ends) > 1:
+                    message = f"offset {job.offset} is {' and '.join(ends)}"
+                    yield at(facts, self.kind, message, job.spot, *_operations(queue, job))
+
+
+class WrongJob:
+    """A job or a dead letter has another value than the final reading has at its offset (rule 58)."""
+
+    kind: ClassVar[str] = "wrong-job"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue in facts.queues:
+            for job in sorted({*queue.deliveries, *queue.letters}):
+                if not facts.is_complete(job.spot):
+                    continue
+                log = facts.logs[job.spot]
+                value = log.values[job.offset] if job.offset < len(log) and log.seen[job.offset] & FINAL else None
+                values = {one.value for one in queue.deliveries.get(job, ())}
+                values |= {one.value for one in queue.letters.get(job, ())}
+                for wrong in sorted(values - {value}):
+                    there = "nothing" if value is None else f"value {value}"
+                    message = f"queue {queue.name} had value {wrong} at offset {job.offset}, where the log has {there}"
+                    yield at(facts, self.kind, message, job.spot, *_operations(queue, job))
+
+
+class DuplicateDeadLetter:
+    """A job has several dead letters (rule 54)."""
+
+    kind: ClassVar[str] = "duplicate-dead-letter"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue in facts.queues:
+            for job, letters in queue.letters.items():
+                if len(letters) > 1:
+                    message = f"offset {job.offset} has dead letters at {', '.join(str(one.offset) for one in letters)}"
+                    yield at(facts, self.kind, message, job.spot, *_operations(queue, job))
+
+
+class DeadLetterTooSoon:
+    """A job is a dead letter, although it had deliveries left and no worker gave it up."""
+
+    kind: ClassVar[str] = "dead-letter-too-soon"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue in facts.queues:
+            for job, (letter, *_) in queue.letters.items():
+                if letter.attempts < queue.max_deliveries and not _may_end_by(GIVE_UP, queue.deliveries.get(job, [])):
+                    after = f"after {letter.attempts} of {queue.max_deliveries} deliveries"
+                    message = f"offset {job.offset} is a dead letter {after}, and nobody gave it up"
+                    yield at(facts, self.kind, message, job.spot, *_operations(queue, job))
+
+
+class QueueMiscounted:
+    """The totals of a drained queue differ from the numbers of its records and of its dead letters.
+
+    This also finds the loss of a job whose DONE had no answer.
+    """
+
+    kind: ClassVar[str] = "queue-miscounted"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue, drain in _drained(facts):
+            records, letters = sum(drain.ends.values()), len(queue.letters)
+            done, given_up = drain.counts.get("done", 0), drain.counts.get("given_up", 0)
+            if (done, given_up) != (records - letters, letters):
+                message = (
+                    f"queue {queue.name} counts {done} jobs as done and {given_up} as given up, "
+                    f"but {letters} of its {records} records are dead letters"
+                )
+                yield Anomaly(self.kind, message, operations=(drain.operation,))
+
+
+class QueueStalled:
+    """A queue with open jobs and workers made no progress for a long time, in a healthy cluster."""
+
+    kind: ClassVar[str] = "queue-stalled"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue in facts.queues:
+            drain = queue.drain
+            if drain is not None and not drain.is_drained:
+                left = ", ".join(f"{drain.counts[name]} {name}" for name in OPEN_COUNTS if name in drain.counts)
+                message = f"queue {queue.name} made no progress for {drain.waited_s:.0f} s: {left or 'no answer'}"
+                yield Anomaly(self.kind, message, operations=(drain.operation,))

@@ -1,0 +1,190 @@
+"""Checks to whom and when a queue gives its jobs.
+
+A worker holds a job from the answer on, until its lease ends by its own clock or it sends a settlement. The answer OK
+shows that the lease had lasted until then. Kafka's clients are not told when a lease began, so the earliest possible
+time counts. A worker that is frozen or killed holds its jobs until their leases end.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import ClassVar
+
+from penstock.chaos.checker.anomaly import at
+from penstock.chaos.checker.facts import Facts
+from penstock.chaos.checker.queues import AGAIN, DONE, GIVE_UP, GONE, OK, UNTOUCHED, Delivery, Settlement
+from penstock.chaos.checker.verdict import Anomaly
+
+CLOCKS_S = 0.01
+"""By so much a node's wall clock, which ends delays, may differ from the history's."""
+
+
+def _jobs(facts: Facts) -> Iterator[list[Delivery]]:
+    return (deliveries for queue in facts.queues for deliveries in queue.deliveries.values())
+
+
+def _keys(facts: Facts) -> Iterator[tuple[str, list[Delivery]]]:
+    """Return the deliveries of each key in each partition of the ordered queues."""
+    for queue in facts.queues:
+        found: dict[tuple[int, str], list[Delivery]] = defaultdict(list)
+        for job, deliveries in queue.deliveries.items() if queue.is_ordered else ():
+            if (key := facts.queues.keys.get(deliveries[0].value)) is not None:
+                found[job.spot, key] += deliveries
+        yield from ((key, deliveries) for (_, key), deliveries in found.items())
+
+
+def _overlaps(deliveries: Iterable[Delivery]) -> Iterator[tuple[Delivery, Delivery]]:
+    """Return pairs of which neither lease can have ended before the other began."""
+    longest: Delivery | None = None
+    for delivery in sorted(deliveries, key=lambda delivery: delivery.at):
+        if longest is not None and longest.end > delivery.at and delivery.end > longest.at:
+            yield longest, delivery
+        if longest is None or delivery.end > longest.end:
+            longest = delivery
+
+
+def _anomaly(facts: Facts, kind: str, message: str, *parts: Delivery | Settlement) -> Anomaly:
+    spot = next(part.job.spot for part in parts if isinstance(part, Delivery))
+    return at(facts, kind, message, spot, *(part.operation for part in parts))
+
+
+def _got(delivery: Delivery) -> str:
+    return f"{delivery.worker} got offset {delivery.job.offset} at {delivery.at:.3f} s"
+
+
+class JobHeldTwice:
+    """A worker got a job while another held it (rule 48)."""
+
+    kind: ClassVar[str] = "job-held-twice"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for deliveries in _jobs(facts):
+            for first, second in _overlaps(deliveries):
+                message = f"{_got(second)}, which {first.worker} held until {first.end:.3f} s"
+                yield _anomaly(facts, self.kind, message, first, second)
+
+
+class KeyHeldTwice:
+    """In an ordered queue, a worker got a job while another job of its key was held (rule 51)."""
+
+    kind: ClassVar[str] = "key-held-twice"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for key, deliveries in _keys(facts):
+            for first, second in _overlaps(deliveries):
+                if first.job != second.job:
+                    held = f"{first.worker} held offset {first.job.offset} until {first.end:.3f} s"
+                    yield _anomaly(facts, self.kind, f"{key}: {_got(second)}, but {held}", first, second)
+
+
+class KeyOutOfOrder:
+    """In an ordered queue, a job was given after a later one of its key (rule 51)."""
+
+    kind: ClassVar[str] = "key-out-of-order"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for key, deliveries in _keys(facts):
+            later: Delivery | None = None
+            descending = sorted(deliveries, key=lambda delivery: (-delivery.job.offset, delivery.at))
+            for _, grouped in groupby(descending, key=lambda delivery: delivery.job):
+                own = list(grouped)
+                for delivery in own:
+                    if later is not None and min(delivery.at, delivery.end) > later.at:
+                        message = f"{key}: {_got(delivery)}, after {_got(later)}"
+                        yield _anomaly(facts, self.kind, message, later, delivery)
+                if later is None or own[0].at < later.at:
+                    later = own[0]
+
+
+class SettledJobReturns:
+    """A job was given again after a DONE or GIVE_UP that was answered OK, or after the answer GONE (rule 47)."""
+
+    kind: ClassVar[str] = "settled-job-returns"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for deliveries in _jobs(facts):
+            closing = [(one, own) for own in deliveries for one in own.settlements if self._closes(one)]
+            if not closing:
+                continue
+            settlement, settled = min(closing, key=lambda pair: pair[0].answered)
+            last = settled.number if settlement.result == OK and settled.has_receipt else math.inf
+            for delivery in deliveries:
+                if delivery.since > settlement.answered or delivery.number > last:
+                    said = f"{settlement.action} of {settled.worker} was answered {settlement.result}"
+                    message = f"{_got(delivery)}, although {said} at {settlement.answered:.3f} s"
+                    yield _anomaly(facts, self.kind, message, settled, settlement, delivery)
+
+    def _closes(self, settlement: Settlement) -> bool:
+        return settlement.result == GONE or (settlement.result == OK and settlement.action in (DONE, GIVE_UP))
+
+
+class JobTooEarly:
+    """A job was given before its header says, or before the delay with which it was put back had ended (rule 52)."""
+
+    kind: ClassVar[str] = "job-too-early"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for deliveries in _jobs(facts):
+            due = facts.queues.due.get(deliveries[0].value, -math.inf)
+            causes: list[Settlement] = []
+            for _, grouped in groupby(sorted(deliveries, key=_number), key=_number):
+                own = list(grouped)
+                for delivery in own:
+                    if delivery.at < due - CLOCKS_S:
+                        message = f"{_got(delivery)}, which was due at {due:.3f} s"
+                        yield _anomaly(facts, self.kind, message, *causes, delivery)
+                for again in filter(None, (delivery.surely(AGAIN) for delivery in own)):
+                    due, causes = again.sent + again.delay_s, [again]
+
+
+def _number(delivery: Delivery) -> int:
+    return delivery.number
+
+
+class TooManyDeliveries:
+    """A delivery has a number above the queue's limit (rule 53)."""
+
+    kind: ClassVar[str] = "too-many-deliveries"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for queue in facts.queues:
+            for deliveries in queue.deliveries.values():
+                last = max(deliveries, key=_number)
+                if last.number > queue.max_deliveries:
+                    message = f"{_got(last)} as delivery {last.number}; the limit is {queue.max_deliveries}"
+                    yield _anomaly(facts, self.kind, message, *deliveries)
+
+
+class DeliveryNotCounted:
+    """Two deliveries of a job have one number, and neither was put back untouched. So the limit means nothing."""
+
+    kind: ClassVar[str] = "delivery-not-counted"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for deliveries in _jobs(facts):
+            counted: dict[int, Delivery] = {}
+            for delivery in deliveries:
+                if any(delivery.settled(UNTOUCHED)):
+                    continue
+                first = counted.setdefault(delivery.number, delivery)
+                if first is not delivery:
+                    message = f"{_got(delivery)} as delivery {delivery.number}, as {first.worker} had before"
+                    yield _anomaly(facts, self.kind, message, first, delivery)
+
+
+class Redelivered:
+    """Deliveries after a job's first one: it was put back, or its lease ran out."""
+
+    kind: ClassVar[str] = "redelivered"
+
+    def count(self, facts: Facts) -> int:
+        """See Allowance."""
+        return sum(len(deliveries) - 1 for deliveries in _jobs(facts))

@@ -1,0 +1,149 @@
+"""What a history says about queues: who was given which job, how it was settled, and which are dead letters."""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from penstock.chaos.checker.verdict import Operation
+
+DONE, AGAIN, GIVE_UP, EXTEND, UNTOUCHED = ACTIONS = "done", "again", "give_up", "extend", "untouched"
+OK, GONE, LOST = RESULTS = "ok", "gone", "lost"
+UNKNOWN = "unknown"
+"""The result of a settlement without an answer."""
+
+
+class Job(NamedTuple):
+    """The place of a record."""
+
+    spot: int
+    offset: int
+
+
+@dataclass(slots=True)
+class Settlement:
+    """What a worker said about a delivery, and the answer."""
+
+    op: int
+    action: str
+    delay_s: float
+    sent: float
+    answered: float = math.inf
+    result: str = UNKNOWN
+
+    @property
+    def may_count(self) -> bool:
+        """Whether it may have had an effect."""
+        return self.result in (OK, UNKNOWN)
+
+    @property
+    def operation(self) -> Operation:
+        """Where it is in the history."""
+        return Operation(f"op {self.op}: settle", self.sent, None if math.isinf(self.answered) else self.answered)
+
+
+@dataclass(slots=True)
+class Delivery:
+    """One job in the hands of one worker. Its lease began between `since` and `at`, and lasted until `end` at least."""
+
+    job: Job
+    value: int
+    number: int
+    """As the queue counts the job's deliveries."""
+    worker: str
+    has_receipt: bool
+    """False for Kafka's clients: what they settle may count for a later delivery to the same member."""
+    since: float
+    at: float
+    lease_s: float
+    line: int
+    settlements: list[Settlement] = field(default_factory=list)
+    handled: float = -math.inf
+    """Until when the library let a handler run."""
+    end: float = math.nan
+    """Set by `Queue.finish`."""
+
+    def settled(self, *actions: str) -> Iterator[Settlement]:
+        """Return its settlements with these actions that may have had an effect."""
+        return (one for one in self.settlements if one.action in actions and one.may_count)
+
+    def surely(self, action: str) -> Settlement | None:
+        """Return the settlement with this action that has certainly ended this very delivery."""
+        return next((one for one in self.settled(action) if one.result == OK and self.has_receipt), None)
+
+    @property
+    def operation(self) -> Operation:
+        """Where it is in the history."""
+        return Operation(f"line {self.line}: take", self.since, self.at)
+
+
+class Letter(NamedTuple):
+    """A dead letter."""
+
+    offset: int
+    job: Job
+    value: int
+    attempts: int
+
+
+class Drain(NamedTuple):
+    """How a queue stood at the end, in a healthy cluster."""
+
+    is_drained: bool
+    waited_s: float
+    ends: Mapping[int, int]
+    """By spot: the ends of the logs, which it had to reach."""
+    counts: Mapping[str, int]
+    operation: Operation
+
+
+@dataclass(slots=True)
+class Queue:
+    """One queue."""
+
+    name: str
+    topics: tuple[str, ...]
+    max_deliveries: int
+    is_ordered: bool
+    deliveries: dict[Job, list[Delivery]] = field(default_factory=lambda: defaultdict(list))
+    """By `at`, after `finish`."""
+    letters: dict[Job, list[Letter]] = field(default_factory=lambda: defaultdict(list))
+    letters_read: Operation | None = None
+    """None: they were not read."""
+    drain: Drain | None = None
+
+    def finish(self) -> None:
+        """Sort the deliveries and find their ends. Call it when the whole history is read."""
+        for deliveries in self.deliveries.values():
+            deliveries.sort(key=lambda delivery: delivery.at)
+            closing: dict[str, float] = {}
+            for delivery in deliveries:
+                delivery.end = min(_end_of(delivery), closing.get(delivery.worker, math.inf))
+                for one in () if delivery.has_receipt else delivery.settled(DONE, GIVE_UP):
+                    closing.setdefault(delivery.worker, one.sent)
+
+
+@dataclass(slots=True)
+class Queues:
+    """All queues, and what they need to know of the records that were sent."""
+
+    by_name: dict[str, Queue] = field(default_factory=dict)
+    keys: dict[int, str] = field(default_factory=dict)
+    """By value."""
+    due: dict[int, float] = field(default_factory=dict)
+    """By value."""
+
+    def __iter__(self) -> Iterator[Queue]:
+        return iter(self.by_name.values())
+
+
+def _end_of(delivery: Delivery) -> float:
+    """Return until when the worker was promised the job, or shown to have it still, and had not let go of it."""
+    promised, let_go = max(delivery.since + delivery.lease_s, delivery.handled), math.inf
+    for one in delivery.settlements:
+        if one.result == OK and delivery.has_receipt:
+            promised = max(promised, one.sent + (delivery.lease_s if one.action == EXTEND else 0.0))
+        if one.action != EXTEND:
+            let_go = min(let_go, one.sent)
+    return min(promised, let_go)
