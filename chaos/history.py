@@ -69,7 +69,8 @@ for more. Each of these has one line, of type `ok`, with `began`:
 | `group_offset` | group, topic, partition, offset: the committed offset at the end, as the coordinator says |
 
 Workers of queues send their lines in the same way, and keep their names too. The `send` of a job has `key` if it has
-one, and `due` if it is delayed. A delivery is named by [take, topic, partition, offset]; `take` counts a worker's takes:
+one, and `due` if it is delayed. A delivery is named by [take, topic, partition, offset]. Each worker numbers
+its takes:
 
 | f | fields |
 | --- | --- |

@@ -46,7 +46,7 @@ def _operations(queue: Queue, job: Job) -> list[Operation]:
 class JobLost:
     """A queue has no open jobs, but a record was neither done nor is it a dead letter (rules 50 and 54).
 
-    A DONE without an answer counts, since it may have arrived.
+    A DONE without an answer counts, since it may have arrived. So does one that was GONE: it may have been repeated.
     """
 
     kind: ClassVar[str] = "job-lost"
@@ -139,7 +139,7 @@ class DeadLetterTooSoon:
 class QueueMiscounted:
     """The totals of a drained queue differ from the numbers of its records and of its dead letters.
 
-    This also finds the loss of a job whose DONE had no answer.
+    This also finds the loss of a job whose DONE was not answered OK.
     """
 
     kind: ClassVar[str] = "queue-miscounted"

@@ -34,8 +34,12 @@ class Settlement:
 
     @property
     def may_count(self) -> bool:
-        """Whether it may have had an effect."""
-        return self.result in (OK, UNKNOWN)
+        """Whether it may have had an effect.
+
+        A node repeats a call when the coordinator changes, and tells the answer to the repeat. Only a DONE that is LOST
+        certainly had none: its job is still open.
+        """
+        return (self.action, self.result) != (DONE, LOST)
 
     @property
     def operation(self) -> Operation:

@@ -8,7 +8,7 @@ from unittest import mock
 
 from penstock.node import main as penstockd
 from penstock.raft import cluster, journal
-from tests.chaos import broken_dropping, broken_groups, broken_store
+from tests.chaos import broken_dropping, broken_groups, broken_queues, broken_store
 from tests.simulation.cluster import mutants as whole
 from tests.simulation.consensus import mutants as consensus
 
@@ -29,7 +29,7 @@ def _replace(mutant: consensus.Mutant) -> Iterator[None]:
         yield
 
 
-BUGS = {**broken_dropping.BUGS, **broken_groups.BUGS, **broken_store.BUGS}
+BUGS = {**broken_dropping.BUGS, **broken_groups.BUGS, **broken_queues.BUGS, **broken_store.BUGS}
 BREAKS: Mapping[str, Callable[[], AbstractContextManager[None]]] = {
     **{mutant.name: partial(_replace, mutant) for mutant in consensus.MUTANTS},
     **{mutant.name: mutant.apply for mutant in whole.MUTANTS},

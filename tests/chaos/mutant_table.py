@@ -1,7 +1,7 @@
 """Deliberate bugs and the faults that bring each out: which load, what happens when.
 
 The bugs are those of the tables of the simulation (tests/simulation), built into real nodes or into the clients, and
-those of `broken_dropping`, `broken_groups`, `broken_members` and `broken_store`.
+those of `broken_dropping`, `broken_groups`, `broken_members`, `broken_queues` and `broken_store`.
 Faults come by a schedule that is made for the bug, the same for every seed: a seed says what the clients do.
 
 With the rates here each shows in the first seed nearly always. Most bugs of the simulation's tables are not here, since
@@ -15,7 +15,16 @@ from typing import Any
 
 from penstock.chaos.disks import DiskKind
 from penstock.chaos.plan import Plan, Planned
-from penstock.chaos.scenario import BULKY, DROPPING_LIMITS, GROUP_LIMITS, dropping
+from penstock.chaos.scenario import (
+    BULKY,
+    DROPPING_LIMITS,
+    GROUP_LIMITS,
+    IN_ORDER,
+    KEYED_JOBS,
+    QUEUE_LIMITS,
+    dropping,
+    working,
+)
 from penstock.chaos.workload import ORDERS, Changers, EndWatchers, Members, Senders, TopicPlan, WorkloadOptions
 
 NODES = (1, 2, 3)
@@ -114,6 +123,7 @@ KILL_AND_WAIT = _schedule(_fault(2, "kill-node", 0.5, 1), _fault(24, "kill-node"
 """Tombstones have the time to go: only while all replicas are there."""
 CUT_CONTROLLER = _schedule(*(_fault(2 + 9 * wave, "cut-node", 5, role="controller") for wave in range(2)))
 KILL_COORDINATORS = _schedule(*(_fault(at_s, "kill-coordinator", 3, group=0.0) for at_s in (7, 14)))
+KILL_QUEUE_NODES = _schedule(*(_fault(at_s, "kill-queue-node", 1, queue=0.0) for at_s in (5, 14)))
 LOSE_POWER = _schedule(*(_fault(at_s, "power-loss-all", 1) for at_s in (12, 26)))
 CALM = _schedule(_fault(20, "pause-all-briefly", 0.2))
 """What befalls members is enough."""
@@ -173,6 +183,8 @@ FROZEN = _crew(
 """For far longer than a session, and not than anything else: others have what they had, when they go on."""
 LEAVING = _crew(upsets={"leave": 1.0}, commits=("auto",), most_records=(200,))
 PROCESSING = _crew(upsets={"leave": 1.0}, commits=("process",), most_records=(200,))
+QUEUED = working(replace(IN_ORDER, processes=3, lease_s=5.0, pace_s=0.5), KEYED_JOBS)
+"""Many jobs are leased or delayed at any time."""
 
 MUTANTS = (
     Mutant(("acked at the local commit",), CUT_LEADER),
@@ -203,5 +215,9 @@ MUTANTS = (
     Mutant(("sessions never end",), CALM, KILLED, limits=GROUP_LIMITS),
     Mutant(("commits what was only handed out",), CALM, LEAVING, limits=GROUP_LIMITS),
     Mutant(("gives up what is being handled",), CALM, PROCESSING, limits=GROUP_LIMITS),
+    Mutant(("leases forgotten at failover",), KILL_QUEUE_NODES, QUEUED, limits=QUEUE_LIMITS),
+    Mutant(("open jobs forgotten at failover",), KILL_QUEUE_NODES, QUEUED, limits=QUEUE_LIMITS),
+    Mutant(("jobs without keys",), KILL_QUEUE_NODES, QUEUED, limits=QUEUE_LIMITS),
+    Mutant(("jobs without delays",), KILL_QUEUE_NODES, QUEUED, limits=QUEUE_LIMITS),
     Mutant(("journal only written",), LOSE_POWER, BULKY, disk=DiskKind.EXT4),
 )

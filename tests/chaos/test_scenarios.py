@@ -43,6 +43,10 @@ def test_valid(name: str, tmp_path: Path) -> None:
     if name == "quick-groups":
         counts = document["counts"]
         assert all(counts[f]["ok"] for f in ("group_commit", "handed", "group_released", "group_offset")), counts
+    if name == "quick-queues":
+        (queue,) = document["measures"]["queues"]
+        assert queue["settlements"]["done"]["ok"] > queue["dead_letters"] > 0, queue
+        assert queue["clients"].keys() == set(SCENARIOS[name].workload.workers[0].clients), queue
     faults = document["measures"]["faults"]
     assert not [fault for fault in faults if fault["status"] == "failed"], tmp_path
     if name == "quick-power" and any(fault["hit"] for fault in faults):
