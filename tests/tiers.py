@@ -34,6 +34,7 @@ PARTS = {
         "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[penstock]",
         "kafka/clients/test_transactions.py::test_aiokafka_commits_transactions",
         "kafka/groups/test_members.py::test_commits_are_the_same_for_clients_of_both_kinds",
+        "kafka/shares/test_confluent.py",
     ),
     "access control": ("access/test_calls.py", "cluster/test_tls.py::test_all_kinds_of_clients"),
     "backups, and data of releases": ("released/test_contents.py::test_the_backup_is_restored_whole[3dee5da]",),

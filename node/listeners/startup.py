@@ -94,6 +94,7 @@ def _kafka(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> 
         producer_ids=parts.producer_ids,
         groups=parts.groups,
         transactions=parts.transactions,
+        queues=parts.queues,
         wall=parts.wall,
         controller_id=lambda: parts.raft.leader,
         converted=parts.consumer.converted,

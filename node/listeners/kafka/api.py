@@ -25,6 +25,7 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem
+from penstock.node.parts.queues import QueueSubsystem
 from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.locator import PartitionLocator
@@ -86,6 +87,7 @@ class HandlerDependencies:
     producer_ids: ProducerIdManager
     groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
+    queues: QueueSubsystem
     wall: RetentionClock
     controller_id: Callable[[], int | None]
     converted: BatchConversionCache

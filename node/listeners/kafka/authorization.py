@@ -65,13 +65,13 @@ RULES: dict[str, Rule] = {
     "DescribeAcls": {CLUSTER: DESCRIBE},
     "CreateAcls": {CLUSTER: ALTER},
     "DeleteAcls": {CLUSTER: ALTER},
-    "DescribeConfigs": {TOPIC: DESCRIBE_CONFIGS, CLUSTER: DESCRIBE_CONFIGS},
-    "AlterConfigs": {TOPIC: ALTER_CONFIGS, CLUSTER: ALTER_CONFIGS},
+    "DescribeConfigs": {TOPIC: DESCRIBE_CONFIGS, GROUP: DESCRIBE_CONFIGS, CLUSTER: DESCRIBE_CONFIGS},
+    "AlterConfigs": {TOPIC: ALTER_CONFIGS, GROUP: ALTER_CONFIGS, CLUSTER: ALTER_CONFIGS},
     "DescribeLogDirs": {CLUSTER: DESCRIBE},
     "SaslAuthenticate": FOR_EVERYBODY,
     "CreatePartitions": {TOPIC: ALTER},
     "DeleteGroups": {GROUP: DELETE},
-    "IncrementalAlterConfigs": {TOPIC: ALTER_CONFIGS, CLUSTER: ALTER_CONFIGS},
+    "IncrementalAlterConfigs": {TOPIC: ALTER_CONFIGS, GROUP: ALTER_CONFIGS, CLUSTER: ALTER_CONFIGS},
     "ElectLeaders": {CLUSTER: ALTER},
     "AlterPartitionReassignments": {CLUSTER: ALTER},
     "ListPartitionReassignments": {CLUSTER: DESCRIBE},
@@ -87,6 +87,13 @@ RULES: dict[str, Rule] = {
     "ConsumerGroupHeartbeat": {GROUP: READ, TOPIC: DESCRIBE},
     "ConsumerGroupDescribe": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
     "DescribeTopicPartitions": {TOPIC: DESCRIBE},
+    "ShareGroupHeartbeat": {GROUP: READ, TOPIC: READ},  # it lets the queue begin in the topics
+    "ShareGroupDescribe": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
+    "ShareFetch": {GROUP: READ, TOPIC: READ},
+    "ShareAcknowledge": {GROUP: READ, TOPIC: READ},
+    "DescribeShareGroupOffsets": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
+    "AlterShareGroupOffsets": {GROUP: DELETE, TOPIC: READ},  # as ResetQueue: it drops jobs
+    "DeleteShareGroupOffsets": {GROUP: DELETE, TOPIC: READ},
 }
 """By the API's name."""
 

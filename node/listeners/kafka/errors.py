@@ -92,7 +92,11 @@ class ErrorCode(IntEnum):
     UNKNOWN_TOPIC_ID = 100
     UNSUPPORTED_ENDPOINT_TYPE = 115
     TRANSACTION_ABORTABLE = 120
+    INVALID_RECORD_STATE = 121
+    SHARE_SESSION_NOT_FOUND = 122
+    INVALID_SHARE_SESSION_EPOCH = 123
     INVALID_REGULAR_EXPRESSION = 128
+    SHARE_SESSION_LIMIT_REACHED = 133
 
 
 _C = ErrorCode
@@ -134,6 +138,11 @@ CODES: dict[Reason, ErrorCode] = {
     Reason.PARTITION_NOT_OWNED: _C.ILLEGAL_GENERATION,
     Reason.STALE_COMMIT: _C.ILLEGAL_GENERATION,
     Reason.SUBSCRIPTION_ENDED: _C.INVALID_REQUEST,  # Kafka's clients do not subscribe in this way
+    Reason.INVALID_QUEUE_NAME: _C.INVALID_GROUP_ID,
+    Reason.UNKNOWN_QUEUE: _C.GROUP_ID_NOT_FOUND,
+    Reason.QUEUE_EXISTS: _C.INVALID_REQUEST,  # Kafka's clients create no share group by themselves
+    Reason.QUEUE_IN_USE: _C.NON_EMPTY_GROUP,
+    Reason.QUEUE_LIMIT: _C.INVALID_REQUEST,
     Reason.UNKNOWN_SUBJECT: _C.INVALID_REQUEST,  # Kafka's protocol has no schemas; these come from no request of it
     Reason.UNKNOWN_SCHEMA: _C.INVALID_REQUEST,
     Reason.INVALID_SCHEMA: _C.INVALID_REQUEST,
@@ -388,6 +397,36 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
             _C.GROUP_MAX_SIZE_REACHED,
             _C.FENCED_INSTANCE_ID,
             _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "ShareGroupHeartbeat": ExpectedErrorCodes(
+        (
+            _C.COORDINATOR_LOAD_IN_PROGRESS,
+            _C.NOT_COORDINATOR,
+            _C.COORDINATOR_NOT_AVAILABLE,
+            _C.UNKNOWN_MEMBER_ID,
+            _C.FENCED_MEMBER_EPOCH,
+        ),
+        (
+            _C.INVALID_REQUEST,
+            _C.GROUP_ID_NOT_FOUND,  # the name is that of a consumer group
+            _C.GROUP_MAX_SIZE_REACHED,
+            _C.GROUP_AUTHORIZATION_FAILED,
+            _C.TOPIC_AUTHORIZATION_FAILED,
+        ),
+    ),
+    "ShareFetch": ExpectedErrorCodes(  # of a partition's fetch
+        (_C.NOT_LEADER_OR_FOLLOWER, _C.UNKNOWN_TOPIC_ID, _C.UNKNOWN_TOPIC_OR_PARTITION),
+        (_C.TOPIC_AUTHORIZATION_FAILED,),
+    ),
+    "ShareAcknowledge": ExpectedErrorCodes(  # of a partition's acknowledgements, also in ShareFetch
+        (_C.NOT_LEADER_OR_FOLLOWER,),  # they are not sent again, as they would be after most other retriable codes
+        (
+            _C.INVALID_REQUEST,
+            _C.INVALID_RECORD_STATE,
+            _C.UNKNOWN_TOPIC_ID,
+            _C.UNKNOWN_TOPIC_OR_PARTITION,
             _C.TOPIC_AUTHORIZATION_FAILED,
         ),
     ),

@@ -23,6 +23,8 @@ from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, 
 from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
 
 PRODUCE, FETCH = 0, 1
+PAUSE_THEMSELVES = frozenset({78, 79})
+"""ShareFetch and ShareAcknowledge. Leases would run out while their acknowledgements wait, here or in the client."""
 LONGEST_WAIT_S = 5.0
 """Of any request but Produce: less than any client's timeout. A Fetch that would wait longer gets no records."""
 TIMEOUT_SHARE = 0.75
@@ -148,7 +150,7 @@ class QuotaThrottle:
                 self._waiting = asyncio.create_task(self._wait_to_write(meter, request))
                 return False
             meter.charge(PRODUCED, request.size)
-        elif (pause_s := meter.pause_s(REQUESTS)) and RULES.get(request.api.name) is not FOR_EVERYBODY:
+        elif (pause_s := meter.pause_s(REQUESTS)) and _waits_for_quota(request.api):
             self._waiting = asyncio.create_task(self._wait(min(pause_s, LONGEST_WAIT_S)))
             return False
         self._granted = True
@@ -227,6 +229,10 @@ class QuotaThrottle:
         self._on_turn()
 
 
+def _waits_for_quota(api: KafkaApi) -> bool:
+    return RULES.get(api.name) is not FOR_EVERYBODY and api.key not in PAUSE_THEMSELVES
+
+
 def _last_beginning_s(request: ThrottledRequest) -> float:
     """Return until when a Produce may begin. One without acknowledgements is never sent again, so it waits."""
     if not request.message.acks:
@@ -238,7 +244,7 @@ def _last_beginning_s(request: ThrottledRequest) -> float:
 def meter_of(quotas: QuotaManager, connection: ConnectionState, client_id: str) -> QuotaMeter:
     """Return the meter of a connection's client, which the connection keeps."""
     known = connection.meter
-    user = _user_of(connection)
+    user = user_of(connection)
     if known is None or (known.user, known.client_id) != (user, client_id):
         known = connection.meter = quotas.meter(user, client_id, caller_at(connection, client_id))
     return known
@@ -246,10 +252,11 @@ def meter_of(quotas: QuotaManager, connection: ConnectionState, client_id: str) 
 
 def caller_at(connection: ConnectionState, client_id: str) -> MeteredCaller:
     """Return who is at a connection."""
-    return caller_of(_user_of(connection), client_id, KAFKA, connection.host, str(connection.id))
+    return caller_of(user_of(connection), client_id, KAFKA, connection.host, str(connection.id))
 
 
-def _user_of(connection: ConnectionState) -> str:
+def user_of(connection: ConnectionState) -> str:
+    """Return whose connection it is."""
     return ANONYMOUS_USER if connection.identity is None else connection.identity.user
 
 
@@ -289,6 +296,8 @@ def charge_fetched(context: RequestContext, size: int) -> None:
 
 def pause_after(request: ThrottledRequest, quotas: QuotaManager, connection: ConnectionState) -> float:
     """Return for how many seconds a client should pause after this response. No raised quota takes that back."""
+    if request.api.key in PAUSE_THEMSELVES:
+        return 0.0
     meter = meter_of(quotas, connection, request.client_id)
     if request.api.key == PRODUCE:
         return min(debt_of(meter, PRODUCED)[0], LONGEST_PAUSE_S)

@@ -289,6 +289,9 @@ def put_cnrecords(out: WriteBuffer, value: Sequence[Buffer] | None) -> None:
         out.cuts.append((len(out), value))
 
 
+put_crecords = put_cnrecords
+
+
 # Arrays. A null one has the count -1.
 
 

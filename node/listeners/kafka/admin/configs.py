@@ -1,4 +1,6 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs: settings of topics, and those of nodes to look at."""
+"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs: settings of topics and share groups, and those of nodes to
+look at.
+"""
 
 import contextlib
 from collections.abc import Coroutine, Iterable, Iterator, Sequence
@@ -6,6 +8,7 @@ from typing import NamedTuple
 
 from penstock.node.cluster.controller.topics import factor_of
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME
+from penstock.node.guard.access.call_rules import GROUP as RESOURCE_GROUP
 from penstock.node.guard.access.call_rules import TOPIC as RESOURCE_TOPIC
 from penstock.node.listeners.kafka.admin.topic_settings import (
     RULES,
@@ -33,6 +36,9 @@ from penstock.node.listeners.kafka.messages.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
+from penstock.node.listeners.kafka.shares import settings as share_settings
+from penstock.node.listeners.kafka.shares.administration import alter_share_group, settings_of_group
+from penstock.node.listeners.kafka.shares.lookup import SHARE_DEFAULTS
 from penstock.node.listeners.kafka.topic_lookup import valid_topic_of
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.errors import PenstockError
@@ -41,9 +47,9 @@ from penstock.raft.metadata.image import TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig, defaults
 from penstock.v1 import topic_service_pb2 as pb
 
-TOPIC, BROKER = 2, 4
+TOPIC, BROKER, GROUP = 2, 4, 32
 """Kafka's types of resources."""
-OF_TOPIC, OF_NODE, DEFAULT = 1, 4, 5
+OF_TOPIC, OF_NODE, DEFAULT, OF_GROUP = 1, 4, 5, 8
 """Kafka's sources of a setting's value."""
 SET, DELETE, APPEND, SUBTRACT = range(4)
 """Operations of IncrementalAlterConfigs."""
@@ -96,6 +102,16 @@ def shown_of_node(config: NodeConfig) -> list[ConfigEntry]:
     return [ConfigEntry(name, value, OF_NODE, kind) for name, value, kind in values]
 
 
+def _shown_of_group(values: dict[str, str]) -> list[ConfigEntry]:
+    ordinary, types = share_settings.values_of(SHARE_DEFAULTS), share_settings.TYPES
+    return [
+        ConfigEntry(
+            name, value, DEFAULT if ordinary.get(name) == value else OF_GROUP, types.get(name, ConfigType.STRING)
+        )
+        for name, value in values.items()
+    ]
+
+
 def _listener(protocol: str, endpoint: Endpoint | None) -> str:
     return "" if endpoint is None else f"{protocol}://{endpoint}"
 
@@ -104,7 +120,7 @@ def _listener(protocol: str, endpoint: Endpoint | None) -> str:
 
 
 async def describe_configs(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
-    """Return settings of topics, or of this node."""
+    """Return settings of topics, of share groups, or of this node."""
     results = []
     for asked in request.resources:
         try:
@@ -130,6 +146,9 @@ def _settings_of(asked: DescribeConfigsResource, context: RequestContext) -> lis
     if asked.resource_type == TOPIC:
         topic = valid_topic_of(context, asked.resource_name)
         return shown(topic.config, factor_of(topic))
+    if asked.resource_type == GROUP:
+        context.permissions.check(RESOURCE_GROUP, asked.resource_name)
+        return _shown_of_group(settings_of_group(context, asked.resource_name))
     context.permissions.check_cluster()
     if asked.resource_type == BROKER and not asked.resource_name:
         return []  # what holds for all nodes unless they have their own: Penstock has no such settings
@@ -153,7 +172,7 @@ def _described(setting: ConfigEntry, *, read_only: bool, synonyms: bool) -> Desc
 async def alter_configs(
     request: replacing.AlterConfigsRequest, context: RequestContext
 ) -> replacing.AlterConfigsResponse:
-    """Replace all settings of topics. Those that are not named get their defaults."""
+    """Replace all settings of topics or share groups. Those that are not named get their defaults."""
     results = []
     for asked in request.resources:
         work = _replace(asked, context, validate_only=request.validate_only)
@@ -163,6 +182,11 @@ async def alter_configs(
 
 
 async def _replace(asked: replacing.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
+    if asked.resource_type == GROUP:
+        _check_form([(name, SET, value) for name, value in asked.configs])
+        steps = dict.fromkeys(settings_of_group(context, asked.resource_name)) | dict(asked.configs)
+        await alter_share_group(context, asked.resource_name, list(steps.items()), validate_only=validate_only)
+        return
     topic = _topic(asked.resource_type, asked.resource_name, context)
     _check_form([(name, SET, value) for name, value in asked.configs])
     wanted = dict.fromkeys([*SETTINGS, *topic.config.foreign]) | dict(asked.configs)
@@ -172,7 +196,7 @@ async def _replace(asked: replacing.AlterConfigsResource, context: RequestContex
 async def alter_some(
     request: incremental.IncrementalAlterConfigsRequest, context: RequestContext
 ) -> incremental.IncrementalAlterConfigsResponse:
-    """Change single settings of topics."""
+    """Change single settings of topics or share groups."""
     results = []
     for asked in request.resources:
         work = _change(asked, context, validate_only=request.validate_only)
@@ -184,6 +208,9 @@ async def alter_some(
 async def _change(asked: incremental.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
     if asked.resource_type == BROKER and all(step.config_operation == DELETE for step in asked.configs):
         return  # nothing is set there: so kafka-reassign-partitions.sh ends the throttles that it may have set
+    if asked.resource_type == GROUP:
+        await alter_share_group(context, asked.resource_name, _group_steps(asked.configs), validate_only=validate_only)
+        return
     topic = _topic(asked.resource_type, asked.resource_name, context)
     _check_form(asked.configs)
     await _alter(topic, _change_of(topic, _steps(topic, asked.configs)), context, validate_only=validate_only)
@@ -195,7 +222,8 @@ async def _outcome(
     context: RequestContext,
 ) -> tuple[ErrorCode, str | None]:
     """Do the work if the client may change these settings. Return code and message for how it ended."""
-    changed = (RESOURCE_TOPIC, asked.resource_name) if asked.resource_type == TOPIC else (CLUSTER, CLUSTER_NAME)
+    kind = {TOPIC: RESOURCE_TOPIC, GROUP: RESOURCE_GROUP}.get(asked.resource_type)
+    changed = (CLUSTER, CLUSTER_NAME) if kind is None else (kind, asked.resource_name)
     try:
         with contextlib.closing(work), context.permissions.changing(*changed):
             await work
@@ -206,7 +234,7 @@ async def _outcome(
 
 def _topic(kind: int, name: str, context: RequestContext) -> TopicInfo:
     if kind != TOPIC:
-        text = "only settings of topics can be changed; those of a node are in its configuration file"
+        text = "only settings of topics and share groups can be changed; those of a node are in its configuration file"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
     return valid_topic_of(context, name)
 
@@ -232,6 +260,14 @@ def _steps(topic: TopicInfo, asked: Sequence[incremental.AlterableConfig]) -> It
         step = with_item if operation == APPEND else without_item
         present = next((one.value for one in shown(topic.config, factor_of(topic)) if one.name == name), "")
         yield name, step(present, value or "")
+
+
+def _group_steps(asked: Sequence[incremental.AlterableConfig]) -> list[tuple[str, str | None]]:
+    _check_form(asked)
+    for name, operation, _ in asked:
+        if operation not in {SET, DELETE}:
+            raise PenstockError(Reason.INVALID_CONFIG, f"{name[:100]} is not a list: nothing can be added or removed")
+    return [(name, value if operation == SET else None) for name, operation, value in asked]
 
 
 def _change_of(topic: TopicInfo, asked: Iterable[tuple[str, str | None]]) -> TopicConfigChange:

@@ -51,6 +51,14 @@ from penstock.node.listeners.kafka.messages.list_groups import (
     ListGroupsResponse,
 )
 from penstock.node.listeners.kafka.metadata import NOT_ASKED
+from penstock.node.listeners.kafka.shares.administration import (
+    SHARE,
+    UNUSED_S,
+    delete_share_group,
+    listed_here,
+    state_of,
+)
+from penstock.node.process.clock import loop_s
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition, MetadataImage
@@ -80,6 +88,11 @@ async def list_groups(request: ListGroupsRequest, context: RequestContext) -> Li
         entry, names = _listed(group, context)
         if (not states or states & names) and (not types or entry.group_type in types):
             listed.append(entry)
+    for name in listed_here(context) if not types or SHARE in types else ():
+        await pace.admit(MEMBER_ITEMS)
+        state = state_of(context, name)
+        if (shows_all or context.permissions.may(GROUP, name)) and (not states or state.lower() in states):
+            listed.append(ListedGroup(name, SHARE, state, SHARE))
     return ListGroupsResponse(groups=listed)
 
 
@@ -117,13 +130,16 @@ def _client_assigned_core(group_id: str, context: RequestContext) -> ClientAssig
 
 async def delete_groups(request: DeleteGroupsRequest, context: RequestContext) -> DeleteGroupsResponse:
     """Delete groups without members, and their offsets."""
-    results = []
+    results, deadline_s = [], loop_s() + UNUSED_S
     for group_id in request.groups_names:
         code = ErrorCode.NONE
         try:
             with context.permissions.changing(GROUP, group_id):
-                group_at(context, group_id)
-                await coordinator_at(context, group_id).delete(group_id, validate_only=False)
+                if group_id in context.services.image.queues:
+                    await delete_share_group(context, group_id, deadline_s)
+                else:
+                    group_at(context, group_id)
+                    await coordinator_at(context, group_id).delete(group_id, validate_only=False)
         except PenstockError as error:
             code = group_code(error)
         results.append(DeletableGroupResult(group_id, code))

@@ -23,6 +23,8 @@ from penstock.node.listeners.kafka.messages.api_versions import (
 )
 from penstock.node.listeners.kafka.records import fetch, offsets, produce
 from penstock.node.listeners.kafka.server import authentication
+from penstock.node.listeners.kafka.shares import admin_apis as share_admin_apis
+from penstock.node.listeners.kafka.shares import fetch_apis, heartbeat
 from penstock.node.listeners.kafka.wire import WriteBuffer
 from penstock.protocol.limits import MAX_MEMBER_ID
 
@@ -68,6 +70,9 @@ _MODULES: tuple[tuple[KafkaApi, ...], ...] = (
     consumer_apis.APIS,
     offset_apis.APIS,
     admin_apis.APIS,
+    heartbeat.APIS,
+    fetch_apis.APIS,
+    share_admin_apis.APIS,
     authentication.APIS,
     security.APIS,
 )

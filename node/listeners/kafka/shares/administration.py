@@ -1,0 +1,101 @@
+"""What the requests for all kinds of groups do with share groups: list, delete, and change settings.
+
+The caller's rights on a group are checked before. Loop thread only.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+
+from penstock.node.coordinators.queue.queue import IDLE_MS
+from penstock.node.listeners.kafka.api import MAX_CONTROLLER_S, RequestContext
+from penstock.node.listeners.kafka.shares.lookup import CHANGE_TIMEOUT_S, SHARE_DEFAULTS, members_of
+from penstock.node.listeners.kafka.shares.settings import changed, values_of
+from penstock.node.process.clock import loop_s
+from penstock.node.requests.queues.settings import ms_of
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+SHARE = "share"
+"""The type of the groups, and of their protocol."""
+EMPTY, STABLE = "Empty", "Stable"
+UNUSED_S = IDLE_MS / 1000 + 2
+"""How long a request waits until queues have forgotten workers that have stopped."""
+RETRY_S = 0.25
+
+
+def listed_here(context: RequestContext) -> Iterator[str]:
+    """Yield the queues that this node lists. Each is listed by one node: clients ask all."""
+    services = context.services
+    for name in sorted(services.image.queues):
+        place = services.image.offsets_partition(name)
+        if services.config.node_id == (services.queues.router.coordinator_of(name) if place is None else place.leader):
+            yield name
+
+
+def state_of(context: RequestContext, name: str) -> str:
+    """Return the state of a share group that this node lists. Workers by gRPC are no members."""
+    try:
+        return EMPTY if members_of(context, name) is None else STABLE
+    except PenstockError:  # no group has had a coordinator yet, or it is about to move
+        return EMPTY
+
+
+async def when_unused(
+    context: RequestContext, name: str, change: Callable[[], Awaitable[object]], deadline_s: float
+) -> None:
+    """Make a change that a queue refuses while it is in use. Raises GROUP_NOT_EMPTY, QUEUE_IN_USE.
+
+    Kafka allows it as soon as the last member has left, but a queue remembers workers for some seconds. So this waits
+    for that, unless one of them holds a job or calls again.
+    """
+    began_s = loop_s()
+    while True:
+        if (group := members_of(context, name)) is not None:
+            text = f"share group {name!r} has {len(group.members)} members: stop them first"
+            raise PenstockError(Reason.GROUP_NOT_EMPTY, text)
+        try:
+            await change()
+        except PenstockError as error:
+            if error.reason is not Reason.QUEUE_IN_USE or loop_s() >= deadline_s:
+                raise
+            waited_ms = 1000 * (loop_s() - began_s)
+            workers = (await context.services.queues.router.describe(name, CHANGE_TIMEOUT_S)).workers
+            if any(worker.leased or ms_of(worker.idle) < waited_ms - 1000 * RETRY_S for worker in workers):
+                raise
+            await asyncio.sleep(RETRY_S)
+        else:
+            return
+
+
+async def delete_share_group(context: RequestContext, name: str, deadline_s: float) -> None:
+    """Delete a queue that nobody uses."""
+    delete = partial(context.services.queues.changes.delete, name, CHANGE_TIMEOUT_S, force=False, validate_only=False)
+    await context.services.groups.coordinators.ensure_topic(name, CHANGE_TIMEOUT_S)
+    await when_unused(context, name, delete, deadline_s)
+
+
+def settings_of_group(context: RequestContext, name: str) -> dict[str, str]:
+    """Return the settings that a share group has, or would get. A consumer group has none."""
+    image = context.services.image
+    queue = image.queues.get(name)
+    return {} if name in image.groups else values_of(SHARE_DEFAULTS if queue is None else queue.settings)
+
+
+async def alter_share_group(
+    context: RequestContext, name: str, steps: Sequence[tuple[str, str | None]], *, validate_only: bool
+) -> None:
+    """Change the settings of a queue, which is created if need be. None stands for the default."""
+    changes, caller, change = context.services.queues.changes, context.permissions.caller, partial(changed, steps=steps)
+    if name not in context.services.image.queues:
+        settings = change(SHARE_DEFAULTS)
+        if all(value is None for _, value in steps):
+            return
+        try:
+            await changes.create(name, settings, caller, MAX_CONTROLLER_S, validate_only=validate_only)
+        except PenstockError as error:
+            if error.reason is not Reason.QUEUE_EXISTS:
+                raise
+        else:
+            return
+    await changes.alter(name, change, caller, MAX_CONTROLLER_S, validate_only=validate_only)

@@ -1,0 +1,63 @@
+"""The jobs of one partition as a ShareFetch response has them: uncompressed batches with gaps, and ranges. Pure.
+
+Both ascend, because clients take anything else for a gap. A member gets only the records that are leased to it.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from penstock.node.coordinators.queue.messages import Job
+from penstock.node.listeners.kafka.messages.share_fetch import AcquiredRecords
+from penstock.protocol.batch import NOT_STAMPED, BatchHeader
+from penstock.protocol.kafka_batch import kafka_prefix, seal_kafka
+from penstock.protocol.kafka_records import KafkaRecords, encode_kafka_headers, encode_records
+from penstock.v1.record_pb2 import COMPRESSION_NONE
+
+MAX_DELTA = 2**31 - 1
+"""Of offsets in a batch, and of timestamps: some clients read no more than 32 bits of these either."""
+
+
+def acquired_ranges(jobs: Sequence[Job]) -> list[AcquiredRecords]:
+    """Return the runs of offsets with the same number of deliveries. `jobs` ascend."""
+    ranges, first = [], 0
+    for at, job in enumerate(jobs, 1):
+        if at == len(jobs) or jobs[at].offset != job.offset + 1 or jobs[at].deliveries != job.deliveries:
+            ranges.append(AcquiredRecords(jobs[first].offset, job.offset, job.deliveries))
+            first = at
+    return ranges
+
+
+def record_batches(jobs: Sequence[Job], *, append_time: bool) -> list[bytes]:
+    """Return a prefix and a payload for each batch. `jobs` ascend. `append_time`: their times are the log's."""
+    buffers: list[bytes] = []
+    for run in _runs(jobs, 0 if append_time else MAX_DELTA):
+        payload = _payload(run, append_time=append_time)
+        buffers += (kafka_prefix(run[0].offset, run[0].leader_epoch, len(payload)), payload)
+    return buffers
+
+
+def _runs(jobs: Sequence[Job], most_ms: int) -> Iterator[Sequence[Job]]:
+    begin = 0
+    for at, job in enumerate(jobs):
+        first = jobs[begin]
+        if (
+            job.leader_epoch != first.leader_epoch
+            or job.offset - first.offset > MAX_DELTA
+            or abs(job.timestamp_ms - first.timestamp_ms) > most_ms
+        ):
+            yield jobs[begin:at]
+            begin = at
+    if jobs:
+        yield jobs[begin:]
+
+
+def _payload(jobs: Sequence[Job], *, append_time: bool) -> bytes:
+    _, _, offsets, _, times, keys, values, headers, _, _ = zip(*jobs, strict=True)
+    encoded = {
+        at: encode_kafka_headers((name.encode(), value) for name, value in own) for at, own in enumerate(headers) if own
+    }
+    deltas, stamps = [offset - offsets[0] for offset in offsets], [time_ms - times[0] for time_ms in times]
+    data = encode_records(KafkaRecords(deltas, stamps, keys, values, encoded))
+    header = BatchHeader(
+        COMPRESSION_NONE, len(jobs), len(data), times[0], max(times), *NOT_STAMPED, transactional=False, control=False
+    )
+    return seal_kafka(header, deltas[-1], data, append_time=append_time)

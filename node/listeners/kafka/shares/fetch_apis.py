@@ -1,0 +1,128 @@
+"""ShareFetch and ShareAcknowledge: their messages. What they do is in exchange.py."""
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeVar
+
+from penstock.node.coordinators.queue.messages import ANSWER_BYTES, Job, TopicPartition
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
+from penstock.node.listeners.kafka.errors import ErrorCode, code_of
+from penstock.node.listeners.kafka.messages import share_acknowledge as acknowledging
+from penstock.node.listeners.kafka.messages import share_fetch as fetching
+from penstock.node.listeners.kafka.shares.acknowledgements import NO_REFUSAL, AcknowledgedRange
+from penstock.node.listeners.kafka.shares.batches import acquired_ranges, record_batches
+from penstock.node.listeners.kafka.shares.exchange import PAUSE_S, Demand, ShareExchange, ShareRequest
+from penstock.node.listeners.kafka.shares.session import SessionError
+from penstock.node.listeners.kafka.topic_lookup import LeaderHint, endpoints, leader_after
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_TAKE_WAIT_MS, MAX_TAKEN_JOBS
+from penstock.raft.metadata.image import MetadataImage
+from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
+
+RECORD_LIMIT = 1
+"""The acquire mode of KIP-1206. In the other one, too, nobody gets more records than asked for."""
+YIELD_MS = 10
+"""For a client that asks one node at a time: it waits no longer here while other nodes have jobs."""
+_ASKS_IN_TURN = ("librdkafka", "confluent-kafka")
+"""How the names of the libraries begin that do so in any mode."""
+_NO_LEADER = LeaderHint(-1, -1)
+
+Data = TypeVar("Data")
+
+
+async def share_fetch(request: fetching.ShareFetchRequest, context: RequestContext) -> fetching.ShareFetchResponse:
+    """Acknowledge jobs, and lease others from the partitions that this node leads."""
+    forgotten = [(topic_id, index) for topic_id, indexes in request.forgotten_topics_data for index in indexes]
+    own = _shared(request)._replace(is_fetch=True, forgotten=forgotten)
+    try:
+        exchange = ShareExchange(own, context)
+    except (SessionError, PenstockError) as error:
+        code, text = _whole_refusal(error)
+        if code not in {ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH}:
+            await asyncio.sleep(PAUSE_S)
+        return fetching.ShareFetchResponse(0, code, text)
+    await exchange.run(_demand(request, context))
+    return _fetched(own, exchange, context.services.image)
+
+
+async def share_acknowledge(
+    request: acknowledging.ShareAcknowledgeRequest, context: RequestContext
+) -> acknowledging.ShareAcknowledgeResponse:
+    """Acknowledge jobs. Answered when that is durable."""
+    own = _shared(request)
+    try:
+        exchange = ShareExchange(own, context)
+    except (SessionError, PenstockError) as error:
+        return acknowledging.ShareAcknowledgeResponse(0, *_whole_refusal(error))
+    await exchange.run(Demand())
+    refusals, nobody = exchange.acknowledge_refusals, acknowledging.LeaderIdAndEpoch(*_NO_LEADER)
+    found = {one: acknowledging.PartitionData(one[1], *refusals.get(one, NO_REFUSAL), nobody) for one in own.named}
+    topics = [acknowledging.ShareAcknowledgeTopicResponse(*topic) for topic in _by_topic(found)]
+    return acknowledging.ShareAcknowledgeResponse(0, ErrorCode.NONE, None, exchange.lease_ms, topics)
+
+
+def _shared(request: fetching.ShareFetchRequest | acknowledging.ShareAcknowledgeRequest) -> ShareRequest:
+    named: dict[TopicPartition, list[AcknowledgedRange]] = {}
+    for topic in request.topics:
+        for one in topic.partitions:
+            named.setdefault((topic.topic_id, one.partition_index), []).extend(one.acknowledgement_batches)
+    return ShareRequest(request.group_id or "", request.member_id or "", request.share_session_epoch, named)
+
+
+def _whole_refusal(error: SessionError | PenstockError) -> tuple[ErrorCode, str]:
+    return (error.code, str(error)) if isinstance(error, SessionError) else (code_of(error), error.message)
+
+
+def _demand(request: fetching.ShareFetchRequest, context: RequestContext) -> Demand:
+    in_turn = request.share_acquire_mode == RECORD_LIMIT or context.connection.software.startswith(_ASKS_IN_TURN)
+    return Demand(
+        0 if request.is_renew_ack else max(0, min(request.max_records, MAX_TAKEN_JOBS)),
+        max(1, min(request.max_bytes, ANSWER_BYTES)),
+        max(0, min(request.max_wait_ms, MAX_TAKE_WAIT_MS)) / 1000,
+        YIELD_MS if in_turn else None,
+    )
+
+
+def _fetched(request: ShareRequest, exchange: ShareExchange, image: MetadataImage) -> fetching.ShareFetchResponse:
+    """Every partition that the request names is in the response, or clients take its acknowledgements as failed."""
+    jobs: dict[TopicPartition, list[Job]] = {}
+    for job in sorted(exchange.jobs, key=lambda job: job.offset):
+        jobs.setdefault(job[:2], []).append(job)
+    found, leaders = {}, set()
+    for place in {**request.named, **exchange.fetch_refusals, **jobs}:
+        refusal, own = exchange.fetch_refusals.get(place, NO_REFUSAL), jobs.get(place, ())
+        leader, topic = leader_after(refusal.code, image, *place), image.topics.get(place[0])
+        leaders |= {leader} if leader else set()
+        append_time = topic is not None and topic.config.timestamp_type == TIMESTAMP_TYPE_APPEND
+        found[place] = fetching.PartitionData(
+            place[1],
+            *refusal,
+            *exchange.acknowledge_refusals.get(place, NO_REFUSAL),
+            fetching.LeaderIdAndEpoch(*(leader or _NO_LEADER)),
+            record_batches(own, append_time=append_time),
+            acquired_ranges(own),
+        )
+    topics = [fetching.ShareFetchableTopicResponse(*topic) for topic in _by_topic(found)]
+    nodes = [fetching.NodeEndpoint(*node) for node in endpoints(image, leaders)]
+    return fetching.ShareFetchResponse(0, ErrorCode.NONE, None, exchange.lease_ms, topics, nodes)
+
+
+def _by_topic(found: Mapping[TopicPartition, Data]) -> Iterable[tuple[bytes, Sequence[Data]]]:
+    topics: dict[bytes, list[Data]] = {}
+    for (topic_id, _), data in found.items():
+        topics.setdefault(topic_id, []).append(data)
+    return topics.items()
+
+
+APIS = (
+    KafkaApi(78, "ShareFetch", 1, 2, fetching.SHARE_FETCH_REQUEST, fetching.SHARE_FETCH_RESPONSE, share_fetch),
+    KafkaApi(
+        79,
+        "ShareAcknowledge",
+        1,
+        2,
+        acknowledging.SHARE_ACKNOWLEDGE_REQUEST,
+        acknowledging.SHARE_ACKNOWLEDGE_RESPONSE,
+        share_acknowledge,
+    ),
+)

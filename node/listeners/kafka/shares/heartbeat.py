@@ -1,0 +1,112 @@
+"""ShareGroupHeartbeat: creates the queue, lets it begin in a member's topics, and gives it all their partitions."""
+
+from penstock.node.guard.access.call_rules import GROUP, TOPIC
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
+from penstock.node.listeners.kafka.errors import ErrorCode, expected, member_code
+from penstock.node.listeners.kafka.messages.share_group_heartbeat import (
+    SHARE_GROUP_HEARTBEAT_REQUEST,
+    SHARE_GROUP_HEARTBEAT_RESPONSE,
+    Assignment,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+    TopicPartitions,
+)
+from penstock.node.listeners.kafka.shares.lookup import (
+    CHANGE_TIMEOUT_S,
+    SHARE_DEFAULTS,
+    check_ids,
+    share_groups,
+    term_of,
+)
+from penstock.node.listeners.kafka.shares.membership import (
+    JOINS,
+    LEAVES,
+    ShareAssignment,
+    ShareHeartbeat,
+    ShareMember,
+    check_topics,
+)
+from penstock.node.process.clock import monotonic_ms
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_MEMBER_HOST, MAX_MEMBER_ID
+from penstock.protocol.reasons import Reason
+
+INTERVAL_MS = 5_000
+"""Kafka's default."""
+AWAITING_INTERVAL_MS = 500
+"""While one of a member's topics does not exist. A queue that begins at the end misses what comes before it is told."""
+_CODES = {
+    Reason.STALE_GENERATION: ErrorCode.FENCED_MEMBER_EPOCH,
+    Reason.INVALID_QUEUE_NAME: ErrorCode.GROUP_ID_NOT_FOUND,
+    Reason.UNKNOWN_QUEUE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # deleted at this moment
+    Reason.UNSUPPORTED: ErrorCode.COORDINATOR_NOT_AVAILABLE,  # until all nodes are upgraded
+}
+
+
+async def share_group_heartbeat(
+    request: ShareGroupHeartbeatRequest, context: RequestContext
+) -> ShareGroupHeartbeatResponse:
+    """Serve a member: it joins, leaves, or names its topics, and is told their partitions."""
+    try:
+        context.permissions.check(GROUP, request.group_id)
+        beat = _heartbeat(request, context)
+        await context.services.groups.coordinators.ensure_topic(request.group_id, CHANGE_TIMEOUT_S)
+        if beat.epoch != LEAVES:
+            return await _serve(request.group_id, beat, context)
+        share_groups(context).leave(request.group_id, term_of(context, request.group_id), beat, monotonic_ms())
+        return ShareGroupHeartbeatResponse(member_id=beat.member_id, member_epoch=LEAVES)
+    except PenstockError as error:
+        code = expected("ShareGroupHeartbeat", error, _CODES.get(error.reason) or member_code(error, is_classic=False))
+        return ShareGroupHeartbeatResponse(0, code, error.message, None, request.member_epoch)
+
+
+def _heartbeat(request: ShareGroupHeartbeatRequest, context: RequestContext) -> ShareHeartbeat:
+    name, member_id, epoch, rack, topics = request
+    check_ids(name, member_id)
+    check_topics(topics or ())
+    if epoch < LEAVES or (epoch == JOINS and topics is None):
+        text = "a member that joins must name its topics" if epoch == JOINS else f"the member epoch is {epoch}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    client = context.client_id[:MAX_MEMBER_ID], context.connection.host[:MAX_MEMBER_HOST]
+    return ShareHeartbeat(member_id, epoch, topics, context.connection.id, rack and rack[:MAX_MEMBER_ID], *client)
+
+
+async def _serve(name: str, beat: ShareHeartbeat, context: RequestContext) -> ShareGroupHeartbeatResponse:
+    for topic in beat.topics or ():
+        context.permissions.check(TOPIC, topic)
+    term_of(context, name)  # only the coordinator creates the queue
+    queue = await context.services.queues.changes.ensure(name, SHARE_DEFAULTS, CHANGE_TIMEOUT_S)
+    group, member = share_groups(context).hear(name, term_of(context, name), beat, monotonic_ms())
+    assignment = await _begin(name, queue.queue_id, member, context)
+    group.assign(member, assignment)
+    member.queue_id = queue.queue_id
+    told = None
+    if beat.topics is not None or beat.epoch != member.epoch:
+        told = Assignment([TopicPartitions(topic_id, range(count)) for topic_id, count in assignment])
+    interval_ms = INTERVAL_MS if len(assignment) == len(member.topics) else AWAITING_INTERVAL_MS
+    return ShareGroupHeartbeatResponse(0, ErrorCode.NONE, None, member.member_id, member.epoch, interval_ms, told)
+
+
+async def _begin(name: str, queue_id: int, member: ShareMember, context: RequestContext) -> ShareAssignment:
+    """Return the partitions of a member's topics, once the queue has begun in them: `latest` means now."""
+    image = context.services.image
+    for topic in member.topics:
+        context.permissions.check(TOPIC, topic)
+    topics = [image.topics[image.topic_ids[topic]] for topic in member.topics if topic in image.topic_ids]
+    begun = dict(member.assignment or ()) if member.queue_id == queue_id else {}
+    if new := [topic.topic_id for topic in topics if topic.topic_id not in begun]:
+        await context.services.queues.router.attach(name, new, CHANGE_TIMEOUT_S)
+    return tuple((topic.topic_id, len(topic.partitions)) for topic in topics)
+
+
+APIS = (
+    KafkaApi(
+        76,
+        "ShareGroupHeartbeat",
+        1,
+        1,
+        SHARE_GROUP_HEARTBEAT_REQUEST,
+        SHARE_GROUP_HEARTBEAT_RESPONSE,
+        share_group_heartbeat,
+    ),
+)

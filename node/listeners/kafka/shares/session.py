@@ -1,0 +1,232 @@
+"""Share sessions: from which partitions a member fetches at this node, and what it was sent. Pure.
+
+A session belongs to a queue, a member and a user, not to a connection: franz-go fetches on one and acknowledges on
+another. Invariants:
+
+- Only a session that is closed releases jobs. After a broken connection the program may still work on them.
+- A release names the number of the lease that this session has sent, or none (rule 56). So forgetting a lease is safe:
+  the job then comes again when its lease has run out.
+"""
+
+import hashlib
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import NamedTuple, TypeAlias
+
+from penstock.node.coordinators.queue.messages import AGAIN, EXTEND, Job, Settlement, TopicPartition
+from penstock.node.guard.access.identity import ANONYMOUS_USER
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.groups.reconciliation import StaleConnectionFence
+from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_WORKER_NAME
+
+OPENS, CLOSES = 0, -1
+"""Session epochs with a meaning of their own."""
+MAX_EPOCH = 2**31 - 1
+MAX_SESSIONS = 10_000
+MAX_PARTITIONS = 500_000
+MAX_LEASES = 500_000
+"""These three are for all sessions of a node. A partition or a lease takes about 200 bytes."""
+MAX_SESSION_PARTITIONS = MAX_QUEUE_PARTITIONS
+MAX_SESSION_LEASES = 10_000
+"""Above this number, or the node's, a session forgets its oldest leases."""
+IDLE_MS = 600_000
+"""A session is dropped when it was not used for so long, and the leases that it has sent have run out."""
+EVICTABLE_MS = 60_000
+"""A session that was not used for so long makes room for a new one in a full node."""
+SWEEP_MS = 10_000
+CLOSED_REASON = "its consumer was closed after its last delivery"
+
+JobPlace: TypeAlias = tuple[bytes, int, int]
+"""Topic id, partition, offset."""
+
+
+class SessionKey(NamedTuple):
+    """Whose session it is."""
+
+    queue: str
+    member_id: str
+    user: str
+
+    def worker(self, client_id: str) -> str:
+        """Return what the queue calls the member. It is the same at every node."""
+        name = ("" if self.user == ANONYMOUS_USER else f"{self.user}/") + f"{client_id}-{self.member_id}"
+        if len(name) <= MAX_WORKER_NAME:
+            return name
+        digest = hashlib.blake2b(name.encode(errors="replace"), digest_size=16).hexdigest()
+        return name[: MAX_WORKER_NAME - len(digest)] + digest
+
+
+class SessionRequest(NamedTuple):
+    """What a ShareFetch or ShareAcknowledge says about its session."""
+
+    key: SessionKey
+    epoch: int
+    queue_id: int
+    """0: this node knows no such queue."""
+    connection_id: int
+    is_fetch: bool
+    has_fetched: bool
+    """Whether its connection is one on which the client fetches."""
+    added: Collection[TopicPartition] = ()
+    forgotten: Collection[TopicPartition] = ()
+
+
+class SessionError(Exception):
+    """The refusal of a whole request, after which its client opens a new session."""
+
+    def __init__(self, code: ErrorCode, text: str) -> None:
+        super().__init__(text)
+        self.code = code
+
+
+class ShareSession:
+    """A member's session at this node."""
+
+    def __init__(self) -> None:
+        self.queue_id = 0
+        self.epoch = OPENS
+        """That the next request must have."""
+        self.openings = 0
+        """Rises when it is opened anew or ends. Then nobody takes the answer to an earlier fetch."""
+        self.partitions: set[TopicPartition] = set()
+        self.leases: OrderedDict[JobPlace, bytes] = OrderedDict()
+        """The numbers of the leases that were sent and not acknowledged, oldest first."""
+        self.used_ms = 0
+        self.lease_ms = 0
+        self.end_wait: Callable[[], None] | None = None
+        """Set by a fetch that waits for jobs."""
+        self._fetches, self._acknowledgements = StaleConnectionFence(), StaleConnectionFence()
+
+    def admits(self, request: SessionRequest) -> bool:
+        """Return False if the client has given up the connection on which a request has come."""
+        order = self._fetches if request.has_fetched else self._acknowledgements
+        return order.admits(request.connection_id)
+
+    def supersede(self) -> None:
+        """The client waits for no earlier answer."""
+        self.openings += 1
+        if self.end_wait is not None:
+            self.end_wait()
+            self.end_wait = None
+
+
+class ShareSessions:
+    """The share sessions of a node. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._sessions: OrderedDict[SessionKey, ShareSession] = OrderedDict()
+        """The one that was used last is the last."""
+        self._partitions = 0
+        self._leases = 0
+        self._swept_ms = 0
+
+    def has(self, key: SessionKey) -> bool:
+        """Whether there is such a session."""
+        return key in self._sessions
+
+    def enter(self, request: SessionRequest, now_ms: int) -> ShareSession:
+        """Return the session of a request, which is opened or advanced. Raises SessionError."""
+        if now_ms - self._swept_ms >= SWEEP_MS:
+            self._sweep(now_ms)
+        session = self._sessions.get(request.key)
+        if session is not None and session.queue_id not in {0, request.queue_id}:  # it was deleted (rule 58)
+            self._drop(request.key)
+            session = None
+        if session is not None and not session.admits(request):
+            raise SessionError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "the member has gone on with a later connection")
+        if request.epoch == OPENS and request.is_fetch:
+            session = self._open(request, session, now_ms)
+        elif request.epoch == OPENS:
+            raise SessionError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "only a fetch opens a share session")
+        elif session is None:
+            raise SessionError(ErrorCode.SHARE_SESSION_NOT_FOUND, "the member has no share session at this node")
+        elif request.epoch not in {CLOSES, session.epoch}:
+            text = f"the share session has epoch {session.epoch}, not {request.epoch}"
+            raise SessionError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, text)
+        session.epoch, session.queue_id, session.used_ms = request.epoch % MAX_EPOCH + 1, request.queue_id, now_ms
+        self._sessions.move_to_end(request.key)
+        self._update(request, session, now_ms)
+        return session
+
+    def _open(self, request: SessionRequest, session: ShareSession | None, now_ms: int) -> ShareSession:
+        """A session that is opened anew keeps its leases: the client may still acknowledge them."""
+        if session is None:
+            if len(self._sessions) >= MAX_SESSIONS and not self._evict(now_ms):
+                text = f"this node has {MAX_SESSIONS} share sessions, the limit"
+                raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
+            session = self._sessions[request.key] = ShareSession()
+            session.admits(request)
+        session.supersede()
+        self._partitions -= len(session.partitions)
+        session.partitions.clear()
+        return session
+
+    def _update(self, request: SessionRequest, session: ShareSession, now_ms: int) -> None:
+        before = len(session.partitions)
+        session.partitions.update(request.added if request.epoch != CLOSES else ())
+        session.partitions.difference_update(request.forgotten)
+        self._partitions += len(session.partitions) - before
+        text = f"a share session may have {MAX_SESSION_PARTITIONS} partitions"
+        if len(session.partitions) <= MAX_SESSION_PARTITIONS:
+            while self._partitions > MAX_PARTITIONS and self._evict(now_ms):
+                pass
+            if self._partitions <= MAX_PARTITIONS:
+                return
+            text = f"the share sessions of a node may have {MAX_PARTITIONS} partitions"
+        self._drop(request.key)
+        raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
+
+    def note_sent(self, session: ShareSession, jobs: Iterable[Job], lease: bytes, lease_ms: int) -> None:
+        """These jobs are sent to the member."""
+        leases, before = session.leases, len(session.leases)
+        for job in jobs:
+            place = job[:3]
+            leases[place] = lease
+            leases.move_to_end(place)
+        for _ in range(len(leases) - min(MAX_SESSION_LEASES, MAX_LEASES - self._leases + before)):
+            leases.popitem(last=False)
+        self._leases += len(leases) - before
+        session.lease_ms = lease_ms
+
+    def numbered(self, session: ShareSession, acknowledged: Sequence[tuple[JobPlace, int]]) -> list[Settlement]:
+        """Return the settlements for jobs and their actions, and forget the leases that they end."""
+        leases, before = session.leases, len(session.leases)
+        settlements = []
+        for place, action in acknowledged:
+            lease = leases.get(place, b"") if action == EXTEND else leases.pop(place, b"")
+            settlements.append(Settlement(*place, lease, action, by_member=True))
+        self._leases -= before - len(leases)
+        return settlements
+
+    def close(self, key: SessionKey) -> list[Settlement]:
+        """End a session, and return the releases of what it has not acknowledged.
+
+        Only in partitions that it still has: Java's client closes a session whose partitions have all moved, and does
+        not ask whether its program still works. The deliveries count, since the program may have failed at one.
+        """
+        session = self._drop(key)
+        return [
+            Settlement(*place, lease, AGAIN, reason=CLOSED_REASON, by_member=True)
+            for place, lease in session.leases.items()
+            if place[:2] in session.partitions
+        ]
+
+    def _evict(self, now_ms: int) -> bool:
+        key, session = next(iter(self._sessions.items()))
+        if now_ms - session.used_ms < EVICTABLE_MS:
+            return False
+        self._drop(key)
+        return True
+
+    def _sweep(self, now_ms: int) -> None:
+        self._swept_ms = now_ms
+        for key, session in list(self._sessions.items()):
+            if now_ms - session.used_ms >= IDLE_MS + (session.lease_ms if session.leases else 0):
+                self._drop(key)
+
+    def _drop(self, key: SessionKey) -> ShareSession:
+        session = self._sessions.pop(key)
+        session.supersede()
+        self._partitions -= len(session.partitions)
+        self._leases -= len(session.leases)
+        return session
