@@ -434,6 +434,7 @@ class Broker:
             channel_to=self._peers.to,
             has_served=lambda: self._first_served_s is not None,
             partitions=self._replicas.partitions,
+            queue_coordinators=self._queues.coordinators.all,
             counted=(self._groups.counts, self._transactions.counts, self._subscriptions.counts),
         )
         return HealthSubsystem(watched)

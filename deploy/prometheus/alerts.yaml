@@ -84,6 +84,40 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} is more than 10 minutes behind in {{ $labels.topic }}"
           description: "`penstock group describe {{ $labels.group }}` shows its members and partitions."
+      - alert: PenstockQueueBehind
+        expr: max by (job, queue) (penstock_queue_oldest_job_seconds > 600 and penstock_queue_waiting_jobs > penstock_queue_delayed_jobs)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs wait in queue {{ $labels.queue }}, and the oldest is more than 10 minutes old"
+          description: "`penstock queue describe QUEUE` shows its workers and partitions. Delayed jobs age too: leave out queues with long delays."
+      - alert: PenstockQueueStopped
+        expr: penstock_health_problems{reason=~"QUEUE_CANNOT_(READ|WRITE)"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Queues of {{ $labels.instance }} cannot give out jobs: {{ $labels.reason }}"
+          description: "`penstock cluster health` names the queues, the error, and what helps."
+      - alert: PenstockQueueFull
+        expr: penstock_health_problems{reason="QUEUE_FULL"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of {{ $labels.instance }} is full"
+          description: "It begins no further jobs until open ones are settled. `penstock cluster health` names it, and what helps."
+      - alert: PenstockDeadLettersRefused
+        expr: penstock_health_problems{reason="DEAD_LETTERS_REFUSED"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of {{ $labels.instance }} cannot write its dead letters"
+          description: "They are kept, until they fill the queue. `penstock cluster health` names it, and the error."
+      - alert: PenstockJobsVanished
+        expr: penstock_health_problems{reason="JOBS_VANISHED"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of a queue of {{ $labels.instance }} were deleted before they were settled"
+          description: "Run more workers, or keep the records longer. `penstock cluster health` names the queue."
       - alert: PenstockTransactionStuck
         expr: max by (job) (penstock_transaction_ending_seconds) > 60
         labels: {severity: warning}

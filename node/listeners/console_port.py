@@ -18,6 +18,7 @@ from penstock.node.parts.node_parts import BrokerComponents
 from penstock.node.process.clock import machine_ms
 from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
+from penstock.node.services.coordination.queue_service import QueueService
 from penstock.node.services.records.producer_service import ProducerService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.config import Endpoint
@@ -46,6 +47,7 @@ def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, Gate
         "ClusterService": servers.cluster_service,
         "TopicService": TopicService(parts.locator, reader, parts.controller_client),
         "GroupService": parts.groups.service(reader),
+        "QueueService": QueueService(parts.queues.router, parts.queues.changes, parts.locator, reader, parts.quotas),
         "SchemaService": SchemaService(servers.schemas),
     }
     methods = {name: _method(OWN, name, getattr(own, name)) for name in RULES if hasattr(own, name)}

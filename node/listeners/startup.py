@@ -140,6 +140,7 @@ def _metrics(parts: BrokerComponents, address: Endpoint) -> ClientListener:
         replicas=parts.replicas,
         groups=parts.groups,
         transactions=parts.transactions,
+        queues=parts.queues,
         store_usage=parts.store_usage,
         commits=parts.writer.commits,
         tls=parts.tls,

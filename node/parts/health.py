@@ -10,6 +10,8 @@ from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.vitals.conditions import highest, of_metadata
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions import Partition
 from penstock.node.partitions.participant import OPEN_TRANSACTIONS
@@ -24,6 +26,7 @@ from penstock.node.services.health.cluster_health import (
     Finder,
     NodeConditionsService,
 )
+from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.count_limits import Count, CountLimit
@@ -46,6 +49,7 @@ class HealthSubsystemDependencies:
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
     has_served: Callable[[], bool]
     partitions: Callable[[], Iterable[Partition]]
+    queue_coordinators: Callable[[], Iterable[QueueCoordinator]]
     counted: Sequence[Callable[[], Iterable[Count]]]
     """Parts that have counts with a limit."""
 
@@ -63,8 +67,15 @@ class HealthSubsystem:
         self._grpc = PortConnectionCounter(
             parts.config.client_listen.port, lambda: 2 * parts.platform.open_files()[0] >= MAX_CONNECTIONS
         )
+        self._queues = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
         measured = HealthMonitorDependencies(
-            node_id, parts.clock, parts.writer.slow_commits, parts.certificates, parts.platform.open_files, self.counts
+            node_id,
+            parts.clock,
+            parts.writer.slow_commits,
+            parts.certificates,
+            parts.platform.open_files,
+            self.counts,
+            lambda: self._queues.conditions,
         )
         self._vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
         self._conditions = NodeConditionsService(node_id, parts.view, self._vitals.present, parts.channel_to)
@@ -93,6 +104,12 @@ class HealthSubsystem:
         yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", opened)
         if (connections := self._grpc.last_count()) is not None:
             yield Count(CountLimit.GRPC_CONNECTIONS, connections, MAX_CONNECTIONS, f"broker {node_id}")
+        jobs = sum(one.core.context.open_jobs for one in self._serving_coordinators())
+        yield Count(CountLimit.QUEUE_OPEN_JOBS, jobs, parts.config.limits.queue_open_jobs, f"broker {node_id}")
+
+    def _serving_coordinators(self) -> list[WatchedCoordinator]:
+        found = self._parts.queue_coordinators()
+        return [WatchedCoordinator(one.core, one.refusal) for one in found if one.state is CoordinatorState.ACTIVE]
 
     def add_services(self, peers: grpc.aio.Server) -> None:
         """Answer the other nodes."""
@@ -101,6 +118,7 @@ class HealthSubsystem:
 
     def tick(self, now_ms: int) -> None:
         """Look at the node, and at the metadata once it has been current."""
+        self._queues.tick(now_ms)
         self._vitals.tick(now_ms)
         if self._has_served():
             self.cluster.tick(now_ms)

@@ -18,6 +18,7 @@ from penstock.v1 import common_pb2 as common
 from penstock.v1 import consumer_service_pb2 as consumer
 from penstock.v1 import group_service_pb2 as group
 from penstock.v1 import producer_service_pb2 as producer
+from penstock.v1 import queue_service_pb2 as queue
 from penstock.v1 import quota_service_pb2 as quota
 from penstock.v1 import record_pb2 as record
 from penstock.v1 import schema_service_pb2 as schema
@@ -199,6 +200,14 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
         w, group.ResetOffsetsRequest, earliest=consumer.EarliestOffset()
     ),
     "GroupService/DeleteGroup": lambda w: committed(w, group.DeleteGroupRequest),
+    "QueueService/ListQueues": lambda w: w.has_queue() and queue.ListQueuesRequest(page_size=1000),
+    "QueueService/DescribeQueue": lambda w: queue.DescribeQueueRequest(queue=w.has_queue()),
+    "QueueService/ListLeases": lambda w: queue.ListLeasesRequest(queue=w.has_queue()),
+    "QueueService/RetryJobs": lambda w: queue.RetryJobsRequest(queue=w.has_dead_letter()),
+    "QueueService/PurgeQueue": lambda w: queue.PurgeQueueRequest(
+        queue=w.has_queue(), below=[queue.QueueOffset(topic=w.topic, offset=1)]
+    ),
+    "QueueService/DeleteQueue": lambda w: queue.DeleteQueueRequest(queue=w.has_queue()),
     "TransactionService/InitTransactions": lambda w: transaction.InitTransactionsRequest(
         transactional_id=w.transactional_id, instance_id=w.mark
     ),

@@ -79,6 +79,12 @@ GroupService/ListGroupHistory             | DESCRIBE group, DESCRIBE topic | ref
 GroupService/ResetOffsets                 | READ group, READ topic    | refused | refused | denied  | changes
 GroupService/ResetOffsets of all          | READ group, READ topic    | refused | refused | denied  | changes
 GroupService/DeleteGroup                  | DELETE group              | refused | refused | denied  | changes
+QueueService/ListQueues                   | DESCRIBE group            | refused | refused | nothing | shows
+QueueService/DescribeQueue                | DESCRIBE group            | refused | refused | denied  | shows
+QueueService/ListLeases                   | DESCRIBE group            | refused | refused | denied  | answers
+QueueService/RetryJobs                    | DELETE group              | refused | refused | denied  | changes
+QueueService/PurgeQueue                   | DELETE group              | refused | refused | denied  | changes
+QueueService/DeleteQueue                  | DELETE group              | refused | refused | denied  | changes
 TransactionService/InitTransactions       | WRITE transactional id    | refused | refused | denied  | changes
 TransactionService/EndTransaction         | WRITE transactional id    | refused | refused | denied  | changes
 TransactionService/ListTransactions       | DESCRIBE transactional id | refused | refused | nothing | shows
@@ -155,6 +161,12 @@ ListGroups                                | DESCRIBE group            | refused 
 DescribeGroup                             | DESCRIBE group            | refused | refused | denied  | shows
 ResetOffsets                              | READ group, READ topic    | refused | refused | denied  | changes
 DeleteGroup                               | DELETE group              | refused | refused | denied  | changes
+ListQueues                                | DESCRIBE group            | refused | refused | nothing | shows
+DescribeQueue                             | DESCRIBE group            | refused | refused | denied  | shows
+ListLeases                                | DESCRIBE group            | refused | refused | denied  | answers
+RetryJobs                                 | DELETE group              | refused | refused | denied  | changes
+PurgeQueue                                | DELETE group              | refused | refused | denied  | changes
+DeleteQueue                               | DELETE group              | refused | refused | denied  | changes
 ListSubjects                              | DESCRIBE subject          | refused | refused | nothing | shows
 GetSchema                                 | READ subject              | refused | refused | denied  | shows
 """

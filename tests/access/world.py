@@ -10,6 +10,8 @@ from penstock.v1 import (
     consumer_service_pb2,
     group_service_pb2,
     producer_service_pb2,
+    queue_service_pb2,
+    queue_service_pb2_grpc,
     quota_service_pb2,
     quota_service_pb2_grpc,
     schema_service_pb2,
@@ -32,6 +34,7 @@ class World:
         self.http = root_http
         self._streams: list[GrpcCall] = []
         self._quotas = quota_service_pb2_grpc.QuotaServiceStub(root.channel)
+        self._queues = queue_service_pb2_grpc.QueueServiceStub(root.channel)
         self.mark = uuid.uuid4().hex[:12]
         self.topic, self.new_topic, self.group = f"t-{self.mark}", f"new-{self.mark}", f"g-{self.mark}"
         self.transactional_id, self.subject, self.user = f"x-{self.mark}", f"s-{self.mark}", f"u-{self.mark}"
@@ -99,6 +102,29 @@ class World:
         request = consumer_service_pb2.SubscribeRequest(topics=[self.topic], group=self.group)
         return str(stream.ask([request], self._root.metadata).position)
 
+    def has_queue(self, **settings: Any) -> str:
+        """A queue has the group's name, and the topic's record as a job."""
+        request = queue_service_pb2.CreateQueueRequest(queue=self.group, settings=settings, topics=[self.topic])
+        self._root.persistently(self._queues.CreateQueue, request)
+        self._await_jobs(lambda counts: counts.waiting)
+        return self.group
+
+    def has_dead_letter(self) -> str:
+        """The queue has given its job up."""
+        root, letters = self._root, f"dead-{self.mark}"
+        root.call(root.topics.CreateTopic, topic_service_pb2.CreateTopicRequest(name=letters))
+        take = queue_service_pb2.TakeRequest(queue=self.has_queue(dead_letter_topic=letters), topics=[self.topic])
+        (job,) = root.call(self._queues.Take, take).jobs
+        given_up = queue_service_pb2.Settlement(receipt=job.receipt, action=queue_service_pb2.SETTLEMENT_ACTION_GIVE_UP)
+        root.call(self._queues.Settle, queue_service_pb2.SettleRequest(queue=self.group, settlements=[given_up]))
+        self._await_jobs(lambda counts: not counts.open)
+        return self.group
+
+    def _await_jobs(self, is_wanted: Any) -> None:
+        request = queue_service_pb2.DescribeQueueRequest(queue=self.group)
+        while not is_wanted(self._root.call(self._queues.DescribeQueue, request).summary.counts):
+            pass
+
     def close(self) -> None:
         """End what is open."""
         for stream in self._streams:
@@ -148,6 +174,7 @@ class World:
             "topics": self._topics(),
             "offsets": self._offsets(),
             "groups": self._groups(),
+            "queues": self._jobs(),
             "transactions": self._transactions(),
             "subjects": self._subjects(),
             "access": self._access(),
@@ -185,6 +212,12 @@ class World:
         members = [(member.member_id, str(member.subscription)) for member in found.members]
         return [found.group.group_id, *members] + [
             (row.partition, row.committed.offset, row.committed.commit_time_ms) for row in found.partitions
+        ]
+
+    def _jobs(self) -> list[object]:
+        listed = self._root.call(self._queues.ListQueues, queue_service_pb2.ListQueuesRequest(page_size=1000))
+        return [
+            (str(one.settings), one.counts.open, one.counts.purged) for one in listed.queues if one.queue == self.group
         ]
 
     def _transactions(self) -> list[object]:

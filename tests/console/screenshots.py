@@ -15,7 +15,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.console.browser import browser, chromium
-from tests.console.shop import open_shop, trade
+from tests.console.shop import open_shop, pack, trade
 
 FOLDER = Path(__file__).parents[2] / "docs" / "console"
 SIZE = {"width": 1280, "height": 800}
@@ -33,6 +33,7 @@ def shop(folder: Path) -> Iterator[str]:
         cluster.start()
         cluster.wait_serving()
         asyncio.run(open_shop(cluster.bootstrap, ORDERS))
+        pack(plan.nodes[0].client)
         is_open = threading.Event()
         trading = threading.Thread(target=lambda: asyncio.run(trade(cluster.bootstrap, is_open)))
         trading.start()
@@ -50,7 +51,7 @@ def take(page: Page, name: str) -> None:
 
 
 def light(page: Page) -> None:
-    """The cluster, and a record."""
+    """The cluster, a record, and a queue."""
     page.goto("/#/")
     page.get_by_text("/s", exact=False).first.wait_for()
     page.wait_for_timeout(WAIT_MS)  # the curve needs some points
@@ -59,6 +60,15 @@ def light(page: Page) -> None:
     page.get_by_role("row").nth(3).click()
     page.get_by_text('"method"').first.wait_for()
     take(page, "records")
+    queue(page)
+
+
+def queue(page: Page) -> None:
+    """A queue with its workers. It needs more height."""
+    page.set_viewport_size({"width": SIZE["width"], "height": 1080})
+    page.goto("/#/queues/packing")
+    page.get_by_text("0/s").wait_for()
+    take(page, "queue")
 
 
 def dark(page: Page) -> None:

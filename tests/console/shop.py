@@ -1,4 +1,4 @@
-"""A shop that uses Penstock: topics, records with and without schemas, and groups that read them.
+"""A shop that uses Penstock: topics, records with and without schemas, groups that read them, and a queue.
 
 The same numbers come each time.
 """
@@ -14,10 +14,13 @@ from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, NamedTuple
 
+import grpc
 import pydantic
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from penstock.client import Admin, Consumer, Producer
+from penstock.v1 import queue_service_pb2 as queues
+from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 
 TOPICS: dict[str, tuple[int, dict[str, Any]]] = {
     "customers": (3, {"cleanup_policy": "compact"}),
@@ -25,6 +28,7 @@ TOPICS: dict[str, tuple[int, dict[str, Any]]] = {
     "page-views": (12, {"retention_ms": 7 * 86_400_000}),
     "payments": (3, {"value_schema_validation": True}),
     "shipments": (3, {}),
+    "shipments-dead": (1, {}),
     "stock-changes": (6, {"retention_ms": 30 * 86_400_000}),
 }
 CITIES = ("Porto", "Gdańsk", "Ghent", "Malmö", "Turin", "Kyoto")
@@ -115,6 +119,27 @@ async def open_shop(bootstrap: str, count: int) -> None:
         for one in (producer, payments, shipments):
             await one.flush()
     await asyncio.gather(*(_read(bootstrap, group, count // 2) for group in ("billing", "recommendations")))
+
+
+def pack(address: str) -> None:
+    """Let three workers pack some of the shipments. Few fail, and each worker ends with a job in its hands."""
+    usual, rare = (
+        queues.SETTLEMENT_ACTION_DONE,
+        {7: queues.SETTLEMENT_ACTION_AGAIN, 13: queues.SETTLEMENT_ACTION_GIVE_UP},
+    )
+    with grpc.insecure_channel(address) as channel:
+        stub = QueueServiceStub(channel)
+        settings = queues.QueueSettings(lease={"seconds": 300}, dead_letter_topic="shipments-dead")
+        stub.CreateQueue(queues.CreateQueueRequest(queue="packing", settings=settings))
+        for turn, most in enumerate([100] * 12 + [1] * 3):
+            take = queues.TakeRequest(queue="packing", topics=["shipments"], worker=f"packer-{turn % 3}", max_jobs=most)
+            jobs, settle = stub.Take(take).jobs, queues.SettleRequest(queue="packing")
+            for job in jobs if most > 1 else ():
+                action = rare.get(job.offset % 97, usual)
+                delay = {"seconds": 600} if action == queues.SETTLEMENT_ACTION_AGAIN else None
+                settle.settlements.add(receipt=job.receipt, action=action, delay=delay)
+            if settle.settlements:
+                stub.Settle(settle)
 
 
 async def _read(bootstrap: str, group: str, count: int) -> None:

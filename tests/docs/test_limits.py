@@ -40,6 +40,7 @@ def test_the_page_has_each_watched_count_with_its_limit() -> None:
         CountLimit.OPEN_TRANSACTIONS: OPEN_TRANSACTIONS,
         CountLimit.TRANSACTION_PARTITIONS: limits.MAX_TRANSACTION_PARTICIPANTS,
         CountLimit.GROUP_PRODUCERS: limits.MAX_GROUP_PRODUCERS,
+        CountLimit.QUEUE_OPEN_JOBS: NodeLimits().queue_open_jobs,
         CountLimit.KAFKA_CONNECTIONS: NodeLimits().kafka_connections,
         CountLimit.GRPC_CONNECTIONS: MAX_CONNECTIONS,
         CountLimit.SUBSCRIBERS: NodeLimits().subscribers,

@@ -31,6 +31,10 @@ class HealthCondition(NamedTuple):
     """The cluster is not healthy with it. Otherwise it is a warning."""
     limit: str = ""
     """Which count it is about, if any."""
+    queue: str = ""
+    """Which one it is about, if any."""
+    unreported_ms: int = 0
+    """For how long it holds before it is first reported."""
 
 
 def of_pace(node_id: int, loop: EventLoopLagDetector, disk: SlowDiskDetector) -> Iterator[HealthCondition]:
@@ -108,6 +112,7 @@ def of_metadata(image: MetadataImage) -> Iterator[Count]:
     """Yield the counts that are the same on all nodes."""
     schemas, users = image.schemas, image.access.users
     yield Count(CountLimit.GROUPS, len(image.groups), limits.MAX_GROUPS)
+    yield Count(CountLimit.QUEUES, len(image.queues), limits.MAX_QUEUES)
     yield Count(CountLimit.SUBJECTS, len(schemas.subjects), limits.MAX_SCHEMA_SUBJECTS)
     yield Count(CountLimit.SCHEMA_VERSIONS, schemas.versions, limits.MAX_SCHEMA_VERSIONS)
     yield Count(CountLimit.SCHEMA_BYTES, schemas.stored_bytes, limits.MAX_SCHEMAS_BYTES)

@@ -37,6 +37,8 @@ class HealthMonitorDependencies:
     """How many the process has, and may have. 0: unknown."""
     counts: Callable[[], Sequence[Count]] = tuple
     """At most one of each limit."""
+    others: Callable[[], Sequence[HealthCondition]] = tuple
+    """What other monitors have found. Called at each tick."""
 
 
 class ActiveHealthCondition(NamedTuple):
@@ -91,9 +93,10 @@ class NodeHealthMonitor:
         yield from conditions.of_pace(parts.node_id, self._loop, self._disk)
         yield from conditions.of_clock(parts.node_id, parts.clock)
         yield from self._seen_closely
+        yield from parts.others()
 
     def _follow(self, now_ms: int) -> None:
-        former, present = self._lasting, {(one.reason, one.file or one.limit): one for one in self._conditions()}
+        former, present = self._lasting, {_key(one): one for one in self._conditions()}
         for key, condition in present.items():
             if key not in former:
                 _log.warning("%s: %s. For clients: %s", key[0], condition.message, ADVICE[condition.reason].effect)
@@ -101,6 +104,11 @@ class NodeHealthMonitor:
             if key not in present:
                 _log.info("%s is over after %d s", " of ".join(filter(None, key)), (now_ms - ended.since_ms) // 1000)
         self._lasting = {
-            key: ActiveHealthCondition(condition, former[key].since_ms if key in former else now_ms)
-            for key, condition in present.items()
+            key: ActiveHealthCondition(one, former[key].since_ms if key in former else now_ms - one.unreported_ms)
+            for key, one in present.items()
         }
+
+
+def _key(condition: HealthCondition) -> tuple[str, str]:
+    """Return the reason, and what it is about as the log names it."""
+    return condition.reason, f"queue {condition.queue!r}" if condition.queue else condition.file or condition.limit

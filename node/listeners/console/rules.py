@@ -24,6 +24,12 @@ PUBLIC = (
     "GroupService/DescribeGroup",
     "GroupService/ResetOffsets",
     "GroupService/DeleteGroup",
+    "QueueService/ListQueues",
+    "QueueService/DescribeQueue",
+    "QueueService/ListLeases",
+    "QueueService/RetryJobs",
+    "QueueService/PurgeQueue",
+    "QueueService/DeleteQueue",
     "SchemaService/ListSubjects",
     "SchemaService/GetSchema",
 )

@@ -21,17 +21,20 @@ from penstock.node.listeners.metrics.families import (
     health_metrics,
     limit_metrics,
     process_metrics,
+    queue_metrics,
     store_metrics,
     traffic_metrics,
     transaction_metrics,
 )
 from penstock.node.listeners.metrics.group_lags import GroupLagMonitor
+from penstock.node.listeners.metrics.queue_counts import QueueCountMonitor
 from penstock.node.network.http_server import HttpPage
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
+from penstock.node.parts.queues import QueueSubsystem
 from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.usage import StoreUsage
@@ -131,6 +134,7 @@ class MetricsDependencies:
     replicas: ReplicaManager
     groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
+    queues: QueueSubsystem
     store_usage: Callable[[], StoreUsage]
     commits: DurationHistogram
     tls: ClientListenerTls | None
@@ -146,6 +150,7 @@ class MetricsListener:
         self._group_lags = GroupLagMonitor(
             config.node_id, lambda: view.image, parts.groups.coordinators, parts.groups.leaders
         )
+        self._queue_counts = QueueCountMonitor(lambda: view.image, parts.queues.coordinators)
         self._cluster = ClusterMetrics(
             ClusterMetricsSource(
                 config.node_id,
@@ -173,13 +178,20 @@ class MetricsListener:
                 lambda: limit_metrics(parts.health.counts()),
                 partial(certificate_metrics, parts.health.certificates),
             ),
-            slow=(partial(connection_metrics, _ports(config)),),
-            refresh=self._group_lags.refresh,
+            slow=(
+                lambda: queue_metrics(self._queue_counts.figures, config.limits.queue_cache_bytes),
+                partial(connection_metrics, _ports(config)),
+            ),
+            refresh=self._refresh,
         )
         probes = HealthProbes(parts.is_serving)
         pages = {METRICS: exporter.page, LIVE: probes.live, READY: probes.ready}
         self._listener = page_listener(pages, address, parts.tls)
         self._measuring: asyncio.Task[None] | None = None
+
+    async def _refresh(self) -> None:
+        await self._group_lags.refresh()
+        await self._queue_counts.refresh()
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""

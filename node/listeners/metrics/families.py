@@ -20,6 +20,7 @@ from penstock.node.listeners.metrics.partition_counts import (
     PartitionChangeCounter,
     problem_counts,
 )
+from penstock.node.listeners.metrics.queue_counts import QueueFigures
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions import Partition
 from penstock.node.process.clock import loop_s
@@ -270,6 +271,41 @@ def transaction_metrics(unfinished: Iterable[TransactionMetadata], now_ms: int) 
     yield GaugeMetricFamily("penstock_transaction_open_seconds", text, max(opened_ms, default=0) / 1000)
     text = "Longest time since the end of a transaction that some partition or group cannot show yet"
     yield GaugeMetricFamily("penstock_transaction_ending_seconds", text, max(ending_ms, default=0) / 1000)
+
+
+# ---- the queues that this node coordinates
+
+_QUEUE = ("queue",)
+_QUEUE_COUNTS = (
+    ("waiting_jobs", "waiting", "Jobs of a queue that are neither leased nor given up"),
+    ("put_back_jobs", "put_back", "Waiting jobs that were delivered before"),
+    ("delayed_jobs", "delayed", "Waiting jobs that are known not to be due"),
+    ("leased_jobs", "leased", "Jobs that workers have taken and not settled"),
+    ("unwritten_dead_letters", "dying", "Jobs that are given up, and whose dead letters are not written yet"),
+    ("open_jobs", "open", "Jobs that count towards the queue's max_open"),
+)
+_OUTCOMES = ("done", "given_up", "purged", "vanished")
+
+
+def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
+    """Jobs as they were counted last. There may be many series, so it is for a thread."""
+    yield GaugeMetricFamily("penstock_queues", "Queues that this node coordinates", figures.queues)
+    text = "Memory that the contents of jobs take, in all queues of this node"
+    yield GaugeMetricFamily("penstock_queue_cache_bytes", text, figures.cached_bytes)
+    yield GaugeMetricFamily("penstock_queue_cache_max_bytes", "Its limit. What does not fit is read again", cache_limit)
+    shown = [((one.queue,), one) for one in figures.shown]
+    for name, field, text in _QUEUE_COUNTS:
+        yield gauge(f"penstock_queue_{name}", text, _QUEUE, [(key, getattr(one.counts, field)) for key, one in shown])
+    most = [(key, one.settings.max_open) for key, one in shown]
+    yield gauge("penstock_queue_max_open_jobs", "With so many open jobs, a queue begins no further ones", _QUEUE, most)
+    ages = [(key, one.counts.oldest_age.ToMilliseconds() / 1000) for key, one in shown]
+    yield gauge("penstock_queue_oldest_job_seconds", "Age of the oldest job that is not settled", _QUEUE, ages)
+    text = "Workers that hold jobs, wait for some, or have called of late"
+    yield gauge("penstock_queue_workers", text, _QUEUE, [(key, one.workers) for key, one in shown])
+    ended = [((*key, outcome), getattr(one.counts, outcome)) for key, one in shown for outcome in _OUTCOMES]
+    yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
+    expired = [(key, one.counts.expired) for key, one in shown]
+    yield counter("penstock_queue_expired_leases", "Leases that ran out", _QUEUE, expired)
 
 
 # ---- health, limits and certificates

@@ -73,7 +73,7 @@ class QueueService:
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the client listener."""
         service = pb.DESCRIPTOR.services_by_name["QueueService"]
-        passed_on = (methods.RESET, methods.RETRY, methods.READ_STATE, methods.RESTORE_STATE)
+        passed_on = (methods.RESET, methods.READ_STATE, methods.RESTORE_STATE)
         behaviors = {method.name: partial(self._pass_on, method) for method in passed_on}
         handlers: dict[str, Any] = {
             name: grpc.unary_unary_rpc_method_handler(
@@ -237,6 +237,10 @@ class QueueService:
         response = await self._router.call(methods.PURGE, request, _timeout_s(context))
         _keep_visible(response.below)
         return response
+
+    async def RetryJobs(self, request: pb.RetryJobsRequest, context: Context) -> pb.RetryJobsResponse:  # noqa: N802
+        """Open the jobs of dead letters again."""
+        return await self._router.call(methods.RETRY, request, _timeout_s(context))
 
     async def _pass_on(self, method: QueueMethod[Any, Any], request: Any, context: Context) -> Any:
         return await self._router.call(method, request, _timeout_s(context))

@@ -59,6 +59,14 @@ class CountLimit(Enum):
         True,
     )
     QUEUES = ("queues", "delete those that are not used (`penstock queue list`, `penstock queue delete QUEUE`)", True)
+    QUEUE_OPEN_JOBS = (
+        "open jobs in its queues",
+        (
+            "at the limit they are all full. Settle or purge jobs (`penstock queue list` shows where they are), or "
+            "raise limits.queue_open_jobs"
+        ),
+        True,
+    )
     SUBJECTS = ("subjects", _DELETE_SCHEMAS, False)
     SCHEMA_VERSIONS = ("versions of schemas", _DELETE_SCHEMAS, False)
     SUBJECT_VERSIONS = ("versions", _DELETE_SCHEMAS, False)

@@ -127,7 +127,7 @@ ADVICE: Mapping[str, Advice] = {
         "certificates and rights, as docs/security.md describes; or a firewall",
     ),
     "COORDINATOR_FAILED": Advice(
-        "its consumer groups or transactions stop for some seconds, each time, and then go on with nothing lost",
+        "its consumer groups, queues or transactions stop for some seconds each time, and then go on with nothing lost",
         "the log of node {node_id} has the error: report it, and install a version that mends it. Until then, clients "
         "need nothing but patience",
     ),
@@ -183,6 +183,32 @@ ADVICE: Mapping[str, Advice] = {
     "TRANSACTION_STUCK": Advice(
         "readers of committed records wait at this transaction",
         "`penstock transaction describe {transactional_id}` shows what it waits for: start that node",
+    ),
+    "QUEUE_FULL": Advice(
+        "workers get no new jobs of the queue until open ones are settled; producers go on",
+        "`penstock queue describe {queue}` shows what is open. If dead letters are not written, mend that first. If "
+        "jobs are put back or wait for one key, mend the workers; give long delays a queue of their own. Or raise "
+        "max_open with `penstock queue alter`",
+    ),
+    "QUEUE_CANNOT_WRITE": Advice(
+        "workers can neither take nor settle jobs of these queues; nothing is lost",
+        f"the topic __queues refuses writes, so {_MISSING}",
+    ),
+    "QUEUE_CANNOT_READ": Advice(
+        "the jobs of these partitions wait; those of others go on",
+        "`penstock queue describe {queue}` shows each partition's error. Start the nodes that are down. If the leader "
+        "runs, look at its log, and at the network between it and node {node_id}",
+    ),
+    "DEAD_LETTERS_REFUSED": Advice(
+        "jobs that are given up stay open, and nothing is lost; with 10,000 of them the queue is full",
+        "mend what the message says: create the dead-letter topic again, start its nodes, or give the user who has set "
+        "it the rights to read the queue's topics and to write to it. The letters then follow by themselves. "
+        "`penstock queue describe {queue}` names the topic",
+    ),
+    "JOBS_VANISHED": Advice(
+        "no worker gets these jobs, and they have no dead letters",
+        "run more workers, or keep records longer with `penstock topic alter TOPIC --config retention_ms=MS`. If "
+        "nobody needs the queue any more: `penstock queue delete {queue}`",
     ),
 }
 """By reason."""

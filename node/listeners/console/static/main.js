@@ -9,6 +9,8 @@ import { showLogin } from "./views/login.js";
 import { showGroup } from "./views/group.js";
 import { showGroups } from "./views/groups.js";
 import { showOverview } from "./views/overview.js";
+import { showQueue } from "./views/queue.js";
+import { showQueues } from "./views/queues.js";
 import { showSchema } from "./views/schema.js";
 import { showSchemas } from "./views/schemas.js";
 import { showTopic } from "./views/topic.js";
@@ -18,9 +20,10 @@ const PAGES = {
   "": showOverview,
   topics: (main, state) => (state.path.length > 1 ? showTopic : showTopics)(main, state),
   groups: (main, state) => (state.path.length > 1 ? showGroup : showGroups)(main, state),
+  queues: (main, state) => (state.path.length > 1 ? showQueue : showQueues)(main, state),
   schemas: (main, state) => (state.path.length > 1 ? showSchema : showSchemas)(main, state),
 };
-const LINKS = [["", "Overview"], ["topics", "Topics"], ["groups", "Groups"], ["schemas", "Schemas"]];
+const LINKS = [["", "Overview"], ["topics", "Topics"], ["groups", "Groups"], ["queues", "Queues"], ["schemas", "Schemas"]];
 
 const main = document.getElementById("main");
 const header = document.getElementById("header");

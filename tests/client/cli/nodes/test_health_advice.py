@@ -11,7 +11,13 @@ from penstock.client.cli import app
 from penstock.client.cli.nodes.health import ADVICE, advice_for, advice_lines
 from tests.docs.repository import ROOT
 
-SERVICES = ("health/problems.py", "health/spread.py", "health/cluster_health.py", "coordination/transaction_service.py")
+SERVICES = (
+    "health/problems.py",
+    "health/spread.py",
+    "health/cluster_health.py",
+    "health/queue_health.py",
+    "coordination/transaction_service.py",
+)
 SERVER = "".join(
     (ROOT / "node" / name).read_text()
     for name in (*(f"services/{name}" for name in SERVICES), "cluster/vitals/conditions.py")

@@ -2,10 +2,10 @@
 
 import { h } from "./dom.js";
 
-const GO = { o: "", t: "topics", g: "groups", s: "schemas" };
+const GO = { o: "", t: "topics", g: "groups", q: "queues", s: "schemas" };
 const HELP = [
   ["/", "search on this page"],
-  ["g o, g t, g g, g s", "overview, topics, groups, schemas"],
+  ["g o, g t, g g, g q, g s", "overview, topics, groups, queues, schemas"],
   ["j, k", "next and previous record"],
   ["Enter", "open the record, or run the search"],
   ["Esc", "close"],

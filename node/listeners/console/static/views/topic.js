@@ -10,7 +10,7 @@ import { publish } from "./publish.js";
 import { showRecords } from "./records.js";
 import { showSettings } from "./settings.js";
 
-const INTERNAL = new Set(["__offsets", "__transactions"]);
+const INTERNAL = new Set(["__offsets", "__transactions", "__queues"]);
 const TABS = { records: ["Records", showRecords], partitions: ["Partitions", showPartitions], settings: ["Settings", showSettings] };
 
 /** Return what the caller may do with a resource: names as READ. */

@@ -1,0 +1,174 @@
+// One queue: its jobs, what holds them up, and which worker has which.
+
+import { call } from "../lib/api.js";
+import { fill, h } from "../lib/dom.js";
+import { count, duration, exactDuration, milliseconds, plural, rate, word } from "../lib/format.js";
+import { observe, sparkline } from "../lib/rates.js";
+import { address } from "../lib/route.js";
+import { Table } from "../lib/table.js";
+import { badge, guarded, heading, repeat } from "../lib/view.js";
+import { purgeQueue, removeQueue, retryJobs } from "./queue_changes.js";
+import { COUNT_COLUMNS, oldestOf, refreshed } from "./queues.js";
+import { rightsTo } from "./topic.js";
+
+const EVERY_MS = 3_000;
+const MAX_POINTS = 100;
+const MAX_LEASES = 1_000;
+
+const topicLink = (name) => h("a", { href: address(["topics", name]) }, name);
+const PLACE_COLUMNS = [
+  { name: "Topic", sort: (row) => row.topic, cell: (row) => topicLink(row.topic) },
+  { name: "Partition", class: "number", sort: (row) => row.partition, cell: (row) => row.partition },
+];
+const PARTITION_COLUMNS = [
+  ...PLACE_COLUMNS,
+  { name: "First unsettled", class: "number", cell: firstUnsettled },
+  { name: "End", class: "number", cell: (row) => (row.end_offset === undefined ? "unknown" : count(row.end_offset)) },
+  ...COUNT_COLUMNS,
+  { name: "Reading", sort: (row) => (row.error ? 0 : 1), cell: (row) => (row.error ? h("span", { title: row.error.message }, badge("fails", "bad")) : "ok") },
+];
+const LEASE_COLUMNS = [
+  ...PLACE_COLUMNS,
+  { name: "Offset", class: "number", sort: (lease) => Number(lease.offset), cell: (lease) => recordLink(lease, lease.offset) },
+  { name: "Worker", class: "name", sort: (lease) => lease.worker, cell: (lease) => h("bdi", { class: "mono" }, lease.worker) },
+  { name: "Delivery", class: "number", sort: (lease) => lease.deliveries, cell: (lease) => count(lease.deliveries) },
+  { name: "Lease ends in", class: "number", sort: (lease) => milliseconds(lease.remaining), cell: (lease) => duration(milliseconds(lease.remaining)) },
+];
+
+export async function showQueue(main, state) {
+  const [, name] = state.path;
+  const { signal } = state;
+  const worker = state.params.get("worker") ?? ""; // whose leases are shown
+  const content = h("div", {}, h("p", { class: "loading" }, "Loading…"));
+  const [stale, troubles] = [h("div", { class: "troubles" }), h("div", { class: "troubles" })];
+  const [tiles, settings, moreLeases] = [h("div", { class: "tiles" }), h("div", { class: "scrolling" }), h("p", { class: "muted" })];
+  const partitions = new Table(`Partitions of ${name}`, PARTITION_COLUMNS, { none: "The queue has no topic yet, or none that you may see." });
+  const workers = new Table(`Workers of ${name}`, workerColumns(name), { none: "No worker holds a job, or has called in the last 10 seconds." });
+  const leases = new Table(`Leases of ${name}`, LEASE_COLUMNS);
+  const waiting = [];
+  let drawn = ""; // the troubles that are shown: screen readers would say them again
+
+  async function load() {
+    const [answer, held] = await Promise.all([
+      call("DescribeQueue", { queue: name }, signal),
+      call("ListLeases", { queue: name, worker, page_size: MAX_LEASES }, signal),
+    ]);
+    waiting.push(Number(answer.summary.counts.waiting));
+    waiting.splice(0, waiting.length - MAX_POINTS);
+    const texts = troublesOf(answer);
+    if (texts.join() !== drawn) fill(troubles, texts.map((text) => h("p", { class: "failure", role: "alert" }, text)));
+    drawn = texts.join();
+    drawTiles(tiles, answer, waiting);
+    drawSettings(settings, answer.summary);
+    partitions.update(answer.partitions);
+    workers.update(answer.workers);
+    const isHidden = Number(answer.summary.counts.leased) > 0 && answer.partitions.every((row) => !Number(row.counts.leased));
+    leases.none = isHidden ? "The jobs that are taken are of topics that you may not see." : worker ? "This worker holds no job." : "No job is taken.";
+    leases.update(held.leases);
+    fill(moreLeases, held.next_page_token ? `Only the first ${count(MAX_LEASES)} leases are shown.` : null);
+    return answer.summary;
+  }
+
+  fill(main, heading(name), content);
+  const isThere = await guarded(content, async () => {
+    const [summary, rights] = await Promise.all([load(), rightsTo("GROUP", name, signal)]);
+    const whose = worker ? h("p", {}, "Of worker ", h("bdi", { class: "mono" }, worker), ". ", h("a", { href: address(["queues", name]) }, "Show those of all")) : null;
+    const leasesTitle = h("h2", {}, "Leases");
+    fill(
+      main,
+      heading(name, actions(summary, rights, () => load().catch(() => {}))), stale, troubles, tiles,
+      h("h2", {}, "Partitions"), partitions.element,
+      h("h2", {}, "Workers"), workers.element,
+      leasesTitle, whose, leases.element, moreLeases,
+      h("h2", {}, "Settings"), settings,
+    );
+    if (worker) leasesTitle.scrollIntoView();
+  }, () => showQueue(main, state));
+  if (isThere) await repeat(() => refreshed(stale, load, signal), EVERY_MS, signal);
+}
+
+/** `changed`: called after a change. */
+function actions({ queue, settings }, rights, changed) {
+  const button = (text, onclick) => h("button", { type: "button", onclick }, text);
+  const letters = settings.dead_letter_topic;
+  return [
+    letters ? h("a", { href: address(["topics", letters]) }, "Dead letters") : null,
+    rights.has("DELETE")
+      ? [letters ? button("Retry", () => retryJobs(queue, changed)) : null, button("Purge", () => purgeQueue(queue, changed)), button("Delete", () => removeQueue(queue))]
+      : null,
+  ];
+}
+
+function workerColumns(queue) {
+  const held = (one) => h("a", { href: address(["queues", queue], { worker: one.worker }), title: "Show its leases" }, count(one.leased));
+  return [
+    { name: "Worker", class: "name", sort: (one) => one.worker, cell: (one) => h("bdi", { class: "mono" }, one.worker) },
+    { name: "Taken", class: "number", sort: (one) => one.leased, cell: (one) => (one.leased ? held(one) : "0") },
+    { name: "Last call", class: "number", sort: (one) => (one.idle ? milliseconds(one.idle) : Infinity), cell: lastCall },
+  ];
+}
+
+function lastCall({ idle }) {
+  if (!idle) return "not recently";
+  return milliseconds(idle) < 1_000 ? "now" : `${duration(milliseconds(idle))} ago`;
+}
+
+function recordLink({ topic, partition }, offset) {
+  return h("a", { href: address(["topics", topic, "records"], { order: "oldest", partitions: partition, offset }), title: "Show the records from here on" }, count(offset));
+}
+
+function firstUnsettled(row) {
+  if (row.start_offset === undefined) return "unknown";
+  return Number(row.start_offset) < Number(row.end_offset ?? 0) ? recordLink(row, row.start_offset) : "–";
+}
+
+/** Return in words what holds a queue up. */
+function troublesOf({ summary, partitions }) {
+  const unread = partitions.filter((row) => row.error);
+  const more = unread.length > 1 ? ` and ${count(unread.length - 1)} more` : "";
+  return [
+    summary.write_error && `Workers can neither take nor settle jobs: ${summary.write_error.message}`,
+    summary.dead_letter_error && `Dead letters are refused, and are kept until they can be written: ${summary.dead_letter_error.message}`,
+    summary.full && `The queue is full, and begins no further jobs: ${whyFull(summary)}`,
+    unread.length && `Partition ${unread[0].partition} of ${unread[0].topic}${more} cannot be read: ${unread[0].error.message}`,
+  ].filter(Boolean);
+}
+
+function whyFull({ counts, settings }) {
+  if (Number(counts.open) >= settings.max_open) return `its max_open is ${count(settings.max_open)}. Settle or purge jobs, or raise it.`;
+  return `${Number(counts.dying) ? "too many dead letters are not written yet, or " : ""}its node has as many open jobs as limits.queue_open_jobs allows.`;
+}
+
+function drawTiles(element, { summary, workers }, waiting) {
+  const { counts, settings } = summary;
+  const tile = (name, value, note, ...more) =>
+    h("div", { class: "tile" }, h("span", { class: "name" }, name), h("span", { class: "value" }, value), h("span", { class: "note" }, note), more);
+  const speed = observe(`done ${summary.queue}`, Number(counts.done));
+  const letters = Number(counts.dying) ? `${plural(Number(counts.dying), "dead letter")} not written yet` : settings.dead_letter_topic ? "as dead letters" : "without dead letters";
+  fill(
+    element,
+    tile("Waiting", count(counts.waiting), `${count(counts.put_back)} put back, ${count(counts.delayed)} delayed`, sparkline(waiting)),
+    tile("Oldest job", oldestOf(counts), "since it was written"),
+    tile("Taken", count(counts.leased), `${plural(Number(counts.expired), "lease")} ran out so far`),
+    tile("Done", count(counts.done), speed === null || speed < 0 ? "…" : rate(speed)),
+    tile("Given up", count(counts.given_up), letters),
+    tile("Workers", count(summary.workers), `${count(workers.filter((one) => one.leased).length)} with jobs`),
+    Number(counts.purged) ? tile("Purged", count(counts.purged), "dropped by an operator") : null,
+    Number(counts.vanished) ? tile("Vanished", count(counts.vanished), "deleted from their topic, unsettled") : null,
+  );
+}
+
+function drawSettings(element, { settings, counts, coordinator }) {
+  const start = settings.start === "QUEUE_START_BY_DURATION" ? `${exactDuration(settings.start_duration ?? "0s")} back` : word(settings.start, "QUEUE_START_");
+  const rows = [
+    ["lease", exactDuration(settings.lease), "For how long a worker holds a job, unless it asks for another time"],
+    ["max_deliveries", count(settings.max_deliveries), "After so many, a job is given up"],
+    ["dead_letter_topic", settings.dead_letter_topic ? topicLink(settings.dead_letter_topic) : "none", "Where jobs go that are given up"],
+    ["ordered", settings.ordered ? "yes" : "no", "Whether a job waits for earlier ones with its key"],
+    ["start", start, "Where the queue begins in a topic that is new to it"],
+    ["max_open", count(settings.max_open), `With so many open jobs the queue is full. It has ${count(counts.open)}`],
+    ["coordinator", coordinator === undefined ? "none" : `node ${coordinator}`, "Hands out the jobs. The cluster chooses it"],
+  ].map(([name, value, text]) => h("tr", {}, h("th", { scope: "row", class: "mono" }, name), h("td", {}, value), h("td", { class: "wide muted" }, text)));
+  const head = h("tr", {}, ["Setting", "Value", "Meaning"].map((name) => h("th", { scope: "col" }, name)));
+  fill(element, h("table", {}, h("caption", { class: "unseen" }, "Settings"), h("thead", {}, head), h("tbody", {}, rows)));
+}

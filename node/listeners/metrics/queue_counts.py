@@ -1,0 +1,88 @@
+"""Counts the jobs of the queues that this node coordinates, while somebody reads the metrics.
+
+A round is spread over turns of the event loop, and is for a limited number of partitions. The queues whose figures are
+oldest come first.
+"""
+
+import heapq
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.queue import administration
+from penstock.node.coordinators.queue.coordinator import QueueCoordinator
+from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
+from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.raft.metadata.image import MetadataImage, queues_index
+from penstock.v1 import queue_service_pb2 as pb
+
+MAX_QUEUES = 1_000
+"""Queues whose jobs are shown: the first ones by name."""
+ROUND_PARTITIONS = 20_000
+"""No further queue is counted in a round after so many partitions."""
+QUEUE_ITEMS, PARTITION_ITEMS, JOBS_PER_ITEM = 20, 3, 50
+"""Work for a queue: see LoopWorkBudget."""
+
+
+class QueueFigures(NamedTuple):
+    """What a round has found. It is never changed, so a thread may read it."""
+
+    queues: int = 0
+    """All that this node coordinates."""
+    cached_bytes: int = 0
+    shown: Sequence[pb.QueueSummary] = ()
+    """By name. Of the settings they have `max_open`."""
+
+
+class QueueCountMonitor:
+    """The latest counts of the queues that this node coordinates. One `refresh` at a time, on the loop thread."""
+
+    def __init__(self, image: Callable[[], MetadataImage], coordinators: LocalQueueCoordinators) -> None:
+        self._image = image
+        self._coordinators = coordinators
+        self._counted: dict[int, pb.QueueSummary] = {}
+        """By the id of the queue, the oldest first."""
+        self.figures = QueueFigures()
+
+    async def refresh(self) -> None:
+        """Count again."""
+        image, pace = self._image(), LoopWorkBudget()
+        own = await self._own(image, pace)
+        shown = {image.queues[name].queue_id: name for name in heapq.nsmallest(MAX_QUEUES, own)}
+        counted = self._counted = {queue_id: one for queue_id, one in self._counted.items() if queue_id in shown}
+        left = ROUND_PARTITIONS
+        for queue_id in [*(queue_id for queue_id in shown if queue_id not in counted), *counted]:
+            if left <= 0:
+                break
+            coordinator = own[shown[queue_id]]
+            queue = coordinator.core.view(image.queues[shown[queue_id]])
+            partitions = sum(map(len, queue.partitions.values()))
+            left -= partitions
+            await pace.admit(QUEUE_ITEMS + PARTITION_ITEMS * partitions + queue.context.open_jobs // JOBS_PER_ITEM)
+            counted.pop(queue_id, None)
+            if (summary := self._summary(coordinator, shown[queue_id])) is not None:
+                counted[queue_id] = summary
+        cached_bytes = sum(one.core.context.cached_bytes for one in self._coordinators.all())
+        self.figures = QueueFigures(len(own), cached_bytes, [counted[one] for one in shown if one in counted])
+
+    async def _own(self, image: MetadataImage, pace: LoopWorkBudget) -> dict[str, QueueCoordinator]:
+        """Return the coordinators that serve on this node, by the names of their queues."""
+        topic, own = self._coordinators.topic, {}
+        serving = {
+            one.partition.key.partition: one for one in self._coordinators.all() if one.state is CoordinatorState.ACTIVE
+        }
+        if topic is not None and serving:
+            for name in image.queues:
+                await pace.admit(1)
+                if (coordinator := serving.get(queues_index(name, len(topic.partitions)))) is not None:
+                    own[name] = coordinator
+        return own
+
+    def _summary(self, coordinator: QueueCoordinator, name: str) -> pb.QueueSummary | None:
+        """Return None if the queue has moved or was deleted since the round began."""
+        info = self._image().queues.get(name)
+        if info is None or coordinator.state is not CoordinatorState.ACTIVE:
+            return None
+        summary = administration.description(coordinator, name, with_details=False).summary
+        summary.settings.max_open = info.settings.max_open
+        return summary

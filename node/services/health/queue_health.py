@@ -1,0 +1,187 @@
+"""Finds what is wrong with the queues that this node coordinates, and puts it in words. No IO and no clock.
+
+A change of leaders makes reads and writes fail for some seconds. So a condition is reported when it has lasted, under
+one coordinator, for longer than such a change takes. The queues are looked at in rounds, a piece at each tick.
+"""
+
+import heapq
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from operator import attrgetter
+from typing import NamedTuple
+
+from penstock.node.cluster.vitals.conditions import HealthCondition
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore
+from penstock.node.coordinators.queue.partition import MAX_DYING, Total
+from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.process.scheduling import TURN_ITEMS
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.printable import printable
+
+PATIENCE_MS = 20_000
+"""How long a condition must last, besides the time in which a silent node is fenced. It covers an election, and the
+read that follows a failed one and waits for records."""
+ROUND_MS = 1_000
+"""Shortest time from the begin of one round to the next."""
+VANISHED_MS = 10 * 60_000
+"""Vanished jobs are reported for so long after the last of them."""
+NAMED_QUEUES = 10
+"""Conditions of one reason that a node reports singly. One more stands for the rest."""
+QUEUE_ITEMS = 3
+"""Work for a queue besides its partitions, as in LoopWorkBudget."""
+_OF_THE_REST = {
+    "QUEUE_FULL": "full queues",
+    "QUEUE_CANNOT_WRITE": "coordinators of queues that cannot write their state",
+    "QUEUE_CANNOT_READ": "queues that cannot read some partition",
+    "DEAD_LETTERS_REFUSED": "queues whose dead letters are refused",
+    "JOBS_VANISHED": "queues with jobs that were deleted before they were settled",
+}
+
+
+class WatchedCoordinator(NamedTuple):
+    """A queue coordinator that serves."""
+
+    core: QueueCoordinatorCore
+    write_error: PenstockError | None
+
+
+class _Vanished(NamedTuple):
+    """What was seen of a queue's total of vanished jobs."""
+
+    total: int
+    recent: int = 0
+    """Its rise since it last stood still for VANISHED_MS."""
+    risen_ms: int = 0
+
+
+class _Memory:
+    """What one round has seen. Nothing else is kept, so what is over, or has moved to another node, is forgotten."""
+
+    def __init__(self) -> None:
+        self.cores: set[QueueCoordinatorCore] = set()
+        self.since_ms: dict[Hashable, int] = {}
+        self.vanished: dict[Queue, _Vanished] = {}
+
+
+class QueueHealthMonitor:
+    """The monitor of this node's queues. `conditions` has what the last complete round has found."""
+
+    def __init__(
+        self, node_id: int, coordinators: Callable[[], Iterable[WatchedCoordinator]], session_timeout_ms: int
+    ) -> None:
+        self._node_id = node_id
+        self._coordinators = coordinators
+        self._patience_ms = PATIENCE_MS + session_timeout_ms
+        self._former, self._present = _Memory(), _Memory()
+        self._round: Iterator[int] | None = None
+        self._now_ms = self._due_ms = 0
+        self.conditions: Sequence[HealthCondition] = ()
+
+    def tick(self, now_ms: int) -> None:
+        """Look at the next queues."""
+        self._now_ms = now_ms
+        if self._round is None:
+            if now_ms < self._due_ms:
+                return
+            self._round, self._due_ms = self._look(), now_ms + ROUND_MS
+        left = TURN_ITEMS
+        for items in self._round:
+            left -= items
+            if left <= 0:
+                return
+        self._round = None
+
+    def _look(self) -> Iterator[int]:
+        """Make a round. Yields the work that each queue has taken."""
+        found: list[HealthCondition] = []
+        self._present = _Memory()
+        for core, write_error in list(self._coordinators()):
+            self._present.cores.add(core)
+            queues = list(core.queues.values())
+            if write_error is not None and queues and self._has_lasted(core):
+                found.append(_cannot_write(queues, write_error))
+            for queue in queues:
+                found += self._of_vanished(queue, is_loaded=core not in self._former.cores)
+                if write_error is None:  # otherwise no step is made, and what the queue shows is old
+                    found += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
+                yield QUEUE_ITEMS + sum(map(len, queue.partitions.values()))
+        self._former, self.conditions = self._present, list(self._limited(found))
+
+    def _has_lasted(self, key: Hashable) -> bool:
+        """Note that something holds now, and return whether it has done so for long."""
+        since_ms = self._present.since_ms[key] = self._former.since_ms.get(key, self._now_ms)
+        return self._now_ms - since_ms >= self._patience_ms
+
+    def _of_room(self, queue: Queue) -> Iterator[HealthCondition]:
+        """A node that is full makes all its queues so, which is reported once, as a count at its limit."""
+        context, most = queue.context, queue.info.settings.max_open
+        if context.dying >= MAX_DYING:
+            why = f"{context.dying} dead letters are not written yet, and the limit is {MAX_DYING}"
+        elif context.open_jobs >= most:
+            why = f"{context.open_jobs} jobs are open, and its max_open is {most}"
+        else:
+            return
+        if self._has_lasted((queue, "full")):
+            yield _about(queue, "QUEUE_FULL", f"is full: {why}")
+
+    def _of_letters(self, queue: Queue) -> Iterator[HealthCondition]:
+        error = queue.dead_letter_error
+        if error is not None and self._has_lasted((queue, "letters")):
+            text = f"cannot write {_counted(queue.context.dying, 'dead letter')}: {error.message}"
+            yield _about(queue, "DEAD_LETTERS_REFUSED", text)
+
+    def _of_reads(self, queue: Queue) -> Iterator[HealthCondition]:
+        """Each partition has its own time: in a rolling restart, one fails after the other."""
+        topics = queue.context.coordinator.image.topics
+        failed = [
+            (topic.name, partition.index, partition.error.message)
+            for topic_id, partitions in queue.partitions.items()
+            if (topic := topics.get(topic_id)) is not None and not topic.config.restoring  # that has its own warning
+            for partition in partitions
+            if partition.error is not None and self._has_lasted(partition)
+        ]
+        if failed:
+            name, index, why = min(failed)
+            more = f" and {len(failed) - 1} more" if len(failed) > 1 else ""
+            text = f"cannot read partition {index} of {name!r}{more}: {why}"
+            yield _about(queue, "QUEUE_CANNOT_READ", text)._replace(is_problem=True)
+
+    def _of_vanished(self, queue: Queue, *, is_loaded: bool) -> Iterator[HealthCondition]:
+        """`is_loaded`: its coordinator is new, so the total may be of long ago."""
+        total = sum(one.totals[Total.VANISHED] for partitions in queue.partitions.values() for one in partitions)
+        if not total:
+            return
+        seen = self._former.vanished.get(queue, _Vanished(total if is_loaded else 0))
+        recent = seen.recent if self._now_ms - seen.risen_ms < VANISHED_MS else 0
+        if total > seen.total:
+            seen = _Vanished(total, recent + total - seen.total, self._now_ms)
+        else:  # a reset, or the deletion of a topic, lowers it
+            seen = _Vanished(total, recent, seen.risen_ms)
+        self._present.vanished[queue] = seen
+        if seen.recent:
+            text = f"has lost {_counted(seen.recent, 'unsettled job')} to retention, a trim or compaction"
+            yield _about(queue, "JOBS_VANISHED", text)
+
+    def _limited(self, found: Sequence[HealthCondition]) -> Iterator[HealthCondition]:
+        for reason, things in _OF_THE_REST.items():
+            alike = [condition for condition in found if condition.reason == reason]
+            unreported_ms = 0 if reason == "JOBS_VANISHED" else self._patience_ms
+            for condition in heapq.nsmallest(NAMED_QUEUES, alike, key=attrgetter("queue")):
+                yield condition._replace(unreported_ms=unreported_ms)
+            if len(alike) > NAMED_QUEUES:
+                text = f"further {things} on broker {self._node_id}: {len(alike) - NAMED_QUEUES}"
+                yield HealthCondition(reason, text, is_problem=alike[0].is_problem, unreported_ms=unreported_ms)
+
+
+def _about(queue: Queue, reason: str, text: str) -> HealthCondition:
+    return HealthCondition(reason, f"queue {queue.info.name!r} {printable(text)}", queue=queue.info.name)
+
+
+def _cannot_write(queues: Sequence[Queue], error: PenstockError) -> HealthCondition:
+    """All queues of a coordinator share its log."""
+    first = min(queues, key=lambda queue: queue.info.name)
+    text = f"and {len(queues) - 1} more of its coordinator stand" if len(queues) > 1 else "stands"
+    return _about(first, "QUEUE_CANNOT_WRITE", f"{text} still: {error.message}")._replace(is_problem=True)
+
+
+def _counted(count: int, thing: str) -> str:
+    return f"{count} {thing}{'s' * (count != 1)}"

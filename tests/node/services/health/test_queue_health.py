@@ -1,0 +1,159 @@
+"""When a node reports its queues, and when it keeps quiet."""
+
+from dataclasses import replace
+
+import pytest
+
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore
+from penstock.node.coordinators.queue.partition import MAX_DYING
+from penstock.node.process.scheduling import TURN_ITEMS
+from penstock.node.services.health.queue_health import (
+    NAMED_QUEUES,
+    PATIENCE_MS,
+    QUEUE_ITEMS,
+    ROUND_MS,
+    VANISHED_MS,
+    QueueHealthMonitor,
+    WatchedCoordinator,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUEUES
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.queues import QueueInfo, QueueSettings
+from tests.raft.metadata.metadata_world import World
+
+SESSION_MS = 3_000
+LONG_MS = PATIENCE_MS + SESSION_MS
+ERROR = PenstockError(Reason.LEADER_NOT_AVAILABLE, "no leader")
+
+
+class Node:
+    """One coordinator, whose queues have both partitions of a topic."""
+
+    def __init__(self):
+        world = World.with_nodes(3)
+        world.create("t")
+        (topic,) = world.image.topics.values()
+        self.topic = replace(topic, partitions=(topic.partitions[0],) * 2)
+        self.image = replace(world.image, topics={topic.topic_id: self.topic})
+        self.now_ms, self.write_error = 0, None
+        self.elect()
+        self.monitor = QueueHealthMonitor(1, lambda: [WatchedCoordinator(self.core, self.write_error)], SESSION_MS)
+
+    def elect(self):
+        self.core = QueueCoordinatorCore(1)
+        self.core.context.image = self.image
+
+    def queue(self, name="q"):
+        info = QueueInfo(name, len(self.core.queues), 0, QueueSettings(max_open=5))
+        queue = self.core.queues[info.queue_id] = self.core.view(info)
+        queue.meet(self.topic, [0, 0])
+        return queue
+
+    def after(self, span_ms=ROUND_MS):
+        """Return what is reported after this time."""
+        for _ in range(span_ms // ROUND_MS):
+            self.now_ms += ROUND_MS
+            self.monitor.tick(self.now_ms)
+        return [(one.reason, one.is_problem, one.message) for one in self.monitor.conditions]
+
+
+TROUBLES = {
+    "max_open": (
+        lambda node, queue, holds: setattr(queue.context, "open_jobs", 4 + holds),
+        ("QUEUE_FULL", False, "queue 'q' is full: 5 jobs are open, and its max_open is 5"),
+    ),
+    "dying": (
+        lambda node, queue, holds: setattr(queue.context, "dying", MAX_DYING - 1 + holds),
+        ("QUEUE_FULL", False, "queue 'q' is full: 10000 dead letters are not written yet, and the limit is 10000"),
+    ),
+    "letters": (
+        lambda node, queue, holds: setattr(queue, "dead_letter_error", ERROR if holds else None),
+        ("DEAD_LETTERS_REFUSED", False, "queue 'q' cannot write 0 dead letters: no leader"),
+    ),
+    "read": (
+        lambda node, queue, holds: setattr(queue.all_partitions()[1], "error", ERROR if holds else None),
+        ("QUEUE_CANNOT_READ", True, "queue 'q' cannot read partition 1 of 't': no leader"),
+    ),
+    "write": (
+        lambda node, queue, holds: setattr(node, "write_error", ERROR if holds else None),
+        ("QUEUE_CANNOT_WRITE", True, "queue 'q' stands still: no leader"),
+    ),
+}
+
+
+@pytest.mark.parametrize("trouble", TROUBLES)
+def test_only_what_lasts_is_reported(trouble):
+    node, (make, expected) = Node(), TROUBLES[trouble]
+    queue = node.queue()
+    for _ in range(2):
+        make(node, queue, holds=True)
+        assert not node.after(LONG_MS)
+        make(node, queue, holds=False)
+        assert not node.after()
+    make(node, queue, holds=True)
+    assert node.after(LONG_MS + ROUND_MS) == [expected]
+    make(node, queue, holds=False)
+    assert not node.after()
+
+
+def test_partitions_that_fail_one_after_the_other_are_not_reported():
+    node = Node()
+    first, second = node.queue().all_partitions()
+    for first.error, second.error in [(ERROR, None), (None, ERROR)] * 2:
+        assert not node.after(LONG_MS)
+
+
+def test_a_topic_that_is_being_restored_is_not_reported_again():
+    node = Node()
+    node.queue().all_partitions()[0].error = ERROR
+    restoring = replace(node.topic, config=replace(node.topic.config, restoring="backup"))
+    node.core.context.image = replace(node.image, topics={restoring.topic_id: restoring})
+    assert not node.after(2 * LONG_MS)
+
+
+def test_a_coordinator_that_cannot_write_is_one_problem():
+    node = Node()
+    for name in "cab":
+        node.queue(name).dead_letter_error = ERROR
+    node.write_error = ERROR
+    ((_, _, message),) = node.after(2 * LONG_MS)
+    assert message == "queue 'a' and 2 more of its coordinator stand still: no leader"
+
+
+def test_vanished_jobs_are_reported_for_some_time_and_not_again_by_the_next_coordinator():
+    node = Node()
+    assert not node.after()
+    partition = node.queue().all_partitions()[0]
+    for start, lost in ((1, "1 unsettled job"), (8, "8 unsettled jobs")):
+        partition.on_log_start(start)
+        expected = [("JOBS_VANISHED", False, f"queue 'q' has lost {lost} to retention, a trim or compaction")]
+        assert node.after(VANISHED_MS - ROUND_MS) == expected
+    assert node.after() == expected
+    assert not node.after()
+    node.elect()
+    partition = node.queue().all_partitions()[0]
+    partition.on_log_start(8)
+    assert not node.after()
+    partition.clear(8)  # a reset
+    assert not node.after()
+    partition.on_log_start(10)
+    assert "has lost 2 unsettled jobs" in node.after()[0][2]
+
+
+def test_names_and_errors_cannot_control_a_terminal():
+    node = Node()
+    node.queue("a\x1b[2J\nb").dead_letter_error = PenstockError(Reason.ACCESS_DENIED, "user \x1b[2J")
+    ((_, _, message),) = node.after(2 * LONG_MS)
+    assert message.isprintable()
+
+
+def test_many_queues_take_many_ticks_and_few_lines():
+    node = Node()
+    assert not node.after()
+    for number in reversed(range(MAX_QUEUES)):
+        node.queue(f"q{number:04}").all_partitions()[0].on_log_start(1)
+    assert not node.after(MAX_QUEUES * (QUEUE_ITEMS + 2) // TURN_ITEMS * ROUND_MS)
+    *named, (_, _, rest) = node.after()
+    assert [message.split("'")[1] for _, _, message in named] == [f"q{number:04}" for number in range(NAMED_QUEUES)]
+    assert rest == "further queues with jobs that were deleted before they were settled on broker 1: 9990"
