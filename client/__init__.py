@@ -80,6 +80,8 @@ from penstock.client.consumer.listener import RebalanceListener
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import Handler
 from penstock.client.consumer.processing.policies import DeadLetter, Failure, HandlerError, Retry, Skip, Stop
+from penstock.client.consumer.queue.jobs import Job
+from penstock.client.delays import not_before
 from penstock.client.errors import (
     AccessDeniedError,
     AccessLimitError,
@@ -92,6 +94,7 @@ from penstock.client.errors import (
     InstanceFencedError,
     InvalidRequestError,
     InvalidSchemaError,
+    LeaseLostError,
     LogDamagedError,
     LogDivergedError,
     NotLeaderError,
@@ -186,6 +189,8 @@ __all__ = [
     "InvalidRequestError",
     "InvalidSchemaError",
     "JobLease",
+    "Job",
+    "LeaseLostError",
     "LogDamagedError",
     "LogDescription",
     "LogDivergedError",
@@ -266,5 +271,6 @@ __all__ = [
     "UserDescription",
     "VoterChange",
     "by_header",
+    "not_before",
     "tls",
 ]

@@ -153,6 +153,10 @@ class CommitFailedError(PenstockError):
     """
 
 
+class LeaseLostError(CommitFailedError):
+    """The lease of a job had ended before it was settled or extended. Another worker may get the job, or have it."""
+
+
 class InstanceFencedError(PenstockError):
     """Another process has joined with the same instance_id. This consumer cannot read any more."""
 

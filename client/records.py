@@ -89,6 +89,11 @@ class Record(NamedTuple, Generic[V, K]):
     headers: Headers
     leader_epoch: int
 
+    @property
+    def deliveries(self) -> int:
+        """How often a queue has given it to a worker, this time included. 0: it is not from a queue."""
+        return 0
+
 
 class Delivery(NamedTuple):
     """The place of an acknowledged record in the log. With acks none `offset` is NO_OFFSET."""

@@ -20,11 +20,12 @@ from penstock.client.consumer.group.options import subscribed
 from penstock.client.consumer.group.reader import ConsumerGroupReader, GroupMembership
 from penstock.client.consumer.group.rebalances import call_listener
 from penstock.client.consumer.listener import RebalanceListener
-from penstock.client.consumer.options import PartitionOrMany, partitions_of, positions_of, start_of
+from penstock.client.consumer.options import POLL_RECORDS, PartitionOrMany, partitions_of, positions_of, start_of
 from penstock.client.consumer.polling import RecordPoller
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, End, Policy, Retry
+from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UndecodableRecordError
 from penstock.client.records import CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
@@ -237,6 +238,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     def __iter__(self) -> Iterator[Record[V, K]]:
         """Yield records as they come. Leaving the loop loses none: the position is after the last one yielded."""
         polling, group = self._runtime.polling, self._group
+        while (queue := self._runtime.queue) is not None:
+            yield self._run(queue.next())
         while group is not None:
             yield group.next()
         while True:
@@ -322,9 +325,12 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         first = next(ahead, None) if self._group is None else self._group.first_ahead(partition)
         return self._run(soon(partial(runtime.position, partition))) if first is None else first
 
-    def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record[V, K]]:
+    def poll(self, max_records: int | None = None, timeout: float = 1.0) -> list[Record[V, K]]:
         """See penstock.client.Consumer.poll."""
-        polling = self._runtime.polling
+        polling, queue = self._runtime.polling, self._runtime.queue
+        if queue is not None:
+            return self._run(queue.poll(max_records, timeout))
+        max_records = POLL_RECORDS if max_records is None else max_records
         if self._group is not None:
             return self._group.poll(partial(polling.poll, max_records), timeout)
         if not self._lookahead:
@@ -337,6 +343,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
 
     def poll_batches(self, max_batches: int = 100, timeout: float = 1.0) -> list[FetchedBatch]:
         """See penstock.client.Consumer.poll_batches."""
+        self._runtime.check_no_queue("poll_batches()")
         polling = self._runtime.polling
         if self._group is not None:
             return self._group.poll(partial(polling.poll_batches, max_batches), timeout)
@@ -382,7 +389,19 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
 
     def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
         """See penstock.client.Consumer.commit_soon; `on_done` is called on the background thread."""
-        self._run(soon(partial(self._runtime.in_group().commit_soon, offsets, on_done)))
+        self._run(soon(partial(self._runtime.in_group("commit_soon()").commit_soon, offsets, on_done)))
+
+    def done(self, *jobs: JobOrMany) -> None:
+        """See penstock.client.Consumer.done. Any thread may call it."""
+        self._run(soon(partial(self._runtime.in_queue().done, jobs)))
+
+    def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "") -> None:
+        """See penstock.client.Consumer.again. Any thread may call it."""
+        self._run(soon(partial(self._runtime.in_queue().again, jobs, delay_ms, reason)))
+
+    def give_up(self, *jobs: JobOrMany, reason: str = "") -> None:
+        """See penstock.client.Consumer.give_up. Any thread may call it."""
+        self._run(soon(partial(self._runtime.in_queue().give_up, jobs, reason)))
 
     @property
     def group_member(self) -> GroupMembership | None:
@@ -426,6 +445,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
 
     def lag(self) -> dict[TopicPartition, int]:
         """Return how many offsets each partition's position is behind the end of its log."""
+        self._runtime.check_no_queue("lag()")
         ends = self.end_offsets(self.assignment())
         present = self.assignment()  # a group may have taken some away meanwhile
         return {
@@ -439,19 +459,30 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         listener: RebalanceListener | None = None,
     ) -> None:
         """Subscribe to these topics instead of the present ones. A `listener` replaces the present one."""
-        self._run(self._runtime.in_group().subscribe(subscribed(topics, pattern), listener))
+        self._run(self._runtime.in_group("subscribe()").subscribe(subscribed(topics, pattern), listener))
 
     def commit(self, offsets: Offsets | None = None) -> None:
         """Commit all records that were handed out, or these offsets. Return when they are durable.
 
         Raises CommitFailedError if the member has lost some of the partitions: the others are committed. Raises
         OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
+
+        With a queue: settle nothing, and return when all settlements so far are durable. Raises LeaseLostError if
+        some since the last commit came after the end of their lease; the others count.
         """
-        self._run(self._runtime.in_group().commit(offsets))
+        self._run(self._runtime.commit(offsets))
 
     def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
         """Return the group's committed offsets, as its coordinator knows them. None: nothing was committed."""
-        return self._run(self._runtime.in_group().fetch_committed(partitions))
+        return self._run(self._runtime.in_group("committed()").fetch_committed(partitions))
+
+    def extend(self, *jobs: JobOrMany) -> None:
+        """Let the leases of jobs begin again. Return when that is durable. process() does it by itself.
+
+        Raises LeaseLostError if one has ended: stop working on that job. Raises OutcomeUnknownError after
+        request_timeout_ms.
+        """
+        self._run(self._runtime.in_queue().extend(jobs))
 
 
 def _on_the_loop(policy: Policy) -> Policy:

@@ -12,6 +12,7 @@ from penstock.client.consumer.group.options import split, subscribed
 from penstock.client.consumer.listener import RebalanceListener
 from penstock.client.consumer.options import REQUEST_TIMEOUT_MS, ConsumerConfig, ConsumerOptions, Start, setting_of
 from penstock.client.consumer.processing.processor import processor_of
+from penstock.client.consumer.queue.options import split_queue
 from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSettings
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
@@ -56,6 +57,9 @@ class ConsumerBase(Generic[V, K]):
         value_schema: type[V] | Schema[V] | None = None,
         key_schema: type[K] | Schema[K] | None = None,
         on_undecodable: OnUndecodable = "error",
+        queue: str | None = None,
+        ordered: bool | None = None,
+        lease_ms: int | None = None,
     ) -> None:
         super().__init__()
         if auto_offset_reset is not None:
@@ -84,14 +88,18 @@ class ConsumerBase(Generic[V, K]):
             "credentials": credentials,
             "address_map": address_map,
             "auto_offset_reset": auto_offset_reset,
+            "queue": queue,
+            "ordered": ordered,
+            "lease_ms": lease_ms,
         }
-        plain, self.group_config = split(options)
+        others, self.queue_config = split_queue(options, ConsumerConfig())
+        plain, self.group_config = split(others)
         self.config = ConsumerConfig(**plain)
         names = subscribed(topics, None).topics
         waits = request_timeout_ms is not None
         schemas = DeserializerSettings(key_schema, value_schema, on_undecodable)
         self._settings = ConsumerRuntimeSettings(
-            parse_bootstrap(bootstrap), self.config, self.group_config, names, waits, schemas or None
+            parse_bootstrap(bootstrap), self.config, self.group_config, names, waits, schemas or None, self.queue_config
         )
         self._dependencies = ClientDependencies()
         self._opened: ConsumerRuntime | None = None
@@ -115,7 +123,7 @@ class ConsumerBase(Generic[V, K]):
 
     def staged_offsets(self) -> TransactionOffsets:
         """The part of this consumer in transactions. A producer's transaction uses it; applications do not."""
-        return self._runtime.in_group().staged_offsets
+        return self._runtime.in_group("a transaction").staged_offsets
 
     def _last_opened(self) -> ConsumerRuntime:
         if self._opened is None:

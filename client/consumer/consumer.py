@@ -1,4 +1,4 @@
-"""The asyncio consumer: reads the partitions that the application names, or those that its group assigns to it.
+"""The asyncio consumer: reads the partitions that the application or its group names, or takes the jobs of a queue.
 
 Without a group it commits nothing: the application keeps the positions. Cancelling a poll or an iteration loses no
 record. This module has only the methods; `runtime` does the work and owns the tasks.
@@ -12,10 +12,11 @@ from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.consumer.group.options import subscribed
 from penstock.client.consumer.group.reader import GroupMembership
 from penstock.client.consumer.listener import RebalanceListener
-from penstock.client.consumer.options import PartitionOrMany, partitions_of, positions_of, start_of
+from penstock.client.consumer.options import POLL_RECORDS, PartitionOrMany, partitions_of, positions_of, start_of
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import Policy
+from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.records import CommitPoint, CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
 from penstock.protocol.errors import PenstockError
@@ -35,6 +36,9 @@ class Consumer(ConsumerBase[V, K]):
     a group the consumer reads all partitions of the `topics`, or those that `assign` names, and commits nothing.
     Records of one partition come in the order of their offsets; partitions take turns. An error of a partition is
     raised once, by the next poll. That partition then waits for a `seek`, and the others go on.
+
+    With `queue`, any number of workers share the records of the `topics` as jobs. Each `Job` is leased to one worker,
+    and settled on its own: by `process`, or with `done`, `again` and `give_up`. See docs/queues.md.
 
     Settings:
 
@@ -73,6 +77,18 @@ class Consumer(ConsumerBase[V, K]):
     - `session_timeout_ms`: a member whose heartbeats stay away for so long loses its partitions.
     - `rebalance_timeout_ms`: how long a member may take to give up revoked partitions.
     - `max_poll_interval_ms`: a member that does not ask for records for so long gives up its partitions.
+
+    Settings of a worker of a `queue`. The first poll or process() creates a missing queue to fit them, and raises
+    InvalidRequestError if an existing one contradicts them. Queues give out only committed records, whatever
+    `isolation` says.
+
+    - `ordered`: whether a job waits until those before it with the same key are settled. None: as the queue is; a new
+      one is not ordered.
+    - `start`: where the queue begins in a topic that is new to it, "earliest" or "latest". None: as the queue says.
+    - `lease_ms`: how long this worker has a job, unless it extends the lease; 1 s to 12 h. None: the queue's, by
+      default 30 s. The jobs of a worker that dies wait so long.
+    - `max_poll_interval_ms`: process() extends the lease of a job for at most so long.
+    - `client_id`: the worker's name, for operators. None: that of the host, and a random part.
     """
 
     _IS_ASYNC: ClassVar[bool] = True
@@ -93,6 +109,8 @@ class Consumer(ConsumerBase[V, K]):
 
     async def close(self, *, leave: bool = True) -> None:
         """Stop reading and end all tasks. In a group, commit (with auto_commit), then leave the group.
+
+        The worker of a queue sends its settlements, and puts back the jobs that it has not settled.
 
         A static member keeps its partitions until its session timeout. With `leave=False` any member does.
         """
@@ -155,12 +173,22 @@ class Consumer(ConsumerBase[V, K]):
 
     # -- reading
 
-    async def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record[V, K]]:  # noqa: ASYNC109 - wait bound
-        """Return up to `max_records` records. Wait for the first one for up to `timeout` seconds.
+    async def poll(
+        self,
+        max_records: int | None = None,
+        timeout: float = 1.0,  # noqa: ASYNC109 - wait bound
+    ) -> list[Record[V, K]]:
+        """Return up to `max_records` records (None: 500). Wait for the first one for up to `timeout` seconds.
 
         The list may be empty before the timeout, when the position has passed records that compaction removed.
+
+        With a queue, each is a `Job` whose lease is running. None: one, and up to 500 if the application is seen to
+        settle so many in a tenth of a second. The answer to a call that is under way may take a second longer.
         """
-        return await self._runtime.polling.poll(max_records, timeout)
+        runtime = self._runtime
+        if runtime.queue is not None:
+            return await runtime.queue.poll(max_records, timeout)
+        return await runtime.polling.poll(POLL_RECORDS if max_records is None else max_records, timeout)
 
     async def poll_batches(
         self,
@@ -168,6 +196,7 @@ class Consumer(ConsumerBase[V, K]):
         timeout: float = 1.0,  # noqa: ASYNC109 - wait bound
     ) -> list[FetchedBatch]:
         """Return whole batches. This is the fastest way to read: records are parsed only when you ask for them."""
+        self._runtime.check_no_queue("poll_batches()")
         return await self._runtime.polling.poll_batches(max_batches, timeout)
 
     def __aiter__(self) -> Self:
@@ -182,6 +211,8 @@ class Consumer(ConsumerBase[V, K]):
             runtime = self._runtime  # it says why
         if runtime.group is not None:
             return await runtime.polling.next_in_group(runtime.group)
+        if runtime.queue is not None:
+            return await runtime.queue.next()
         record, self._left = await runtime.polling.next()
         return record
 
@@ -201,6 +232,7 @@ class Consumer(ConsumerBase[V, K]):
 
     async def lag(self) -> dict[TopicPartition, int]:
         """Return how many offsets each partition's position is behind the end of its log."""
+        self._runtime.check_no_queue("lag()")
         ends = await self.end_offsets(self.assignment())
         present = self.assignment()  # a group may have taken some away meanwhile
         return {
@@ -222,26 +254,61 @@ class Consumer(ConsumerBase[V, K]):
         listener: RebalanceListener | None = None,
     ) -> None:
         """Subscribe to these topics instead of the present ones. A `listener` replaces the present one."""
-        await self._runtime.in_group().subscribe(subscribed(topics, pattern), listener)
+        await self._runtime.in_group("subscribe()").subscribe(subscribed(topics, pattern), listener)
 
     async def commit(self, offsets: Offsets | None = None) -> None:
         """Commit all records that were handed out, or these offsets. Return when they are durable.
 
         Raises CommitFailedError if the member has lost some of the partitions: the others are committed. Raises
         OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
+
+        With a queue: settle nothing, and return when all settlements so far are durable. Raises LeaseLostError if
+        some since the last commit came after the end of their lease; the others count.
         """
-        await self._runtime.in_group().commit(offsets)
+        await self._runtime.commit(offsets)
 
     def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
         """Commit the same in the background, in the order of the calls. Without `on_done` errors are logged.
 
         Raises BufferFullError, and commits nothing, if 10,000 commits wait already.
         """
-        self._runtime.in_group().commit_soon(offsets, on_done)
+        self._runtime.in_group("commit_soon()").commit_soon(offsets, on_done)
 
     async def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
         """Return the group's committed offsets, as its coordinator knows them. None: nothing was committed."""
-        return await self._runtime.in_group().fetch_committed(partitions)
+        return await self._runtime.in_group("committed()").fetch_committed(partitions)
+
+    # -- with a queue
+
+    def done(self, *jobs: JobOrMany) -> None:
+        """Settle jobs as done. Also takes collections: `done(await consumer.poll())`.
+
+        Settlements are gathered and sent within milliseconds, and `commit` waits until they are durable. Only the first
+        one of a job counts.
+        """
+        self._runtime.in_queue().done(jobs)
+
+    def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "") -> None:
+        """Put jobs back, for any worker to get after `delay_ms` (at most 366 days). See `done`.
+
+        A job that has had the queue's last delivery is given up instead, with this `reason`.
+        """
+        self._runtime.in_queue().again(jobs, delay_ms, reason)
+
+    def give_up(self, *jobs: JobOrMany, reason: str = "") -> None:
+        """Send jobs to the queue's dead-letter topic, with the first 1,024 bytes of `reason`. See `done`.
+
+        If the queue has no such topic, they are only counted and logged.
+        """
+        self._runtime.in_queue().give_up(jobs, reason)
+
+    async def extend(self, *jobs: JobOrMany) -> None:
+        """Let the leases of jobs begin again. Return when that is durable. process() does it by itself.
+
+        Raises LeaseLostError if one has ended: stop working on that job. Raises OutcomeUnknownError after
+        request_timeout_ms.
+        """
+        await self._runtime.in_queue().extend(jobs)
 
     # -- process()
 
@@ -276,6 +343,10 @@ class Consumer(ConsumerBase[V, K]):
         - `keyless`: handle records without a key in the order of their "partition", or in "any" order.
         - `cancel_lost`: cancel asynchronous handlers of partitions that were lost.
         - `tracing`: make a span of OpenTelemetry for each call, which continues the record's trace (docs/tracing.md).
+
+        With a queue, a job is done when its handler returns, unless the handler has settled it. Leases are extended
+        meanwhile. Only an ordered queue keeps keys in order, and jobs without a key have none. `max_in_flight` limits
+        the jobs that are held, and `cancel_lost` cancels the handlers whose lease is over.
         """
         config = ProcessConfig(
             concurrency=concurrency,

@@ -20,6 +20,7 @@ from penstock.client.records import BeforeEnd, Isolation, Position, Timestamp, T
 Start: TypeAlias = Literal["earliest", "latest", "error"] | Timestamp
 """Where reading begins in a partition without a position; see `Consumer`."""
 REQUEST_TIMEOUT_MS = 30_000
+POLL_RECORDS = 500
 ENDS = ("earliest", "latest", "error")
 
 
@@ -44,6 +45,9 @@ class GroupOptions(TypedDict, total=False):
 class ConsumerOptions(GroupOptions, total=False):
     """The settings of a Consumer in a dictionary: `Consumer(bootstrap, **options)`."""
 
+    queue: str | None
+    ordered: bool | None
+    lease_ms: int | None
     isolation: Isolation
     auto_offset_reset: Literal["earliest", "latest", "error"] | None
     on_divergence: Literal["error", "continue"]

@@ -18,12 +18,14 @@ from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.options import ConsumerConfig, Start, no_position, partitions_of, place_of
 from penstock.client.consumer.polling import RecordPoller
+from penstock.client.consumer.queue.options import QueueConfig
+from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_places
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
-from penstock.client.records import Isolation, Position, TopicPartition
+from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks
 
@@ -110,6 +112,8 @@ class ConsumerRuntimeSettings(NamedTuple):
     """See BrokerConnectionPool."""
     schemas: DeserializerSettings | None = None
     """None: keys and values are bytes."""
+    queue: QueueConfig | None = None
+    """With it, the consumer takes jobs and reads no partitions."""
 
 
 class ConsumerRuntime:
@@ -119,14 +123,14 @@ class ConsumerRuntime:
         self, settings: ConsumerRuntimeSettings, dependencies: ClientDependencies, check_reader: Callable[[], None]
     ) -> None:
         """`check_reader` raises where the caller may not poll now."""
-        bootstrap, config, group, _, waits, schemas = settings
+        bootstrap, config, group, _, waits, schemas, queue = settings
         self.settings = settings
         self.dependencies = dependencies
         self.session = ClientSession(
             bootstrap, config.credentials, dependencies, config.address_map, waits_for_start=waits
         )
         self.session.metadata.operation = "READ"
-        self.session.connections.client_id = (group.client_id if group is not None else None) or ""
+        self.session.connections.client_id = ("" if (named := group or queue) is None else named.client_id) or ""
         self.decoding = RecordDeserializer(schemas, self.session, config.request_timeout_ms) if schemas else None
         self.fetcher = ConsumerFetcher(
             config, self.session, deletions_are_normal=group is not None, decoding=self.decoding
@@ -134,21 +138,24 @@ class ConsumerRuntime:
         self.group: ConsumerGroupReader | None = None
         if group is not None:
             self.group = ConsumerGroupReader(group, config, dependencies, self.session, self.fetcher)
+        self.queue = None if queue is None else QueueReader(queue, config, self.session, self.decoding)
         self.polling = RecordPoller(self.fetcher, self.group, check_reader)
         self._added: NewPartitionWatcher | None = None
 
     async def start(self) -> None:
-        """Start the tasks. A broker is needed only to read topics without a group."""
+        """Start the tasks. A broker is needed only to read topics without a group or a queue."""
         self.session.start()
         if self.group is not None:
             self.group.start()
-        elif self.settings.topics:
+        elif self.settings.topics and self.queue is None:
             await self._follow(self.settings.topics)
 
     async def finish(self, *, told: bool) -> None:
         """Prepare to close. In a group, call the listener unless it was `told`, and commit."""
         if self.group is not None:
             await self.group.finish(told=told)
+        if self.queue is not None:
+            await self.queue.finish()
 
     async def close(self, *, leave: bool) -> None:
         """End all tasks. With `leave` the member leaves its group."""
@@ -157,6 +164,8 @@ class ConsumerRuntime:
                 await self.group.depart(leave=leave)
             await self._end_following()
         finally:
+            if self.queue is not None:
+                await self.queue.close()
             if self.decoding is not None:
                 await self.decoding.close()
             await self.fetcher.close()
@@ -172,11 +181,18 @@ class ConsumerRuntime:
         if self.fetcher.is_closed:
             raise not_open("Consumer", is_async=True)
 
+    def check_no_queue(self, what: str) -> None:
+        """Raise InvalidRequestError for the worker of a queue, and ClientClosedError. `what` was asked for."""
+        self.check_open()
+        if self.queue is not None:
+            why = "it takes jobs and settles each one, and has neither partitions nor offsets"
+            raise invalid(f"{what} is not for the worker of a queue: {why} (docs/queues.md)")
+
     # -- which partitions
 
     async def assign(self, positions: Mapping[TopicPartition, Position | Start]) -> None:
         """Read these partitions and no others. Each partition at "error" raises one, and waits for a `seek`."""
-        self.check_open()
+        self.check_no_queue("assign()")
         if self.group is not None:
             raise invalid("the group assigns the partitions: use subscribe()")
         offsets = await self.offsets({partition: 0 if at == "error" else at for partition, at in positions.items()})
@@ -190,6 +206,7 @@ class ConsumerRuntime:
 
     async def assign_topics(self, topics: Iterable[str], start: Position | Start) -> list[CachedTopicMetadata]:
         """Read all present partitions of these topics and no others."""
+        self.check_no_queue("assign_topics()")
         names = [topics] if isinstance(topics, str) else list(topics)
         known = [await self.topic(name) for name in names]
         partitions = [TopicPartition(topic.name, index) for topic in known for index in range(len(topic.partitions))]
@@ -213,23 +230,26 @@ class ConsumerRuntime:
 
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """See Consumer.pause."""
+        self.check_no_queue("pause()")
         for cursor in [self._cursor(partition) for partition in partitions]:  # all of them, or none
             self.fetcher.pause(cursor)
 
     def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """See Consumer.resume."""
+        self.check_no_queue("resume()")
         for cursor in [self._cursor(partition) for partition in partitions]:
             self.fetcher.resume(cursor)
 
     def paused(self) -> tuple[TopicPartition, ...]:
         """See Consumer.paused."""
-        self.check_open()
+        self.check_no_queue("paused()")
         return tuple(partition for partition, cursor in self.fetcher.cursors.items() if cursor.paused)
 
     # -- positions
 
     async def seek(self, partition: TopicPartition, to: Position) -> None:
         """See Consumer.seek."""
+        self.check_no_queue("seek()")
         known = self._cursor(partition).partition
         offsets = await self.offsets({known: to})
         self.move(known, offsets[known])
@@ -249,6 +269,7 @@ class ConsumerRuntime:
 
     def position(self, partition: TopicPartition) -> int:
         """See Consumer.position."""
+        self.check_no_queue("position()")
         cursor = self._cursor(partition)
         if self.group is not None and cursor.partition in self.fetcher.aside:
             handed_out = self.group.positions.position(cursor.partition)  # the cursor may be after a thread's lookahead
@@ -295,9 +316,23 @@ class ConsumerRuntime:
         known = self.session.metadata.catalog.topics.get(name)
         return None if known is None else known.topic_id
 
-    def in_group(self) -> ConsumerGroupReader:
-        """Return the membership. Raises InvalidRequestError without a group."""
+    def in_queue(self) -> QueueReader:
+        """Return what takes and settles jobs. Raises InvalidRequestError without a queue."""
         self.check_open()
+        if self.queue is None:
+            raise invalid("the consumer has no queue, and only jobs are settled one by one: give queue=...")
+        return self.queue
+
+    async def commit(self, offsets: Mapping[TopicPartition, int | CommitPoint] | None) -> None:
+        """See Consumer.commit."""
+        if self.queue is not None and offsets is None:
+            await self.in_queue().commit()
+        else:
+            await self.in_group("commit() with offsets").commit(offsets)
+
+    def in_group(self, what: str = "this") -> ConsumerGroupReader:
+        """Return the membership, for `what`. Raises InvalidRequestError without a group."""
+        self.check_no_queue(what)
         if self.group is None:
             raise invalid("the consumer has no group: give group=...")
         return self.group

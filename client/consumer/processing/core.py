@@ -310,7 +310,7 @@ class RecordScheduler:
 
     @property
     def in_flight(self) -> int:
-        """How many records are at or after the commit position of their partition."""
+        """How many records are at or after the commit position of their partition. Or: jobs that are held."""
         return sum(progress.window for progress in self._progress.values())
 
     def set_aside(self, now_ms: int, assigned: int) -> list[TopicPartition]:
@@ -412,7 +412,7 @@ class ProcessingStatistics(NamedTuple):
     skipped: int
     dead_lettered: int
     lost: int
-    """Records whose handler was running when their partition was lost. The next owner handles them again."""
+    """Records whose handler was running when their partition or lease was lost. They may be handled again."""
     running: int
     """Handlers that are running now."""
     in_flight: int

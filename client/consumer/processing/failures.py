@@ -121,32 +121,24 @@ class FailurePolicyExecutor:
 
     async def settle(self, record: Record, attempts: int, error: BaseException) -> RetryDecision | HandlerError | None:
         """Decide what happens to a failed record. None: it counts as done. HandlerError: process() stops."""
-        failure = _failure(record, attempts, error)
+        failure = failure_of(record, attempts, error)
         action = decide(self._policy, failure, self._rng.random())
         if isinstance(action, RetryDecision):
             self.counters.retried += 1
             return action
         if isinstance(action, Skip):
-            self._skip(failure, action.on_skip)
+            self.counters.skipped += 1
+            report_skipped(failure, action.on_skip)
             return None
         if isinstance(action, DeadLetter) and self._letters is not None:
             return await self._bury(failure, self._letters, action.topic)
-        return _stopped(failure, "")
-
-    def _skip(self, failure: Failure, on_skip: Callable[[Failure], None] | None) -> None:
-        self.counters.skipped += 1
-        _LOG.warning("skipped: %s", HandlerError(failure), exc_info=failure.error)
-        if on_skip is not None:
-            try:
-                on_skip(failure)
-            except Exception:  # noqa: BLE001 - the application's code: the record is skipped in any case
-                _LOG.exception("on_skip raised")
+        return stopped_at(failure, "")
 
     async def _bury(self, failure: Failure, letters: DeadLetterWriter, topic: str) -> HandlerError | None:
         try:
             await letters.send(failure)
         except PenstockError as error:
-            return _stopped(failure, f"it could not be written to the dead-letter topic {topic!r}: {error}")
+            return stopped_at(failure, f"it could not be written to the dead-letter topic {topic!r}: {error}")
         self.counters.dead_lettered += 1
         _LOG.warning("written to the dead-letter topic %r: %s", topic, HandlerError(failure))
         return None
@@ -157,13 +149,25 @@ class FailurePolicyExecutor:
             await self._letters.close()
 
 
-def _failure(record: Record, attempts: int, error: BaseException) -> Failure:
+def failure_of(record: Record, attempts: int, error: BaseException) -> Failure:
+    """Describe what a HandlerInvoker has raised."""
     if isinstance(error, UnparsableError) and error.__cause__ is not None:
         return Failure(record, error.__cause__, 0, "parse")
     return Failure(record, error, attempts, "handle")
 
 
-def _stopped(failure: Failure, message: str) -> HandlerError:
+def stopped_at(failure: Failure, message: str) -> HandlerError:
+    """Make the error with which process() stops."""
     stopped = HandlerError(failure, message)
     stopped.__cause__ = failure.error
     return stopped
+
+
+def report_skipped(failure: Failure, on_skip: Callable[[Failure], None] | None) -> None:
+    """Log a record that is skipped, and tell the application."""
+    _LOG.warning("skipped: %s", HandlerError(failure), exc_info=failure.error)
+    if on_skip is not None:
+        try:
+            on_skip(failure)
+        except Exception:  # noqa: BLE001 - the application's code: the record is skipped in any case
+            _LOG.exception("on_skip raised")

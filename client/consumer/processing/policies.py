@@ -78,6 +78,8 @@ class DeadLetter:
     `topic` must exist. `producer` is an open Producer with acks "all": an asyncio one for the asyncio consumer, a
     blocking one for the blocking consumer. None: process() makes its own. If the record cannot be written, process()
     stops: no record is dropped.
+
+    Of a queue, `topic` is a setting, and the cluster writes the letters: there is no `producer`.
     """
 
     topic: str
@@ -95,6 +97,8 @@ class Retry:
 
     Records of the same key wait meanwhile. Other records, heartbeats and polling go on. There is no second attempt for
     a record that cannot be parsed.
+
+    A queue's job is put back for the wait, and any worker may get it. Each of its deliveries counts as an attempt.
     """
 
     attempts: int = 5
@@ -164,10 +168,16 @@ def headers_of(failure: Failure, group: str) -> Headers:
         "stage": failure.stage,
         "attempts": str(failure.attempts),
         "exception": _name(failure.error),
-        "message": _first(str(failure.error), MAX_MESSAGE_BYTES),
+        "message": shortened(str(failure.error), MAX_MESSAGE_BYTES),
         "stack": _last("".join(traceback.format_exception(failure.error)), MAX_STACK_BYTES),
     }
     return [*record.headers, *((PREFIX + name, _encode(text)) for name, text in told.items())]
+
+
+def reason_of(failure: Failure) -> str:
+    """Return what a queue is told of a failure. It becomes the `message` of the dead letter."""
+    stage = "it cannot be parsed: " if failure.stage == "parse" else ""
+    return shortened(f"{stage}{_name(failure.error)}: {failure.error}", MAX_MESSAGE_BYTES)
 
 
 def _name(error: BaseException) -> str:
@@ -179,7 +189,7 @@ def _encode(text: str) -> bytes:
     return text.encode(errors="backslashreplace")  # a message may contain lone surrogates
 
 
-def _first(text: str, size: int) -> str:
+def shortened(text: str, size: int) -> str:
     """Return the beginning of the text, at most `size` bytes."""
     return _encode(text)[:size].decode(errors="ignore")
 

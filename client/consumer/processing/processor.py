@@ -1,6 +1,7 @@
 """Runs process() for a consumer, one run at a time, and ends it when the consumer closes."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from penstock.client.checks import invalid
@@ -12,6 +13,8 @@ from penstock.client.consumer.processing.failures import DeadLetterWriter, Failu
 from penstock.client.consumer.processing.options import Handler, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, end_of
 from penstock.client.consumer.processing.run import ProcessingLoop, RecordSource
+from penstock.client.consumer.queue.reader import QueueReader
+from penstock.client.consumer.queue.run import Decode, JobProcessingLoop
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
 from penstock.client.network.catalog import CachedTopicMetadata
@@ -43,6 +46,8 @@ class RecordProcessorDependencies(NamedTuple):
     """Returns what makes objects of records, for a consumer with schemas."""
     tracing: Callable[[], RecordTracer | None] = lambda: None
     """Returns what makes spans, if the program has configured it."""
+    queue: Callable[[], QueueReader | None] = lambda: None
+    """Returns what takes jobs, for the worker of a queue."""
 
 
 class RecordProcessor:
@@ -51,7 +56,7 @@ class RecordProcessor:
     def __init__(self, source: RecordSource, dependencies: RecordProcessorDependencies) -> None:
         self._source = source
         self._dependencies = dependencies
-        self._run: ProcessingLoop | None = None
+        self._run: ProcessingLoop | JobProcessingLoop | None = None
         self._last = ProcessingCounters().snapshot(0, 0)
         self._topic_ids: dict[str, bytes] = {}
 
@@ -71,11 +76,18 @@ class RecordProcessor:
             raise invalid("process() is running already")
         if not callable(handler):
             raise invalid(f"the handler is a {type(handler).__name__}, which cannot be called")
-        letters = self._letters(config)
-        dependencies = self._dependencies.dependencies()
-        failures = FailurePolicyExecutor(config.on_failure, letters, dependencies.rng)
-        calls = self._calls(handler, config)
-        run = self._run = ProcessingLoop(self._source, config, calls, failures, dependencies.clock)
+        dependencies, decode = self._dependencies.dependencies(), self._dependencies.decode()
+        queue, letters = self._dependencies.queue(), None
+        run: ProcessingLoop | JobProcessingLoop
+        if queue is None:
+            letters = self._letters(config)
+            failures = FailurePolicyExecutor(config.on_failure, letters, dependencies.rng)
+            calls = self._calls(handler, config, self._source.group, decode)
+            run = ProcessingLoop(self._source, config, calls, failures, dependencies.clock)
+        else:
+            make_calls = partial(self._calls, handler, config, queue.config.queue)
+            run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
+        self._run = run
         try:
             if letters is not None:
                 await self._dependencies.check_topic(letters.topic)
@@ -116,14 +128,10 @@ class RecordProcessor:
             run.stop()
             await run.finished.wait()
 
-    def _calls(self, handler: Handler, config: ProcessConfig) -> HandlerInvoker:
-        arguments = (handler, config.parse, config.concurrency, self._dependencies.decode())
+    def _calls(self, handler: Handler, config: ProcessConfig, group: str, decode: Decode | None) -> HandlerInvoker:
+        arguments = (handler, config.parse, config.concurrency, decode)
         tracing = self._dependencies.tracing() if config.tracing else None
-        return (
-            HandlerInvoker(*arguments)
-            if tracing is None
-            else TracingHandlerInvoker(tracing, self._source.group, *arguments)
-        )
+        return HandlerInvoker(*arguments) if tracing is None else TracingHandlerInvoker(tracing, group, *arguments)
 
     def _letters(self, config: ProcessConfig) -> DeadLetterWriter | None:
         letter = end_of(config.on_failure)
@@ -208,8 +216,11 @@ def processor_of(
     def tracing() -> RecordTracer | None:
         return RecordTracer.configured(reading().settings.bootstrap, reading().session.connections.client_id)
 
+    def queue() -> QueueReader | None:
+        return None if reading().queue is None else reading().in_queue()
+
     dependencies = RecordProcessorDependencies(
-        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing
+        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing, queue
     )
     return RecordProcessor(ConsumerRecordSource(reading, poll, commit, group), dependencies)
 

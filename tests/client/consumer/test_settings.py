@@ -40,13 +40,15 @@ OTHERS: ConsumerOptions = {
 """Another value than the default for each."""
 SCHEMAS = {"value_schema", "key_schema", "on_undecodable"}
 """These also decide the types of keys and values."""
+OF_QUEUES = {"queue", "ordered", "lease_ms"}
+"""These exclude a group: queue/test_options.py."""
 
 
 def settings_of(function: Callable[..., Any]) -> dict[str, Any]:
     """Defaults of the keyword-only parameters."""
     parameters = inspect.signature(function).parameters.values()
     named = [one for one in parameters if one.kind is inspect.Parameter.KEYWORD_ONLY]
-    return {one.name: one.default for one in named if one.name not in SCHEMAS}
+    return {one.name: one.default for one in named if one.name not in SCHEMAS | OF_QUEUES}
 
 
 @FACES
@@ -54,7 +56,7 @@ def test_each_setting_is_an_explicit_parameter_with_its_type_and_default(face: t
     settings, hints = settings_of(face), get_type_hints(face.__init__)
     waits = {"request_timeout_ms": int | None}  # None: as long as the default, but not for a cluster that refuses
     options = get_type_hints(ConsumerOptions)
-    assert options.keys() - settings.keys() == SCHEMAS <= hints.keys()
+    assert options.keys() - settings.keys() == SCHEMAS | OF_QUEUES <= hints.keys()
     assert {name: hints[name] for name in settings} == {name: options[name] for name in settings} | waits
     config = Consumer(REFUSING).config
     assert config == ConsumerConfig()

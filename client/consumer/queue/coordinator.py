@@ -1,0 +1,171 @@
+"""A worker's calls: finds the queue's coordinator, goes round nodes that fail, and creates or checks the queue.
+
+Any node passes calls on to the coordinator. So no call waits until that is found, and one that cannot be reached from
+here is no obstacle. Owns the task that looks for it.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from operator import attrgetter
+from typing import Any, TypeVar
+
+from penstock.client.checks import invalid
+from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds, check_fits
+from penstock.client.errors import (
+    AccessDeniedError,
+    QueueExistsError,
+    UnknownQueueError,
+    is_retriable,
+    is_unknown,
+    naming,
+)
+from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.session import ClientSession
+from penstock.client.tasks import end_tasks
+from penstock.protocol.address import address_text
+from penstock.protocol.errors import PenstockError
+from penstock.v1 import queue_service_pb2 as pb
+
+FIND_INTERVAL_MS = 10_000
+"""A node that has lost the role passes calls on without saying so. Also how long a node that has failed is avoided."""
+FIND_ATTEMPT_MS = 3_000
+SAY_AFTER_MS = 10_000
+"""Calls that fail for so long are logged as a warning, once."""
+CREATE_ATTEMPTS = 8
+"""One node may say that the queue exists, and the next not know it yet."""
+_TAKE, _SETTLE = attrgetter("queues.Take"), attrgetter("queues.Settle")
+_FIND, _DESCRIBE = attrgetter("queues.FindQueueCoordinator"), attrgetter("queues.DescribeQueue")
+_CREATE = attrgetter("queues.CreateQueue")
+_LOG = logging.getLogger("penstock.client")
+T = TypeVar("T")
+
+
+def may_pass(error: PenstockError) -> bool:
+    """Return whether a later call may succeed."""
+    return is_retriable(error) or is_unknown(error)
+
+
+class QueueCoordinatorClient:
+    """The way from a worker to its queue's coordinator. Used from one event loop. Calls raise PenstockError."""
+
+    def __init__(self, config: QueueConfig, session: ClientSession, timeout_ms: int) -> None:
+        """`timeout_ms`: for each call of `prepare`."""
+        self.failing_since_ms: int | None = None
+        """Since then no Take or Settle has succeeded, and one has failed."""
+        self.last_error: PenstockError | None = None
+        self._config = config
+        self._session = session
+        self._timeout_ms = timeout_ms
+        self._address: str | None = None
+        self._find_at_ms = 0
+        self._finding: asyncio.Task[None] | None = None
+        self._failed_ms: dict[str, int] = {}
+        """When calls to these addresses have last failed."""
+        self._has_warned = False
+
+    async def close(self) -> None:
+        """End the task."""
+        await end_tasks([] if self._finding is None else [self._finding])
+
+    # -- before the first job
+
+    async def prepare(self, needs: QueueNeeds) -> None:
+        """Check the topics, and see to it that the queue has what is needed, or gets it from the first Take."""
+        metadata = self._session.metadata
+        metadata.want(self._config.topics)
+        for topic in self._config.topics:
+            await metadata.topic(topic, self._timeout_ms)
+        try:
+            await self._find(CallRetryPolicy(self._timeout_ms, attempt_timeout_ms=FIND_ATTEMPT_MS))
+        except AccessDeniedError as error:
+            raise naming("READ", error) from None
+        if needs != QueueNeeds():
+            await self._fit(needs)
+
+    async def _fit(self, needs: QueueNeeds) -> None:
+        name, settings, backoff = self._config.queue, needs.settings(), Backoff(self._session.rng)
+        request, policy = pb.DescribeQueueRequest(queue=name), CallRetryPolicy(self._timeout_ms)
+        for _ in range(CREATE_ATTEMPTS):
+            with contextlib.suppress(UnknownQueueError):
+                described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
+                check_fits(self._config, needs, described.summary)
+                return
+            if settings is None or await self._create(needs, settings):
+                return
+            await self._session.clock.sleep_ms(backoff.next_ms())
+        raise invalid(f"queue {name!r} is being created and deleted by others: try again")
+
+    async def _create(self, needs: QueueNeeds, settings: pb.QueueSettings) -> bool:
+        """Return False if it exists."""
+        name = self._config.queue
+        request = pb.CreateQueueRequest(queue=name, settings=settings)
+        policy = CallRetryPolicy(self._timeout_ms, write=True)
+        try:
+            await self._session.caller.call(_CREATE, request, pb.CreateQueueResponse, policy)
+        except QueueExistsError:
+            return False
+        except AccessDeniedError as error:
+            text = f"queue {name!r} does not exist, and cannot be created as this worker needs it: {error.message}"
+            advice = f"An administrator can run `{needs.command(name)}`"
+            raise AccessDeniedError(error.reason, f"{text}. {advice}", error.metadata) from None
+        except PenstockError as error:
+            if is_unknown(error):
+                return False
+            raise
+        return True
+
+    # -- jobs
+
+    async def take(self, request: pb.TakeRequest, timeout_ms: int) -> pb.TakeResponse:
+        """Make one attempt."""
+        return await self._call(_TAKE, request, pb.TakeResponse, timeout_ms)
+
+    async def settle(self, request: pb.SettleRequest, timeout_ms: int) -> pb.SettleResponse:
+        """Make one attempt."""
+        return await self._call(_SETTLE, request, pb.SettleResponse, timeout_ms)
+
+    async def _call(self, rpc: Callable[[Any], Any], request: object, returns: type[T], timeout_ms: int) -> T:
+        address = self._choose(self._session.clock.monotonic_ms())
+        try:
+            answer = await self._session.caller.once(rpc, request, returns, address, timeout_ms)
+        except PenstockError as error:
+            if may_pass(error):
+                self._on_failure(address, error)
+            raise
+        self.failing_since_ms, self.last_error, self._has_warned = None, None, False
+        return answer
+
+    def _choose(self, now_ms: int) -> str:
+        """Return the coordinator, unless it has failed lately. Then another node, or the one that has failed first."""
+        if now_ms >= self._find_at_ms and (self._finding is None or self._finding.done()):
+            self._find_at_ms = now_ms + FIND_INTERVAL_MS
+            self._finding = asyncio.create_task(self._find_again())
+        failed = self._failed_ms
+        if failed:
+            failed = self._failed_ms = {at: ms for at, ms in failed.items() if now_ms - ms < FIND_INTERVAL_MS}
+        if self._address is not None and self._address not in failed:
+            return self._address
+        return min(self._session.metadata.addresses(), key=lambda address: failed.get(address, -1))
+
+    def _on_failure(self, address: str, error: PenstockError) -> None:
+        now_ms = self._failed_ms[address] = self._session.clock.monotonic_ms()
+        self._find_at_ms, self.last_error = 0, error
+        if self.failing_since_ms is None:
+            self.failing_since_ms = now_ms
+        warns = not self._has_warned and now_ms - self.failing_since_ms >= SAY_AFTER_MS
+        self._has_warned = self._has_warned or warns
+        level = logging.WARNING if warns else logging.DEBUG
+        _LOG.log(level, "queue %r does not answer, and the worker keeps trying: %s", self._config.queue, error)
+
+    async def _find(self, policy: CallRetryPolicy) -> None:
+        request = pb.FindQueueCoordinatorRequest(queue=self._config.queue)
+        answer = await self._session.caller.call(_FIND, request, pb.FindQueueCoordinatorResponse, policy)
+        self._address = address_text(answer.host, answer.port)
+        is_doubtful = self._address in self._failed_ms  # it may be about to be replaced
+        self._find_at_ms = self._session.clock.monotonic_ms() + (FIND_ATTEMPT_MS if is_doubtful else FIND_INTERVAL_MS)
+
+    async def _find_again(self) -> None:
+        with contextlib.suppress(PenstockError):  # calls go to other nodes meanwhile, and have their own errors
+            await self._find(CallRetryPolicy(FIND_INTERVAL_MS, attempt_timeout_ms=FIND_ATTEMPT_MS))

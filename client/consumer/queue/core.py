@@ -1,0 +1,308 @@
+"""What a worker holds and until when, how many jobs it takes, and which settlements it sends. Pure.
+
+Invariants:
+
+- A job is started only while a quarter of its lease is left, by the worker's own clock (rule 48).
+- A job that is not started soon goes back untouched. So it loses no delivery, and other workers can have it.
+- The first settlement of a job counts. It is sent until it is answered.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from penstock.client.consumer.queue.jobs import Job, Lease, held_until_ms
+from penstock.protocol.limits import MAX_SETTLEMENTS, MAX_TAKEN_JOBS
+from penstock.v1 import queue_service_pb2 as pb
+
+DONE, AGAIN, GIVE_UP = pb.SETTLEMENT_ACTION_DONE, pb.SETTLEMENT_ACTION_AGAIN, pb.SETTLEMENT_ACTION_GIVE_UP
+EXTEND, UNTOUCHED = pb.SETTLEMENT_ACTION_EXTEND, pb.SETTLEMENT_ACTION_UNTOUCHED
+OK, GONE, LOST = pb.SETTLEMENT_RESULT_OK, pb.SETTLEMENT_RESULT_GONE, pb.SETTLEMENT_RESULT_LOST
+NEVER_MS = 1 << 62
+AHEAD_MS = 100
+"""Besides jobs for its free handlers, a worker takes those that it will start within this time."""
+PACE_MS = 500
+"""About so much time at work tells how fast a worker is."""
+UNSTARTED_MS = 500
+"""Jobs go back when they have not been started for so long."""
+LINGER_MS = 10
+"""How long a settlement waits for a Take that carries it."""
+CALL_SETTLEMENTS = MAX_SETTLEMENTS // 5
+"""In one call. With the longest reasons they have about 2 MiB."""
+
+
+class Settlement(NamedTuple):
+    """What the worker has to say of a job. Numbers ascend."""
+
+    number: int
+    lease: Lease
+    action: pb.SettlementAction
+    delay_ms: int
+    reason: str
+
+
+class Pace:
+    """How many jobs a worker settles in the time in which it has some."""
+
+    def __init__(self) -> None:
+        self.jobs = 0.0
+        self.busy_ms = 0.0
+        self.since_ms: int | None = None
+        """The time since then is not in `busy_ms` yet. None: the worker has no job."""
+
+    def rest(self, now_ms: int) -> None:
+        """The worker has no job any more."""
+        if self.since_ms is not None:
+            self.busy_ms += now_ms - self.since_ms
+            self.since_ms = None
+
+    def ahead(self, now_ms: int) -> int:
+        """Return how many jobs it will settle in AHEAD_MS. Never many more than it has been seen to."""
+        if self.since_ms is not None:
+            self.rest(now_ms)
+            self.since_ms = now_ms
+        if self.busy_ms > PACE_MS:
+            self.jobs, self.busy_ms = self.jobs * PACE_MS / 2 / self.busy_ms, PACE_MS / 2
+        self.jobs = min(self.jobs, MAX_TAKEN_JOBS * max(self.busy_ms, AHEAD_MS))
+        return int(min(2 * self.jobs, self.jobs * AHEAD_MS / max(self.busy_ms, 1)))
+
+
+class _TakenJobs(NamedTuple):
+    """The jobs of one answer that are not started."""
+
+    jobs: deque[Job]
+    return_ms: int
+    size: int
+
+
+class WorkerCore:
+    """The jobs and settlements of one worker. Times are monotonic."""
+
+    def __init__(self, prefetch_bytes: int) -> None:
+        self.unstarted = 0
+        self.due_ms = NEVER_MS
+        """`look` has nothing to do before this time."""
+        self.send_ms = NEVER_MS
+        """From then on, settlements should not wait for a Take."""
+        self.last_number = 0
+        self._prefetch_bytes = prefetch_bytes
+        self._taken: deque[_TakenJobs] = deque()
+        self._started: dict[bytes, Lease] = {}
+        """By receipt: those that are not settled, and may still be held."""
+        self._unsent: list[Settlement] = []
+        self._extensions: list[Settlement] = []
+        """Unsent, too. They never go with a Take, which has more time to fail."""
+        self._unanswered: dict[int, None] = {}
+        """The numbers of all that are unsent or under way, ascending."""
+        self._pace = Pace()
+
+    @property
+    def held(self) -> int:
+        """The number of jobs that were taken, and are not known to be settled."""
+        return self.unstarted + len(self._started) + len(self._unanswered)
+
+    # -- jobs in
+
+    def ahead(self, now_ms: int) -> int:
+        """Return how many jobs to hold besides those that can be started at once."""
+        return self._pace.ahead(now_ms)
+
+    def wanted(self, free: int, most_held: int, now_ms: int) -> int:
+        """Return how many jobs to take now for so many free handlers. The call carries the unsent settlements."""
+        ahead = min(self.ahead(now_ms), most_held, MAX_TAKEN_JOBS)
+        lacking = free + ahead - self.unstarted
+        if lacking <= ahead // 2 and self.unstarted >= free:
+            return 0
+        if sum(taken.size for taken in self._taken) >= self._prefetch_bytes:
+            return 0
+        return max(0, min(lacking, most_held - self.held + len(self._unsent), MAX_TAKEN_JOBS))
+
+    def add(self, jobs: Sequence[Job], size: int, now_ms: int) -> None:
+        """Take the jobs of an answer, which has so many bytes."""
+        if jobs:
+            self._taken.append(_TakenJobs(deque(jobs), now_ms + UNSTARTED_MS, size))
+            self.unstarted += len(jobs)
+            self.due_ms = min(self.due_ms, now_ms + UNSTARTED_MS)
+
+    def first(self, now_ms: int) -> Job | None:
+        """Return the job that may be started next."""
+        while self._taken:
+            job = self._taken[0].jobs[0]
+            if 4 * (job.lease.until_ms - now_ms) >= job.lease.duration_ms:
+                return job
+            self._return_first(now_ms)
+        return None
+
+    def start(self, now_ms: int, extend_for_ms: int | None = None) -> None:
+        """Start the job that `first` has returned. Its lease is extended in the background for so long."""
+        jobs = self._taken[0].jobs
+        lease = jobs.popleft().lease
+        if not jobs:
+            self._taken.popleft()
+        self.unstarted -= 1
+        if extend_for_ms is not None:
+            lease.extend_until_ms = now_ms + extend_for_ms
+        self._watch(lease, now_ms)
+
+    def _watch(self, lease: Lease, now_ms: int) -> None:
+        self._started[lease.receipt] = lease
+        self.due_ms = min(self.due_ms, lease.until_ms - lease.duration_ms // 2)
+        if self._pace.since_ms is None:
+            self._pace.since_ms = now_ms
+
+    def _unwatch(self, lease: Lease, now_ms: int) -> Lease | None:
+        found = self._started.pop(lease.receipt, None)
+        if not self._started:
+            self._pace.rest(now_ms)
+        return found
+
+    # -- settling
+
+    def settle(
+        self, lease: Lease, action: pb.SettlementAction, now_ms: int, delay_ms: int = 0, reason: str = ""
+    ) -> None:
+        """Settle a job, unless it is. `lease` may be a copy of the worker's own."""
+        if lease.is_settled:
+            return
+        lease.is_settled = True
+        if (own := self._unwatch(lease, now_ms)) is not None:
+            own.is_settled, lease = True, own
+            self._pace.jobs += 1
+        number = self.last_number = self.last_number + 1
+        self._unanswered[number] = None
+        self._unsent.append(Settlement(number, lease, action, delay_ms, reason))
+        self.send_ms = min(self.send_ms, now_ms + LINGER_MS)
+
+    def extend(self, lease: Lease) -> Lease:
+        """Ask for an extension. Return the worker's own lease, of which this may be a copy."""
+        lease = self._started.get(lease.receipt, lease)
+        lease.is_extending = True
+        self.last_number += 1
+        self._unanswered[self.last_number] = None
+        self._extensions.append(Settlement(self.last_number, lease, EXTEND, 0, ""))
+        self.send_ms = 0
+        return lease
+
+    def return_unstarted(self, now_ms: int) -> None:
+        """Put back all jobs that are not started."""
+        while self._taken:
+            self._return_first(now_ms)
+
+    def return_started(self, now_ms: int, reason: str) -> None:
+        """Put back the jobs that were started and not settled. Their deliveries count: they may be why work ends."""
+        for lease in list(self._started.values()):
+            self.settle(lease, AGAIN, now_ms, 0, reason)
+
+    def abandon(self, lease: Lease, now_ms: int) -> None:
+        """Let a lease run out: somebody may still work on the job."""
+        lease.is_settled = True
+        self._unwatch(lease, now_ms)
+
+    def _return_first(self, now_ms: int) -> None:
+        jobs = self._taken.popleft().jobs
+        self.unstarted -= len(jobs)
+        for job in jobs:
+            self.settle(job.lease, UNTOUCHED, now_ms)
+
+    # -- time
+
+    def look(self, now_ms: int) -> list[Lease]:
+        """Return unstarted jobs and ask for extensions, as far as that is due. Return the leases that have ended."""
+        while self._taken and self._taken[0].return_ms <= now_ms:
+            self._return_first(now_ms)
+            self._pace.jobs = 0  # the worker has become slower
+        self.due_ms = self._taken[0].return_ms if self._taken else NEVER_MS
+        ended = []
+        for lease in list(self._started.values()):
+            left_ms = lease.until_ms - now_ms
+            if left_ms <= 0 and not lease.is_over:
+                lease.is_over = True
+                ended.append(lease)
+            if lease.extend_until_ms is None or now_ms >= lease.extend_until_ms:
+                if left_ms <= 0:
+                    self._unwatch(lease, now_ms)
+            elif not lease.is_extending:
+                if 5 * left_ms <= 3 * lease.duration_ms:  # those that are nearly due share the call
+                    self.extend(lease)
+                else:
+                    self.due_ms = min(self.due_ms, lease.until_ms - lease.duration_ms // 2)
+            if left_ms > 0:
+                self.due_ms = min(self.due_ms, lease.until_ms)
+        return ended
+
+    # -- calls
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether a Settle would have something to carry."""
+        return bool(self._unsent or self._extensions)
+
+    def is_answered(self, number: int) -> bool:
+        """Return whether all settlements and extensions up to this number are answered."""
+        return next(iter(self._unanswered), number + 1) > number
+
+    def to_send(self, *, with_extensions: bool) -> list[Settlement]:
+        """Return the settlements for a call. It ends with `on_results`, `on_failure` or `on_refusal`."""
+        sent = []
+        if with_extensions:
+            sent, self._extensions = self._extensions[:CALL_SETTLEMENTS], self._extensions[CALL_SETTLEMENTS:]
+        room = CALL_SETTLEMENTS - len(sent)
+        sent, self._unsent = sent + self._unsent[:room], self._unsent[room:]
+        self.send_ms = 0 if self.has_unsent else NEVER_MS
+        return sent
+
+    def on_results(self, sent: Sequence[Settlement], results: Iterable[int], sent_ms: int, now_ms: int) -> list[Lease]:
+        """Take the answer to a call. Return the leases that it shows to have been lost.
+
+        A call may have been repeated, also by a node. So within its lease, a job that is gone or no longer leased is
+        taken to be so because of this settlement.
+        """
+        lost = []
+        for (number, lease, action, _, _), result in zip(sent, results, strict=True):
+            if self._unanswered.pop(number, False) is False:
+                continue
+            if action == EXTEND:
+                is_lost = self._on_extension(lease, result, sent_ms, now_ms)
+            else:
+                is_refused = result != OK and action != UNTOUCHED
+                is_lost = is_refused and (now_ms >= lease.until_ms or (action, result) == (DONE, LOST))
+            if is_lost and not lease.is_lost:
+                lease.is_lost = True
+                lost.append(lease)
+        return lost
+
+    def _on_extension(self, lease: Lease, result: int, sent_ms: int, now_ms: int) -> bool:
+        """Return whether the lease is lost."""
+        lease.is_extending = False
+        if result == OK:
+            lease.until_ms = max(lease.until_ms, held_until_ms(sent_ms, lease.duration_ms))
+        if lease.is_settled:  # that may have overtaken the extension
+            return False
+        if result == OK:
+            lease.is_over = lease.is_over and now_ms >= lease.until_ms
+            self._watch(lease, now_ms)
+        else:
+            self._unwatch(lease, now_ms)
+        return result != OK
+
+    def on_failure(self, sent: Sequence[Settlement]) -> None:
+        """A call has failed, and its settlements are sent again."""
+        again = [one for one in sent if one.number in self._unanswered]
+        self._unsent[:0] = [one for one in again if one.action != EXTEND]
+        self._extensions[:0] = [one for one in again if one.action == EXTEND]
+        if again:
+            self.send_ms = 0
+
+    def on_refusal(self, sent: Sequence[Settlement]) -> None:
+        """Settlements were refused for good. Their leases run out."""
+        for one in sent:
+            self._unanswered.pop(one.number, None)
+
+    def forget(self) -> list[Lease]:
+        """Drop everything, because its cluster is gone. Return the leases that were started and are not settled."""
+        lost = [*self._started.values(), *(one.lease for one in self._unsent if one.action != UNTOUCHED)]
+        for lease in lost:
+            lease.is_lost = True
+        self._taken, self._started, self._unsent, self._extensions, self._unanswered = deque(), {}, [], [], {}
+        self.unstarted, self.send_ms, self._pace = 0, NEVER_MS, Pace()
+        return lost

@@ -1,0 +1,90 @@
+"""A record that a queue has leased to this worker. Pure."""
+
+from typing import Any, Self
+
+from penstock.client.records import NO_LEADER_EPOCH, K, Record, V
+from penstock.v1 import queue_service_pb2 as pb
+
+NO_TIME_MS = -1
+DRIFT_PARTS = 50
+"""A worker lets go of a lease one such part early: its timers are late, and its clock may be slower than a node's."""
+
+
+class Lease:
+    """One delivery of a job, as the worker knows it. Times are monotonic, by the worker's own clock."""
+
+    __slots__ = (
+        "duration_ms",
+        "extend_until_ms",
+        "is_extending",
+        "is_lost",
+        "is_over",
+        "is_settled",
+        "owner",
+        "place",
+        "receipt",
+        "until_ms",
+    )
+
+    def __init__(
+        self, receipt: bytes, place: tuple[str, int, int], owner: str, duration_ms: int, until_ms: int
+    ) -> None:
+        self.receipt = receipt
+        self.place = place
+        """Topic, partition and offset."""
+        self.owner = owner
+        """Names the consumer that has taken it."""
+        self.duration_ms = duration_ms
+        self.until_ms = until_ms
+        """Nobody else has the job before this time."""
+        self.extend_until_ms: int | None = None
+        """It is extended in the background until then. None: only the application extends it."""
+        self.is_extending = False
+        self.is_settled = False
+        """A settlement was made, and further ones are ignored. It may not be durable yet."""
+        self.is_over = False
+        """It was seen to be past `until_ms`. An extension may still succeed."""
+        self.is_lost = False
+        """The coordinator has said that it has ended."""
+
+    def __str__(self) -> str:
+        topic, partition, offset = self.place
+        return f"the job at {topic}-{partition} offset {offset}"
+
+
+class Job(Record[V, K]):
+    """A record that a queue has leased to this worker. Its `leader_epoch` is -1."""
+
+    deliveries: int = 1
+    """How often the queue has given it to a worker, this time included."""
+    lease: Lease
+    """The consumer's own notes on this delivery."""
+
+    def _replace(self, /, **fields: Any) -> Self:  # type: ignore[misc]  # mypy forbids it, and Python does not
+        copy = super()._replace(**fields)
+        vars(copy).update(vars(self))
+        return copy
+
+
+def held_until_ms(began_ms: int, duration_ms: int) -> int:
+    """Return until when a worker relies on a lease that has not begun before `began_ms`."""
+    return began_ms + duration_ms - duration_ms // DRIFT_PARTS
+
+
+def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
+    """Return the jobs of an answer to a call that was sent at this time."""
+    duration_ms = response.lease.ToMilliseconds()
+    until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
+    jobs: list[Job] = []
+    for given in response.jobs:
+        has, place, time_ms = given.HasField, (given.topic, given.partition, given.offset), NO_TIME_MS
+        if has("time"):
+            time = given.time
+            time_ms = time.seconds * 1000 + time.nanos // 1_000_000
+        key, value = given.key if has("key") else None, given.value if has("value") else None
+        headers = tuple([(one.key, one.value if one.HasField("value") else None) for one in given.headers])
+        job: Job = tuple.__new__(Job, (*place, time_ms, key, value, headers, NO_LEADER_EPOCH))
+        job.deliveries = given.deliveries
+        job.lease = Lease(given.receipt, place, owner, duration_ms, until_ms)
+        jobs.append(job)
+    return jobs

@@ -1,0 +1,141 @@
+"""The settings of a queue's worker, what they and a failure policy need of the queue, and whether it has that. Pure."""
+
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, NamedTuple
+
+from penstock.client.checks import between, invalid
+from penstock.client.consumer.group.options import MAX_POLL_INTERVAL_MS, GroupConfig, subscribed
+from penstock.client.consumer.processing.policies import DeadLetter, Policy, Retry, end_of
+from penstock.client.errors import InvalidRequestError
+from penstock.protocol import limits
+from penstock.protocol.reasons import Reason
+from penstock.v1 import queue_service_pb2 as pb
+
+STARTS = {"earliest": pb.QUEUE_START_EARLIEST, "latest": pb.QUEUE_START_LATEST}
+_SHARED = ("topics", "client_id", "max_poll_interval_ms")
+"""The settings of groups that queues have too."""
+_OF_LOGS = ("auto_offset_reset", "on_divergence", "check_crc", "max_response_bytes")
+"""The settings of consumers that read partitions themselves."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueConfig:
+    """The settings that a queue's worker needs, checked. `Consumer` explains them."""
+
+    queue: str
+    topics: tuple[str, ...]
+    client_id: str | None = None
+    max_poll_interval_ms: int = 300_000
+    lease_ms: int | None = None
+    ordered: bool | None = None
+    start: Any = None
+
+    def __post_init__(self) -> None:
+        """Refuse what cannot work."""
+        if not isinstance(self.queue, str) or not 0 < len(self.queue) <= limits.MAX_QUEUE_NAME:
+            text = f"queue is {self.queue!r}, not 1 to {limits.MAX_QUEUE_NAME} characters"
+            raise InvalidRequestError(Reason.INVALID_QUEUE_NAME, text)
+        if not self.topics:
+            raise invalid("a queue's worker needs topics to take jobs from: give topics=[...]")
+        name = self.client_id
+        if name is not None and not (isinstance(name, str) and 0 < len(name) <= limits.MAX_WORKER_NAME):
+            raise invalid(f"client_id is {name!r}, not 1 to {limits.MAX_WORKER_NAME} characters")
+        between("max_poll_interval_ms", self.max_poll_interval_ms, 100, MAX_POLL_INTERVAL_MS)
+        if self.lease_ms is not None:
+            between("lease_ms", self.lease_ms, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS)
+        if not (self.ordered is None or isinstance(self.ordered, bool)):
+            raise invalid(f"ordered is {self.ordered!r}, not True, False or None")
+        if self.start is not None and self.start not in STARTS:
+            raise invalid("a queue's start is 'earliest' or 'latest': `penstock queue reset` moves it to a time")
+
+
+def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, Any], QueueConfig | None]:
+    """Separate the settings of a queue from the others. `plain` has the defaults of those that need no group.
+
+    Raises InvalidRequestError for those that need a queue and have none, and for those that no queue has.
+    """
+    rest = dict(options)
+    own = {name: rest.pop(name) for name in ("queue", "lease_ms", "ordered")}
+    if own["queue"] is None:
+        if given := [name for name, value in own.items() if value is not None]:
+            raise invalid(f"{', '.join(given)} can be set for a queue only: give queue=..., or leave that out")
+        return rest, None
+    if rest["group"] is not None:
+        raise invalid("a consumer is a member of a group or a worker of a queue: give group or queue, not both")
+    defaults = {field.name: field.default for field in fields(GroupConfig) if field.name != "group"}
+    defaults |= {name: getattr(plain, name) for name in _OF_LOGS}
+    own |= {name: rest.pop(name) for name in _SHARED}
+    if given := sorted(name for name, default in defaults.items() if rest.get(name, default) != default):
+        raise invalid(f"{', '.join(given)} cannot be set for a queue, whose workers have leases and no partitions")
+    own["topics"] = subscribed(own["topics"], None).topics
+    return rest, QueueConfig(**own, start=rest["start"])
+
+
+class QueueNeeds(NamedTuple):
+    """What a worker needs of its queue's settings. None: anything will do."""
+
+    ordered: bool | None = None
+    start: str | None = None
+    dead_letter_topic: str | None = None
+    deliveries: int = 1
+    """At least."""
+
+    def settings(self) -> pb.QueueSettings | None:
+        """Return the settings with which to create the queue. None: the defaults will do."""
+        settings = pb.QueueSettings(dead_letter_topic=self.dead_letter_topic, ordered=self.ordered or None)
+        if self.start == "latest":
+            settings.start = STARTS[self.start]
+        if self.deliveries > limits.DEFAULT_MAX_DELIVERIES:  # never fewer: workers that die use up deliveries too
+            settings.max_deliveries = self.deliveries
+        return settings if settings.ListFields() else None
+
+    def command(self, queue: str) -> str:
+        """Return the command that creates such a queue."""
+        words = ["penstock", "queue", "create", queue]
+        words += ["--dead-letter-topic", self.dead_letter_topic] if self.dead_letter_topic else []
+        words += ["--max-deliveries", str(self.deliveries)] if self.deliveries > limits.DEFAULT_MAX_DELIVERIES else []
+        words += ["--ordered"] if self.ordered else []
+        words += ["--start", "latest"] if self.start == "latest" else []
+        return shlex.join(words)
+
+
+def needs_of(config: QueueConfig, policy: Policy | None = None) -> QueueNeeds:
+    """Return what a worker with this failure policy needs. Raises InvalidRequestError if no queue can offer it."""
+    needs = QueueNeeds(config.ordered, config.start)
+    if isinstance(policy, Retry):
+        between("for a queue, attempts", policy.attempts, 1, limits.MAX_DELIVERIES)
+        between("for a queue, max_backoff_ms", policy.max_backoff_ms, 0, limits.MAX_JOB_DELAY_MS)
+        needs = needs._replace(deliveries=policy.attempts)
+    end = None if policy is None else end_of(policy)
+    if isinstance(end, DeadLetter):
+        if end.producer is not None:
+            raise invalid("the cluster writes the dead letters of a queue: leave out the producer of DeadLetter")
+        if not end.topic or end.topic in config.topics:
+            raise invalid(f"the dead-letter topic is {end.topic!r}: name a topic from which the queue takes no jobs")
+        needs = needs._replace(dead_letter_topic=end.topic)
+    return needs
+
+
+def check_fits(config: QueueConfig, needs: QueueNeeds, queue: pb.QueueSummary) -> None:
+    """Raise InvalidRequestError if the queue's settings contradict what is needed."""
+    has, problems = queue.settings, list[str]()
+    alter = f"penstock queue alter {shlex.quote(config.queue)}"
+    if needs.ordered is not None and needs.ordered != has.ordered:
+        what = "ordered" if has.ordered else "not ordered"
+        problems.append(f"it is {what}, which cannot be changed, and the consumer has ordered={needs.ordered}")
+    if needs.dead_letter_topic not in {None, has.dead_letter_topic}:
+        what = f"the dead-letter topic {has.dead_letter_topic!r}" if has.dead_letter_topic else "no dead-letter topic"
+        change = f"{alter} --dead-letter-topic {shlex.quote(needs.dead_letter_topic or '')}"
+        problems.append(f"it has {what}, and the policy names {needs.dead_letter_topic!r} (`{change}`)")
+    if needs.deliveries > has.max_deliveries:
+        what = f"it gives a job up after {has.max_deliveries} deliveries"
+        change = f"{alter} --max-deliveries {needs.deliveries}"
+        problems.append(f"{what}, and the policy has {needs.deliveries} attempts (`{change}`)")
+    new = [topic for topic in config.topics if topic not in queue.topics]
+    if new and needs.start is not None and STARTS[needs.start] != has.start:
+        change = f"{alter} --start {needs.start}"
+        problems.append(f"it would not begin in topic {new[0]!r} at the {needs.start} record (`{change}`)")
+    if problems:
+        raise invalid(f"queue {config.queue!r} does not fit this worker: {'; '.join(problems)}")

@@ -1,0 +1,541 @@
+"""The shell of a queue's worker: takes jobs while somebody wants them, and sends settlements.
+
+Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by the end
+of its time, because jobs in an answer that nobody reads lose a delivery. So it waits only briefly. Cancelling a poll
+loses nothing: a job is given out, or goes back untouched.
+"""
+
+import asyncio
+import contextlib
+import logging
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeAlias
+
+from penstock.client.checks import between, invalid, not_open
+from penstock.client.consumer.options import POLL_RECORDS, ConsumerConfig
+from penstock.client.consumer.processing.policies import shortened
+from penstock.client.consumer.queue import core as actions
+from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient, may_pass
+from penstock.client.consumer.queue.core import NEVER_MS, Settlement, WorkerCore
+from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
+from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds, needs_of
+from penstock.client.errors import LeaseLostError, OutcomeUnknownError, UndecodableRecordError, WrongTypeError
+from penstock.client.network.retry import Backoff
+from penstock.client.network.session import ClientSession
+from penstock.client.records import Record
+from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
+from penstock.client.tasks import end_tasks
+from penstock.protocol import limits
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import queue_service_pb2 as pb
+
+JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
+TAKE_WAIT_MS = 1_000
+"""How long a Take waits for jobs. So long an idle worker may need to stop."""
+TAKE_TIMEOUT_MS = 5_000
+"""Besides its wait."""
+SETTLE_TIMEOUTS_MS = (1_000, 5_000)
+"""A sixth of the lease within these bounds, so that an extension has time to get past a silent node."""
+MAX_TIMEOUT_MS = 20_000
+"""While calls fail, their timeouts grow up to this: the cluster may only be slow."""
+ANSWER_MS = 1_000
+"""After its timeout, a poll waits so long for the answer to its Take. So even the shortest one gets jobs."""
+TIMER_MS = 1_000
+"""The longest timer. Those of an event loop stand still while the machine sleeps."""
+_LOG = logging.getLogger("penstock.client")
+
+
+class JobHandlers(Protocol):
+    """A run of process(), as far as the reader needs it."""
+
+    def wanted(self, now_ms: int) -> int:
+        """Return how many jobs to take now."""
+
+    def on_jobs(self) -> None:
+        """Jobs can be started."""
+
+    def on_ended(self, lease: Lease) -> None:
+        """A lease is over or lost. This may be said twice."""
+
+    def on_error(self, error: BaseException) -> None:
+        """Jobs cannot be taken or settled, and trying again does not help."""
+
+
+class _Poll:
+    """A poll that waits for jobs."""
+
+    __slots__ = ("is_answered", "jobs", "until_ms")
+
+    def __init__(self, jobs: int | None, until_ms: int) -> None:
+        self.jobs = jobs
+        """None: one, and as many as the pace suggests."""
+        self.until_ms = until_ms
+        self.is_answered = False
+        """A Take has ended since it began."""
+
+
+class QueueReader:
+    """The part of a consumer that works for a queue. Used from one event loop."""
+
+    def __init__(
+        self, config: QueueConfig, consumer: ConsumerConfig, session: ClientSession, decoding: RecordDeserializer | None
+    ) -> None:
+        self.config = config
+        self.core = WorkerCore(consumer.prefetch_bytes)
+        self.now_ms = session.clock.monotonic_ms
+        self._session = session
+        self._decoding = decoding
+        self._timeout_ms = consumer.request_timeout_ms
+        self._coordinator = QueueCoordinatorClient(config, session, consumer.request_timeout_ms)
+        self._owner = session.unique()
+        """Is in each lease. It changes with the cluster."""
+        self._worker = config.client_id or f"{socket.gethostname()[:64]}-{self._owner[:8]}"
+        self._needs = needs_of(config)
+        self._fitted: QueueNeeds | None = None
+        """What the queue was last found to have."""
+        self._has_begun = False
+        self._lease_ms = config.lease_ms or limits.DEFAULT_LEASE_MS
+        self._handlers: JobHandlers | None = None
+        self._polls: dict[_Poll, None] = {}
+        self._flushes = 0
+        self._watchers: list[asyncio.Future[None]] = []
+        self._preparing: asyncio.Task[None] | None = None
+        self._taking: asyncio.Task[None] | None = None
+        self._settling: asyncio.Task[None] | None = None
+        self._take_waits = False
+        self._backoff = Backoff(session.rng)
+        self._resume_ms = 0
+        """After a failure, no call is made before this time."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ms = NEVER_MS
+        self._is_planned = False
+        self._is_closed = False
+        self._error: BaseException | None = None
+        """For the next poll. No jobs are taken meanwhile."""
+        self._refusal: BaseException | None = None
+        """Of settlements, for the next flush."""
+        self._lost: tuple[Lease, int] | None = None
+        """The first lease since the last commit whose settlement came too late, and the number of all."""
+        session.connections.cluster.on_gone.append(self._start_afresh)
+
+    async def finish(self) -> None:
+        """First half of closing: put back all jobs, and send the settlements."""
+        self._is_closed = True
+        self._notify()
+        since_ms = self._coordinator.failing_since_ms
+        waited_ms = 0 if since_ms is None else self.now_ms() - since_ms
+        self.core.return_started(self.now_ms(), "its worker was closed before it had settled it")
+        try:
+            await self.release(max(self._timeout_ms - waited_ms, min(self._timeout_ms, ANSWER_MS)))
+        except PenstockError as error:
+            _LOG.warning("some jobs of queue %r may come again after their lease: %s", self.config.queue, error)
+
+    async def close(self) -> None:
+        """End the tasks and the timer."""
+        self._is_closed, self._resume_ms = True, NEVER_MS
+        await end_tasks([task for task in (self._preparing, self._taking, self._settling) if task is not None])
+        await self._coordinator.close()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._notify()
+
+    def _start_afresh(self, _: PenstockError) -> None:
+        self._owner, self._fitted = self._session.unique(), None
+        self._on_lost(self.core.forget())
+        self._notify()
+
+    # -- process()
+
+    def drive(self, handlers: JobHandlers | None, needs: QueueNeeds | None = None) -> None:
+        """Take jobs for these handlers, if the queue has what they need. None: end that."""
+        self._handlers, self._error, self._lost = handlers, None, None
+        self._needs = needs or needs_of(self.config)
+        if self._needs != self._fitted:  # no handler gets a job of a queue that is not checked
+            self.core.return_unstarted(self.now_ms())
+        self.plan()
+
+    @property
+    def is_fit(self) -> bool:
+        """Whether the queue is known to have what is needed."""
+        return self._fitted == self._needs
+
+    async def release(self, timeout_ms: int | None = None) -> None:
+        """Put back the unstarted jobs, also those that are on their way, and flush. Nobody may want more."""
+        await end_tasks([] if self._preparing is None else [self._preparing])
+        self.core.return_unstarted(self.now_ms())
+        self._flushes += 1
+        try:
+            self.plan()
+            await self._until(lambda: self._taking is None, NEVER_MS)
+        finally:
+            self._flushes -= 1
+        self.core.return_unstarted(self.now_ms())
+        await self._flush(timeout_ms or self._timeout_ms)
+
+    # -- polling
+
+    async def poll(self, max_jobs: int | None, timeout_s: float) -> list[Record[Any, Any]]:
+        """See Consumer.poll."""
+        if max_jobs is not None and max_jobs < 1:
+            raise invalid(f"max_records is {max_jobs}, not 1 or more")
+        poll = _Poll(max_jobs, self.now_ms() + int(1000 * min(timeout_s, NEVER_MS / 1000)))
+        return await self._poll(poll, max_jobs)
+
+    async def next(self) -> Record[Any, Any]:
+        """Wait for the next job."""
+        while not (jobs := await self._poll(_Poll(None, NEVER_MS), 1)):
+            pass
+        return jobs[0]
+
+    async def _poll(self, poll: _Poll, most: int | None) -> list[Record[Any, Any]]:
+        await asyncio.sleep(0)  # let calls go on, even if the application never waits
+        while True:
+            self._check_reader()
+            if self._error is not None:
+                error, self._error = self._error, None
+                raise error
+            try:
+                jobs = self._hand_out(most or min(POLL_RECORDS, 1 + self.core.ahead(self.now_ms())))
+            except MissingSchemaError as missing:
+                self._fetch_schema(missing.schema_id)
+                jobs = []
+            now_ms = self.now_ms()
+            if jobs or now_ms >= poll.until_ms + (0 if poll.is_answered else ANSWER_MS):
+                return jobs
+            self._polls[poll] = None
+            try:
+                self.plan()
+                await self._change(poll.until_ms + (0 if now_ms < poll.until_ms else ANSWER_MS))
+            finally:
+                del self._polls[poll]
+
+    def _fetch_schema(self, schema_id: int) -> None:
+        if self._decoding is not None:
+            self._decoding.fetch(schema_id, self._notify)
+
+    def _check_reader(self) -> None:
+        if self._is_closed:
+            raise not_open("Consumer", is_async=True)
+        if self._handlers is not None:
+            raise invalid("process() is running: all records go to its handler")
+
+    def _hand_out(self, most: int) -> list[Record[Any, Any]]:
+        """Raises the errors of decoding only for the first job."""
+        core, now_ms, jobs = self.core, self.now_ms(), list[Record[Any, Any]]()
+        while len(jobs) < most and (job := core.first(now_ms)) is not None:
+            try:
+                decoded = job if self._decoding is None else self._decoding.decode(job)
+            except (MissingSchemaError, UndecodableRecordError) as error:
+                if jobs:
+                    break
+                if isinstance(error, UndecodableRecordError):
+                    core.start(now_ms)  # the application gets it in the error
+                    self.plan()
+                raise
+            core.start(now_ms)
+            if decoded is None:
+                core.settle(job.lease, actions.DONE, now_ms)
+            else:
+                jobs.append(decoded)
+        self.plan()
+        return jobs
+
+    # -- settling by hand
+
+    def done(self, jobs: Iterable[JobOrMany]) -> None:
+        """See Consumer.done."""
+        self._settle_all(jobs, actions.DONE, 0, "")
+
+    def again(self, jobs: Iterable[JobOrMany], delay_ms: int, reason: str) -> None:
+        """See Consumer.again."""
+        between("delay_ms", delay_ms, 0, limits.MAX_JOB_DELAY_MS)
+        self._settle_all(jobs, actions.AGAIN, int(delay_ms), reason)
+
+    def give_up(self, jobs: Iterable[JobOrMany], reason: str) -> None:
+        """See Consumer.give_up."""
+        self._settle_all(jobs, actions.GIVE_UP, 0, reason)
+
+    def _settle_all(self, jobs: Iterable[JobOrMany], action: pb.SettlementAction, delay_ms: int, reason: str) -> None:
+        if not isinstance(reason, str):
+            raise WrongTypeError(Reason.INVALID_ARGUMENT, f"reason is a {type(reason).__name__}, not a str")
+        reason, now_ms = reason and shortened(reason, limits.MAX_REASON_BYTES), self.now_ms()
+        for lease in self._leases_of(jobs):
+            self.settle(lease, action, now_ms, delay_ms, reason)
+
+    def settle(
+        self, lease: Lease, action: pb.SettlementAction, now_ms: int, delay_ms: int = 0, reason: str = ""
+    ) -> None:
+        """Settle a job in the background, unless it is settled. If its lease is lost, the next commit says so."""
+        if not lease.is_lost:
+            self.core.settle(lease, action, now_ms, delay_ms, reason)
+        elif not lease.is_settled:
+            lease.is_settled = True
+            self._note_unsettled(lease)
+        self.plan()
+
+    async def extend(self, jobs: Iterable[JobOrMany]) -> None:
+        """See Consumer.extend."""
+        leases = self._leases_of(jobs)
+        if settled := next((lease for lease in leases if lease.is_settled), None):
+            raise invalid(f"{settled} is settled, and has no lease to extend")
+        leases = [lease if lease.is_lost else self.core.extend(lease) for lease in leases]
+        await self._flush(self._timeout_ms)
+        if lost := [lease for lease in leases if lease.is_lost]:
+            raise _lost_error(lost[0], len(lost))
+
+    async def commit(self) -> None:
+        """See Consumer.commit."""
+        await self._flush(self._timeout_ms)
+        lost, self._lost = self._lost, None
+        if lost is not None:
+            raise _lost_error(*lost)
+
+    def _leases_of(self, given: Iterable[JobOrMany]) -> list[Lease]:
+        """Return those of all jobs, or raise an error for the first that is none of this consumer."""
+        leases = []
+        for one in given:
+            is_many = isinstance(one, Iterable) and not isinstance(one, Record | str | bytes)
+            for job in one if is_many else (one,):
+                lease = getattr(job, "lease", None) if isinstance(job, Job) else None
+                if lease is None:
+                    text = f"a {type(job).__name__} is no job of a queue: pass what this consumer has given out"
+                    raise WrongTypeError(Reason.INVALID_ARGUMENT, text)
+                if lease.owner != self._owner and not lease.is_lost:
+                    raise invalid(f"{lease} was taken by another consumer, or before this one was opened again")
+                leases.append(lease)
+        return leases
+
+    async def _flush(self, timeout_ms: int) -> None:
+        """Wait for the answers to all settlements so far. They are still sent after an error."""
+        number = self.core.last_number
+        self._flushes += 1
+        try:
+            self.plan()
+            is_answered = await self._until(partial(self.core.is_answered, number), self.now_ms() + timeout_ms)
+        finally:
+            self._flushes -= 1
+        refusal, self._refusal = self._refusal, None
+        if refusal is not None:
+            self._error = None if self._error is refusal else self._error
+            raise refusal
+        if not is_answered:
+            why = self._coordinator.last_error or "no answer"
+            raise OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, f"jobs were not settled within {timeout_ms} ms: {why}")
+
+    # -- calls
+
+    def plan(self) -> None:
+        """Look what is to be done, after all that is ready to run now: so its settlements share a call."""
+        if not self._is_planned:
+            self._is_planned = True
+            self._session.loop.call_soon(self._step)
+
+    def _step(self) -> None:
+        self._is_planned = False
+        if self._resume_ms == NEVER_MS:
+            return
+        core, now_ms = self.core, self.now_ms()
+        if now_ms >= core.due_ms:
+            self._on_over(core.look(now_ms))
+        if now_ms >= self._resume_ms:
+            self._begin_take(now_ms)
+            is_urgent = self._flushes > 0 or self._take_waits or now_ms >= core.send_ms
+            if self._settling is None and is_urgent and core.has_unsent:
+                sent = core.to_send(with_extensions=True)
+                self._settling = self._spawn(self._settle(sent), sent)
+        call_ms = self._resume_ms if now_ms < self._resume_ms else NEVER_MS if self._settling else core.send_ms
+        self._set_timer(min(core.due_ms, call_ms), now_ms)
+
+    def _set_timer(self, due_ms: int, now_ms: int) -> None:
+        if due_ms < self._timer_ms:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_ms = min(due_ms, now_ms + TIMER_MS)
+            self._timer = self._session.loop.call_later((self._timer_ms - now_ms) / 1000, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_ms = None, NEVER_MS
+        self.plan()
+
+    def _begin_take(self, now_ms: int) -> None:
+        if self._taking or self._preparing or self._error is not None or self._is_closed:
+            return
+        count, wait_ms = self._wanted(now_ms)
+        if not self.is_fit and (count or (self._handlers is not None and self.core.unstarted)):
+            self._preparing = self._spawn(self._prepare(self._needs), ())
+        elif count:
+            sent = self.core.to_send(with_extensions=False)
+            self._take_waits = not sent
+            self._taking = self._spawn(self._take(count, wait_ms, sent), sent)
+
+    def _wanted(self, now_ms: int) -> tuple[int, int]:
+        """Return how many jobs to take, and how long to wait for them."""
+        if self._handlers is not None:
+            return self._handlers.wanted(now_ms), TAKE_WAIT_MS
+        polls = [poll for poll in self._polls if now_ms < poll.until_ms or not poll.is_answered]
+        if not polls or self.core.unstarted:
+            return 0, 0
+        count = sum(poll.jobs or 1 for poll in polls)
+        if any(poll.jobs is None for poll in polls):
+            count += min(POLL_RECORDS - 1, self.core.ahead(now_ms))
+        wait_ms = max(poll.until_ms for poll in polls) - now_ms
+        return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
+
+    def _spawn(self, call: Any, sent: Sequence[Settlement]) -> "asyncio.Task[None]":
+        task: asyncio.Task[None] = self._session.loop.create_task(call)
+        task.add_done_callback(partial(self._on_call_ended, sent))
+        return task
+
+    def _on_call_ended(self, sent: Sequence[Settlement], task: "asyncio.Task[None]") -> None:
+        is_settle = task is self._settling
+        if is_settle:
+            self._settling = None
+        elif task is self._preparing:
+            self._preparing = None
+        else:
+            self._taking, self._take_waits = None, False
+        self._notify()
+        if task.cancelled():  # as all are at the end of asyncio.run: begin no other unless somebody needs it
+            self.core.on_failure(sent)
+            if not (self._flushes or self._handlers):
+                return
+        elif (error := task.exception()) is not None:
+            self._on_failure(sent, error, is_settle=is_settle)
+        self.plan()
+
+    def _on_failure(self, sent: Sequence[Settlement], error: BaseException, *, is_settle: bool) -> None:
+        if self._has_begun and isinstance(error, PenstockError) and may_pass(error):
+            self.core.on_failure(sent)
+            self._resume_ms = max(self._resume_ms, self.now_ms() + int(self._backoff.next_ms()))
+            return
+        if is_settle:
+            self.core.on_refusal(sent)
+            self._refusal = error
+        else:
+            self.core.on_failure(sent)  # it may be the topics that are refused
+            self._fitted = None
+        self._error = error
+        if self._handlers is not None:
+            self._handlers.on_error(error)
+
+    async def _prepare(self, needs: QueueNeeds) -> None:
+        await self._coordinator.prepare(needs)
+        self._fitted, self._has_begun = needs, True
+        if self._handlers is not None:
+            self._handlers.on_jobs()
+
+    async def _take(self, count: int, wait_ms: int, sent: Sequence[Settlement]) -> None:
+        config, owner = self.config, self._owner
+        request = pb.TakeRequest(queue=config.queue, topics=config.topics, worker=self._worker, max_jobs=count)
+        request.wait.FromMilliseconds(wait_ms)
+        if config.lease_ms is not None:
+            request.lease.FromMilliseconds(int(config.lease_ms))
+        _fill(request.settlements, sent)
+        sent_ms = self.now_ms()
+        response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + (0 if sent else wait_ms))
+        self._lease_ms = response.lease.ToMilliseconds()
+        self._on_results(sent, response.results, sent_ms)
+        if owner == self._owner:
+            self.core.add(jobs_of(response, sent_ms, owner), response.ByteSize(), self.now_ms())
+        if not sent:  # else it has not waited for jobs that were being read
+            for poll in self._polls:
+                poll.is_answered = True
+        if self._handlers is not None:
+            self._handlers.on_jobs()
+
+    async def _settle(self, sent: Sequence[Settlement]) -> None:
+        request = pb.SettleRequest(queue=self.config.queue)
+        _fill(request.settlements, sent)
+        sent_ms, (least_ms, most_ms) = self.now_ms(), SETTLE_TIMEOUTS_MS
+        timeout_ms = self._timeout(max(least_ms, min(self._lease_ms // 6, most_ms)))
+        self._on_results(sent, (await self._coordinator.settle(request, timeout_ms)).results, sent_ms)
+
+    def _timeout(self, usual_ms: int) -> int:
+        since_ms = self._coordinator.failing_since_ms
+        return usual_ms if since_ms is None else max(usual_ms, min((self.now_ms() - since_ms) // 2, MAX_TIMEOUT_MS))
+
+    def _on_results(self, sent: Sequence[Settlement], results: Sequence[int], sent_ms: int) -> None:
+        self._backoff.reset()
+        results = list(results)
+        self._on_lost(self.core.on_results(sent, results, sent_ms, self.now_ms()))
+        if actions.GONE in results and self._needs != QueueNeeds():
+            self._fitted = None  # the queue may have been deleted, and made again with the defaults by a Take
+
+    def _on_over(self, leases: Sequence[Lease]) -> None:
+        by_hand = [lease for lease in leases if lease.extend_until_ms is None]
+        if by_hand:
+            advice = "call done(), again() or give_up() in time, extend() it, or poll fewer"
+            _LOG.warning("%s was not settled within its lease, and comes again: %s", _some(by_hand), advice)
+        if self._handlers is not None:
+            for lease in leases:
+                self._handlers.on_ended(lease)
+
+    def _note_unsettled(self, lease: Lease) -> None:
+        first, count = self._lost or (lease, 0)
+        self._lost = first, count + 1
+
+    def _on_lost(self, leases: Sequence[Lease]) -> None:
+        if not leases:
+            return
+        for lease in leases:
+            if lease.is_settled:
+                self._note_unsettled(lease)
+        if unsaid := [lease for lease in leases if not lease.is_over]:
+            _LOG.warning("the lease of %s has ended: another worker may get it", _some(unsaid))
+        if self._handlers is not None:
+            for lease in leases:
+                self._handlers.on_ended(lease)
+
+    # -- waiting
+
+    async def _until(self, holds: Callable[[], bool], until_ms: int) -> bool:
+        while not holds():
+            if self._resume_ms == NEVER_MS or self.now_ms() >= until_ms:
+                return False
+            await self._change(until_ms)
+        return True
+
+    async def _change(self, until_ms: int) -> None:
+        """Wait until a call has ended, but not beyond this time."""
+        loop = self._session.loop
+        watcher: asyncio.Future[None] = loop.create_future()
+        self._watchers.append(watcher)
+        timer = loop.call_later(min(until_ms - self.now_ms(), TIMER_MS) / 1000, _wake, watcher)
+        try:
+            await watcher
+        finally:
+            timer.cancel()
+            with contextlib.suppress(ValueError):
+                self._watchers.remove(watcher)
+
+    def _notify(self) -> None:
+        watchers, self._watchers = self._watchers, []
+        for watcher in watchers:
+            _wake(watcher)
+
+
+def _wake(watcher: "asyncio.Future[None]") -> None:
+    if not watcher.done():
+        watcher.set_result(None)
+
+
+def _fill(messages: Any, settlements: Iterable[Settlement]) -> None:
+    add = messages.add
+    for _, lease, action, delay_ms, reason in settlements:
+        message = add(receipt=lease.receipt, action=action)
+        if reason:
+            message.reason = reason
+        if delay_ms:
+            message.delay.FromMilliseconds(delay_ms)
+
+
+def _some(leases: Sequence[Lease]) -> str:
+    return f"{leases[0]}{f' (and {len(leases) - 1} more)' if len(leases) > 1 else ''}"
+
+
+def _lost_error(first: Lease, count: int) -> LeaseLostError:
+    more = f" (and {count - 1} more)" if count > 1 else ""
+    return LeaseLostError(Reason.STALE_GENERATION, f"the lease of {first}{more} has ended: another worker may get it")
