@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.client.security.credentials import credentials_from
 from tests.nodes import formatted, running
 
 ROOT = Path(__file__).parents[2]
@@ -72,6 +74,20 @@ def test_a_program_publishes_and_reads_in_a_group(language: str, environment: di
     if language == "Go" and shutil.which("buf", path=environment["PATH"]) is None:
         pytest.skip("there is no buf command")
     assert "ada 12 pears" in run(commands(language), folder, environment).splitlines()
+    if language in {"Python", "Go"}:  # with the stubs that were just made
+        check_worker(language, environment, folder)
+
+
+def check_worker(language: str, environment: dict[str, str], folder: Path) -> None:
+    def counts() -> tuple[int, int]:
+        with blocking.Admin(environment["PENSTOCK_BOOTSTRAP"], credentials=credentials_from(environment)) as admin:
+            queues = [queue.counts for queue in admin.list_queues()]
+        return sum(one.done for one in queues), sum(one.leased for one in queues)
+
+    before, _ = counts()
+    packed = run(commands(f"A worker in {language}"), folder, environment).splitlines()
+    assert packed.count("packed 3 figs") == 1
+    assert counts() == (before + sum(line.startswith("packed ") for line in packed), 0)
 
 
 @pytest.mark.long
