@@ -118,6 +118,11 @@ def _with_kafkas_client(workload: str, figure: str, bound: float, *, at_least: b
     return replace(part, figure=("penstock-kafka", workload, figure))
 
 
+def _queue(system: str) -> list[Part]:
+    """At least as many jobs as the other system, by both of Penstock's protocols."""
+    return [replace(part, strict=False) for part in _senders("queue-20", system)]
+
+
 AIMS: dict[str, list[Part]] = {
     "batches of 64 KiB to 1 MiB, RF3 acks=all": [
         *_batches("batch-64k", 0.8),
@@ -174,6 +179,16 @@ AIMS: dict[str, list[Part]] = {
         _with_kafkas_client("small-rf3-all", "records_s", 1.5),
         _with_kafkas_client("open-5k", "p99_ms", 0.25, at_least=False),
         _with_kafkas_client("consume-batches", "records_s", 1.0),
+    ],
+    "50 workers of a queue that take 20 jobs at a time": [*_queue(KAFKA), *_queue(JETSTREAM)],
+    "a worker that waits for a job": [
+        Part(
+            "queue-wait: p50 of a consumer's",
+            (PRODUCT, "queue-wait", "p50_ms"),
+            ((PRODUCT, "tail-wait", "p50_ms"),),
+            2.0,
+            at_least=False,
+        ),
     ],
     "1,000 partitions at the same total rate": [
         Part(

@@ -37,6 +37,8 @@ QUICK_LEFT_OUT = {
 """Workloads that `make bench` leaves out to save time, and why they matter least."""
 WITH_TRANSACTIONS = (PRODUCT, "kafka", "kafka-synced")
 """The systems that can do the workloads of the kinds ROUNDS. The others have no transactions to compare with."""
+PRODUCT_ONLY = ("tail-wait", "queue-wait")
+"""Workloads that are compared with each other, not between systems."""
 START_S = 8.0
 """First estimate of how long a cluster takes to start and stop."""
 RUN_S = {
@@ -51,6 +53,8 @@ RUN_S = {
     "senders": 5.0,
     "commits": 15.0,
     "producers": 8.0,
+    "queue": 9.0,
+    "queue_tail": 6.0,
 }
 """First estimate of how long a workload of each kind takes in its short form; a little too high."""
 FULL_FACTOR = 2.2
@@ -81,9 +85,11 @@ def turns(systems: Sequence[str], chosen: Sequence[Workload], repeats: int, *, q
 
 def can(system: str, workload: Workload) -> bool:
     """Whether a system can run a workload."""
+    if workload.name in PRODUCT_ONLY:
+        return system == PRODUCT
     if workload.kind == "commits":
         return system in KAFKA_PROTOCOL
-    if workload.kind in ("senders", "producers"):
+    if workload.kind in ("senders", "producers", "queue"):
         return system != CEILING
     return workload.kind not in ROUNDS or system in WITH_TRANSACTIONS
 

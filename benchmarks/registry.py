@@ -4,7 +4,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from benchmarks.go_programs import KAFKA_CLIENT, PUBLISH_CLIENT
+from benchmarks.go_programs import KAFKA_CLIENT, PUBLISH_CLIENT, TAKE_CLIENT
 from benchmarks.system import Driver, System
 from benchmarks.workloads import Kind, Workload
 
@@ -22,7 +22,7 @@ Importing it needs only packages that Penstock needs itself. `System.prepare` ra
 missing, and `driver` may import them."""
 KAFKA_PROTOCOL = ("penstock-kafka", "kafka", "kafka-synced")
 """The systems that are driven by Kafka's protocol."""
-KAFKA_KINDS_IN_GO: tuple[Kind, ...] = ("senders", "commits")
+KAFKA_KINDS_IN_GO: tuple[Kind, ...] = ("senders", "commits", "queue")
 
 
 def system(name: str) -> System:
@@ -41,6 +41,8 @@ def prepare_client(name: str, workload: Workload) -> None:
     """Build the client in Go, if this workload needs one that the system's others do not. Raises UnavailableError."""
     if name == "penstock" and workload.kind == "senders":
         PUBLISH_CLIENT.build()
+    elif name == "penstock" and workload.kind == "queue":
+        TAKE_CLIENT.build()
     elif name in KAFKA_PROTOCOL and workload.kind in KAFKA_KINDS_IN_GO:
         KAFKA_CLIENT.build()
 

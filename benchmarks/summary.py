@@ -17,7 +17,7 @@ CEILING = "limit"
 PRODUCT = "penstock"
 ON_JVM = ("kafka", "kafka-synced")
 """The systems whose servers run on a JVM."""
-LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", "senders", "commits", *ROUNDS}
+LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", "senders", "commits", "queue", "queue_tail", *ROUNDS}
 PERCENTS = {"p50_ms": 50.0, "p99_ms": 99.0, "p99.9_ms": 99.9}
 
 

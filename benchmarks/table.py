@@ -14,7 +14,7 @@ from benchmarks.warmth import describe
 from benchmarks.workloads import ROUNDS
 
 NOTHING = "-"
-RATES = ("throughput", "parallel", "consume", "senders", "producers", "commits", *ROUNDS)
+RATES = ("throughput", "parallel", "consume", "senders", "producers", "commits", "queue", *ROUNDS)
 REFERENCES = {CEILING: "the ceiling", "kafka-synced": "Kafka synced"}
 
 
@@ -94,9 +94,10 @@ def _plain(summary: Summary) -> list[Table]:
     latency = [row for w in paced for row in _by_system(summary, w.name, _LATENCIES)]
     percentiles = [figure.removesuffix("_ms") for figure in _LATENCIES]
     grid = summary.systems
-    commits = "For commits-*: commits a second." if summary.workloads("commits") else ""
+    units = {"commits": "For commits-*: commits a second.", "queue": "For queue-*: jobs settled a second."}
+    note = " ".join(text for kind, text in units.items() if summary.workloads(kind))
     return [
-        Table("Records a second", commits, header, _grid(grid, records, summary.value)),
+        Table("Records a second", note, header, _grid(grid, records, summary.value)),
         Table("Megabytes of values a second", "", header, _grid(grid, volume, summary.value)),
         Table("Latency in milliseconds", "", ["workload", "system", *percentiles], latency),
     ]

@@ -22,6 +22,9 @@ A workload has one topic (named after it and newly created), one client process 
                   with one commit in flight, for `seconds`; the topic has `records`
     producers     `throughput`, shared evenly by `clients` producers, each with     as `throughput`
                   its own connections and a buffer of `buffer_bytes`
+    queue         `clients` workers, each with its own connection, take `per_take`  jobs settled a second, latency of
+                  jobs at a time from a filled topic, and settle all of them        each call that settles
+    queue_tail    `open_loop`, with `clients` waiting workers in the same process   latency from due to taken
 
 The throughput kinds have no keys, so the client chooses partitions by its defaults: records that come close together go
 to one partition, later ones to another. Open loops do the same with `keyless`. Every kind has a warm-up of the same
@@ -43,6 +46,8 @@ Kind = Literal[
     "senders",
     "commits",
     "producers",
+    "queue",
+    "queue_tail",
 ]
 ROUNDS: tuple[Kind, ...] = ("rounds", "transactions")
 Form = Literal["records", "batches"]
@@ -86,9 +91,11 @@ class Workload:
     cold: bool = False
     """For `consume`: restart the servers before reading, so that they have nothing in memory."""
     clients: int = 1
-    """Senders, members or producers."""
+    """Senders, members, producers or workers."""
     buffer_bytes: int = 0
     """How much a producer holds that is not acknowledged yet. 0: as the client's settings say."""
+    per_take: int = 0
+    """The most jobs that a worker takes at a time."""
 
     def to_json(self) -> dict[str, Any]:
         """As a JSON object."""
@@ -125,6 +132,9 @@ def workloads(*, short: bool) -> list[Workload]:
     many = Workload("many", "senders", 6, 3, ACKS_ALL, 100, linger_ms=0.0)
     many = replace(many, seconds=2.0, warm_seconds=1.0) if short else replace(many, seconds=5.0, warm_seconds=2.0)
     producers = Workload("producers-50", "producers", 6, 3, ACKS_ALL, KIB, clients=50, batch_bytes=256 * KIB)
+    queue = Workload("queue", "queue", 1, 3, ACKS_ALL, 100, clients=50)
+    waiting = Workload("tail-wait", "tail", 6, 3, ACKS_ALL, 100, rate=50, linger_ms=0.0, warm_seconds=1.0)
+    waiting = replace(waiting, seconds=3.0 if short else 20.0)
     return [
         # (a) a million small records
         replace(small, name="small-rf1-leader", replication=1, acks=ACKS_LEADER),
@@ -158,4 +168,9 @@ def workloads(*, short: bool) -> list[Workload]:
         *(replace(many, name=f"senders-{clients}", clients=clients) for clients in (1, 32, 128)),
         replace(many, name="commits-500", kind="commits", partitions=10, clients=500, records=20_000),
         replace(counted(producers, 600_000), buffer_bytes=1024 * KIB),
+        # (i) queues: a backlog, and how soon a waiting worker has a new job, beside a waiting consumer
+        replace(counted(queue, 160_000), name="queue-20", per_take=20),
+        replace(counted(queue, 20_000), name="queue-1", per_take=1),
+        waiting,
+        replace(waiting, name="queue-wait", kind="queue_tail", clients=4, per_take=1),
     ]

@@ -1,4 +1,4 @@
-// Package harness is what the benchmarks' clients in Go share: reading the workload, measuring, and the closed loop.
+// Package harness is what the benchmarks' clients in Go share: reading the workload, measuring, and the loops.
 //
 // A program reads the workload (benchmarks/workloads.py) as one line of JSON from standard input. The input stays open;
 // when it closes, the program ends. It prints the Load (benchmarks/result.py) as a line of JSON. After any failure the
@@ -35,6 +35,7 @@ type Workload struct {
 	Cold        bool    `json:"cold"`
 	Clients     int     `json:"clients"`
 	BufferBytes int     `json:"buffer_bytes"`
+	PerTake     int     `json:"per_take"`
 }
 
 // Begin reads the workload into a Workload, or into a struct that embeds one.

@@ -23,6 +23,10 @@ Publish. The client does not form batches: each record is a message, on the wire
 `linger_ms` have no effect. It chooses no streams either: with `keyless`, records go to them by turns, as without.
 `consume` and `tail` use ordered consumers with prefetching. They deliver single messages, so the form `batches` is the
 same as `records`. In `senders` (Publish) and `producers` (fast ingest), client i writes to stream i mod P.
+
+`queue` uses one durable pull consumer with three replicas, explicit acknowledgements and no limit of pending messages.
+The consumer has a Raft log of its own, which is synced like a stream's. A message is delivered, and an acknowledgement
+confirmed, when a quorum has that in this log. Workers connect to the consumer's leader.
 """
 
 from pathlib import Path

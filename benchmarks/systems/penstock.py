@@ -1,4 +1,4 @@
-"""Penstock as a system under test: three nodes with default settings, and only the client's public API."""
+"""Penstock as a system under test: three nodes with default settings, and only its public APIs."""
 
 import asyncio
 import contextlib
@@ -11,9 +11,10 @@ import uvloop
 
 from benchmarks.lanes import Lanes
 from benchmarks.pace import Pace, Stopwatch, payload
+from benchmarks.queue_calls import Queue, new_queue
 from benchmarks.result import Load
 from benchmarks.system import Driver, System, UnavailableError
-from benchmarks.systems import penstock_senders
+from benchmarks.systems import penstock_queues, penstock_senders
 from benchmarks.workloads import Workload
 from penstock.client import (
     Admin,
@@ -36,6 +37,7 @@ POLL_S = 0.05
 RECORD_OVERHEAD = 26
 """Approximate size of a record in a batch without its value. It decides only how often the event loop gets a turn."""
 POLL_RECORDS = 5_000
+TAKE_WAIT_S = 1.0
 BUFFER_BYTES = 64 * 1024 * 1024
 """The producer's default."""
 
@@ -139,6 +141,8 @@ class PenstockDriver:
         """See Driver."""
         if workload.kind == "senders":
             return penstock_senders.drive(bootstrap, workload)
+        if workload.kind == "queue":
+            return penstock_queues.drive(bootstrap, workload)
         kinds = {
             "producers": _producers,
             "throughput": _throughput,
@@ -147,6 +151,7 @@ class PenstockDriver:
             "parallel": _parallel,
             "consume": _consume,
             "tail": _tail,
+            "queue_tail": _queue_tail,
             "rounds": _rounds,
             "transactions": _rounds,
         }
@@ -398,6 +403,35 @@ async def _tail(bootstrap: str, workload: Workload) -> Load:
             group.create_task(follow(consumer))
             await _paced(producer, pace, on_delivery)
             await pace.finished()
+    return pace.load()
+
+
+async def _queue_tail(bootstrap: str, workload: Workload) -> Load:
+    """As `_tail`. While one worker settles its job, the others wait."""
+    pace, taken = Pace(workload), set[int]()
+
+    def on_delivery(_number: int, _delivery: Delivery | None, error: PenstockError | None) -> None:
+        if error is not None:
+            pace.fail(error)
+
+    async def work(queue: Queue) -> None:
+        while not pace.is_finished:
+            jobs = await queue.take(workload.per_take, TAKE_WAIT_S)
+            for job in jobs:
+                number = job.offset * workload.partitions + job.partition
+                pace.settle(number)
+                taken.add(number)
+            if jobs:
+                await queue.settle(jobs)
+
+    async with new_queue(bootstrap, workload.name) as queue, _paced_producer(bootstrap, workload) as producer:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(workload.clients):
+                group.create_task(work(queue))
+            await _paced(producer, pace, on_delivery)
+            await pace.finished()
+        _check(len(taken), pace.total)
+        _check((await queue.counts()).done, pace.total)
     return pace.load()
 
 

@@ -70,6 +70,8 @@ func drive(bootstrap string, connection *nats.Conn, workload *Workload) (*harnes
 		return senders(bootstrap, workload)
 	case "producers":
 		return producers(bootstrap, workload)
+	case "queue":
+		return queue(bootstrap, connection, workload)
 	case "consume":
 		if !workload.Cold {
 			if err := fill(connection, workload); err != nil {

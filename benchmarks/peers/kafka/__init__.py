@@ -29,6 +29,10 @@ code: in the full form until their latency is steady, in the short form for some
 librdkafka is idempotent only with acks=all. The consumer is assigned all partitions, since joining a group takes
 seconds that are not reading. librdkafka does not check CRCs (its default). Before a `consume` workload is measured,
 another consumer reads the first `warm_records`, even after a restart: brokers keep no records in their own memory.
+
+`queue` uses a share group. The partition's leader keeps locks in memory only, and confirms an acknowledgement when the
+share coordinator has written it to `__share_group_state`, which is replicated and flushed like any other topic. In the
+full form, share groups get a warm-up of their own before their first workload.
 """
 
 from benchmarks.peers.kafka.brokers import KafkaSystem

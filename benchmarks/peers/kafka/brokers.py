@@ -118,6 +118,8 @@ class KafkaSystem:
         self._synced = synced
         self._brokers = Brokers([])
         self._workloads: list[Workload] = []
+        self._owes_share_warm_up = False
+        """The brokers were warmed, but not their share groups."""
 
     def prepare(self) -> None:
         """Find Java and the Python client, and download the jars."""
@@ -144,12 +146,17 @@ class KafkaSystem:
         """Put load on the brokers until their latency is steady."""
         from benchmarks.peers.kafka import warming  # noqa: PLC0415  the client may not be installed
 
+        self._owes_share_warm_up = True
         return warming.warm_up(self.bootstrap)
 
     def create(self, workload: Workload) -> None:
         """Create the topic, and check that the brokers flush as this system's name says."""
+        from benchmarks.peers.kafka import warming  # noqa: PLC0415  the client may not be installed
         from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
 
+        if workload.kind == "queue" and self._owes_share_warm_up:
+            self._owes_share_warm_up = False
+            warming.warm_up_share_groups(self.bootstrap, self.create)
         administrator = Administrator(self.bootstrap)
         administrator.create(workload, BROKERS)
         administrator.check_flush(workload.name, synced=self._synced)

@@ -3,7 +3,7 @@
 The application gets a delivery callback for every record. librdkafka has no callback for batches: with the form
 "batches", `produce_batch` takes many records in a call, but each still has its own callback.
 
-The kinds `senders` and `commits` have hundreds of clients that each wait for one answer. They run in Go
+The kinds `senders`, `commits` and `queue` have many clients that each wait for one answer. They run in Go
 (peers/kafka_client), so that the client is not the limit.
 """
 

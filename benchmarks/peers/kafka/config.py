@@ -68,6 +68,9 @@ def broker_properties(node: Node, nodes: list[Node], *, synced: bool) -> dict[st
         "offsets.topic.replication.factor": replicas,
         "transaction.state.log.replication.factor": replicas,
         "transaction.state.log.min.isr": str(MIN_IN_SYNC),
+        "share.coordinator.state.topic.replication.factor": replicas,
+        "share.coordinator.state.topic.min.isr": str(MIN_IN_SYNC),
+        "share.coordinator.state.topic.num.partitions": replicas,  # a queue uses one; 50 idle ones slow down followers
         "min.insync.replicas": str(MIN_IN_SYNC),
         "unclean.leader.election.enable": "false",
         "auto.create.topics.enable": "false",

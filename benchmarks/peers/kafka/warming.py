@@ -7,6 +7,7 @@ there are some seconds of load (`run_in`). Only the full form has the time to go
 
 import os
 import time
+from collections.abc import Callable
 from dataclasses import replace
 
 from benchmarks import warmth
@@ -23,6 +24,10 @@ _PACE = Workload("warm-up-paced", "open_loop", 6, 3, ACKS_ALL, 1024, rate=2_000,
 _MEASURED_PACE = replace(_PACE, rate=5_000, warm_seconds=1.0, seconds=5.0)
 """Each round has new connections. Their first second does not count."""
 TOPICS = (_SEND, _PACE)
+_QUEUE = Workload("warm-up-queue", "queue", 1, 3, ACKS_ALL, 100, 100_000, warm_records=1_000, clients=50, per_take=20)
+QUEUE_LEAST_S = 30.0
+"""How long share groups are at work in their warm-up. Filling and joining do not count."""
+QUEUE_MOST_ROUNDS = 6
 
 
 def run_in(bootstrap: str) -> None:
@@ -40,6 +45,18 @@ def warm_up(bootstrap: str) -> WarmUp:
         rounds.append(_round(bootstrap))
     os.sync()  # otherwise the disk would still be busy with these records when the first workload begins
     return result
+
+
+def warm_up_share_groups(bootstrap: str, create: Callable[[Workload], None]) -> None:
+    """Work off new topics, which `create` makes. Only this needs Go, so it is no part of `warm_up`."""
+    worked_s = 0.0
+    for number in range(QUEUE_MOST_ROUNDS):
+        workload = replace(_QUEUE, name=f"{_QUEUE.name}-{number}")
+        create(workload)
+        worked_s += KafkaDriver().drive(bootstrap, workload).seconds
+        if worked_s >= QUEUE_LEAST_S:
+            break
+    os.sync()
 
 
 def _round(bootstrap: str) -> LatencyHistogram:

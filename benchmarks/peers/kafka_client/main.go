@@ -1,4 +1,5 @@
-// The kinds `senders` and `commits` by Kafka's protocol, with franz-go. Each sender and member is a client of its own.
+// The kinds `senders`, `commits` and `queue` by Kafka's protocol, with franz-go. Each sender and member is a client of
+// its own.
 //
 //	kafka_client BOOTSTRAP
 //
@@ -29,6 +30,8 @@ func main() {
 		harness.Report(senders(seeds, &workload))
 	case "commits":
 		harness.Report(commits(seeds, &workload))
+	case "queue":
+		harness.Report(queue(seeds, &workload))
 	default:
 		harness.Check(fmt.Errorf("unknown kind %q", workload.Kind))
 	}
@@ -53,7 +56,8 @@ func senders(seeds kgo.Opt, workload *harness.Workload) (*harness.Load, error) {
 }
 
 // newProducer returns a producer without linger and compression. It is idempotent with acks=all, as by default.
-func newProducer(seeds kgo.Opt, workload *harness.Workload) (*kgo.Client, error) {
-	return kgo.NewClient(seeds, kgo.DefaultProduceTopic(workload.Name), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.DisableClientMetrics())
+func newProducer(seeds kgo.Opt, workload *harness.Workload, options ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(append(options, seeds, kgo.DefaultProduceTopic(workload.Name),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.DisableClientMetrics())...)
 }

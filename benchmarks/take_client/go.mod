@@ -1,0 +1,18 @@
+module take_client
+
+go 1.26.0
+
+require (
+	google.golang.org/grpc v1.81.0
+	google.golang.org/protobuf v1.36.11
+)
+
+require (
+	golang.org/x/net v0.51.0 // indirect
+	golang.org/x/sys v0.42.0 // indirect
+	golang.org/x/text v0.34.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20260226221140-a57be14db171 // indirect
+	penstock/benchmarks/harness v0.0.0
+)
+
+replace penstock/benchmarks/harness => ../go_harness

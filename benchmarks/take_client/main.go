@@ -1,0 +1,104 @@
+// The kind `queue` by gRPC: each worker has a connection of its own, and settles its jobs with its next Take.
+//
+//	take_client COORDINATOR
+//
+// benchmarks/systems/penstock_queues.py starts it. Input and output are described in the package harness.
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"penstock/benchmarks/harness"
+)
+
+const (
+	publishMethod = "/penstock.v1.ProducerService/Publish"
+	takeMethod    = "/penstock.v1.QueueService/Take"
+	settleMethod  = "/penstock.v1.QueueService/Settle"
+)
+
+// The requests are serialized; base64 in JSON.
+type workload struct {
+	harness.Workload
+	// Publish has one record. Take and Settle have no settlements.
+	Publish []byte `json:"publish"`
+	Take    []byte `json:"take"`
+	Settle  []byte `json:"settle"`
+}
+
+func main() {
+	if len(os.Args) != 2 {
+		harness.Check(errors.New("usage: take_client COORDINATOR"))
+	}
+	var asked workload
+	harness.Begin(&asked)
+	harness.Check(asked.CheckQueue())
+	workers := make([]harness.Worker, asked.Clients)
+	for number := range workers {
+		workers[number] = &worker{connection: connect(os.Args[1]), asked: &asked}
+	}
+	harness.Check(fill(connect(os.Args[1]), &asked))
+	harness.Report(harness.WorkOff(&asked.Workload, workers))
+}
+
+// connect returns a connection that lasts until the program ends.
+func connect(address string) *grpc.ClientConn {
+	connection, err := grpc.NewClient(address, grpc.WithNoProxy(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.ForceCodec(codec{})))
+	harness.Check(err)
+	return connection
+}
+
+func fill(connection *grpc.ClientConn, asked *workload) error {
+	batch, producers := merged(asked.Publish, harness.FillBatch), make([]harness.Operation, harness.Fillers)
+	for producer := range producers {
+		producers[producer] = func() error {
+			return connection.Invoke(context.Background(), publishMethod, batch, new([]byte))
+		}
+	}
+	return harness.Fill(&asked.Workload, producers)
+}
+
+type worker struct {
+	connection *grpc.ClientConn
+	asked      *workload
+	// Those of the jobs that it holds.
+	receipts [][]byte
+}
+
+func (w *worker) Take(ctx context.Context) ([]harness.Job, error) {
+	var response []byte
+	if err := w.connection.Invoke(ctx, takeMethod, withDone(w.asked.Take, takeSettlements, w.receipts), &response); err != nil {
+		return nil, err
+	}
+	if err := w.confirm(response, takeResults); err != nil {
+		return nil, err
+	}
+	jobs, receipts, err := jobsOf(response)
+	w.receipts = receipts
+	return jobs, err
+}
+
+func (w *worker) Settle(ctx context.Context) error {
+	var response []byte
+	if err := w.connection.Invoke(ctx, settleMethod, withDone(w.asked.Settle, settleSettlements, w.receipts), &response); err != nil {
+		return err
+	}
+	return w.confirm(response, settleResults)
+}
+
+// confirm lets go of the jobs if the response says OK for each.
+func (w *worker) confirm(response []byte, results number) error {
+	confirmed, err := countOK(response, results)
+	if err == nil && confirmed != len(w.receipts) {
+		return fmt.Errorf("%d of %d settlements were confirmed", confirmed, len(w.receipts))
+	}
+	w.receipts = nil
+	return err
+}

@@ -1,0 +1,117 @@
+package main
+
+import (
+	"bytes"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"penstock/benchmarks/harness"
+)
+
+type number = protowire.Number
+
+// The few fields and values of queue_service.proto that a worker needs, so that no code has to be generated.
+const (
+	takeSettlements   number = 8
+	takeJobs          number = 1
+	takeResults       number = 2
+	settleSettlements number = 2
+	settleResults     number = 1
+	settlementReceipt number = 1
+	settlementAction  number = 2
+	jobOffset         number = 3
+	jobReceipt        number = 10
+	jobDeliveries     number = 11
+
+	actionDone = 1
+	resultOK   = 1
+)
+
+// codec passes serialized messages.
+type codec struct{}
+
+func (codec) Marshal(message any) ([]byte, error) { return message.([]byte), nil }
+func (codec) Name() string                        { return "proto" }
+
+func (codec) Unmarshal(data []byte, message any) error {
+	*message.(*[]byte) = slices.Clone(data)
+	return nil
+}
+
+// merged returns the message with its repeated fields so many times: protobuf merges messages that follow each other.
+func merged(message []byte, times int) []byte { return bytes.Repeat(message, times) }
+
+// withDone returns the request with a settlement for each receipt.
+func withDone(request []byte, field number, receipts [][]byte) []byte {
+	request = slices.Clone(request)
+	var one []byte
+	for _, receipt := range receipts {
+		one = protowire.AppendBytes(protowire.AppendTag(one[:0], settlementReceipt, protowire.BytesType), receipt)
+		one = protowire.AppendVarint(protowire.AppendTag(one, settlementAction, protowire.VarintType), actionDone)
+		request = protowire.AppendBytes(protowire.AppendTag(request, field, protowire.BytesType), one)
+	}
+	return request
+}
+
+// countOK counts the results that are OK. They are packed, and each takes one byte.
+func countOK(response []byte, results number) (count int, err error) {
+	err = eachField(response, func(field number, _ uint64, content []byte) error {
+		if field == results {
+			count += bytes.Count(content, []byte{resultOK})
+		}
+		return nil
+	})
+	return count, err
+}
+
+func jobsOf(response []byte) (jobs []harness.Job, receipts [][]byte, err error) {
+	err = eachField(response, func(field number, _ uint64, content []byte) error {
+		if field != takeJobs {
+			return nil
+		}
+		jobs = append(jobs, harness.Job{})
+		job := &jobs[len(jobs)-1]
+		return eachField(content, func(field number, value uint64, content []byte) error {
+			switch field {
+			case jobOffset:
+				job.Offset = int64(value)
+			case jobDeliveries:
+				job.Deliveries = int(value)
+			case jobReceipt:
+				receipts = append(receipts, content)
+			}
+			return nil
+		})
+	})
+	return jobs, receipts, err
+}
+
+// eachField visits the fields of a message: with the value of a varint, or the content of one that has a length.
+func eachField(message []byte, visit func(field number, value uint64, content []byte) error) error {
+	for len(message) > 0 {
+		field, kind, size := protowire.ConsumeTag(message)
+		if size < 0 {
+			return protowire.ParseError(size)
+		}
+		message = message[size:]
+		var value uint64
+		var content []byte
+		switch kind {
+		case protowire.VarintType:
+			value, size = protowire.ConsumeVarint(message)
+		case protowire.BytesType:
+			content, size = protowire.ConsumeBytes(message)
+		default:
+			size = protowire.ConsumeFieldValue(field, kind, message)
+		}
+		if size < 0 {
+			return protowire.ParseError(size)
+		}
+		if err := visit(field, value, content); err != nil {
+			return err
+		}
+		message = message[size:]
+	}
+	return nil
+}
