@@ -10,6 +10,6 @@ from benchmarks.go_programs import HERE
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
-def test_the_closed_loop() -> None:
+def test_the_loops() -> None:
     done = subprocess.run(["go", "test", "."], cwd=HERE / "go_harness", capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -137,6 +137,7 @@ def test_a_file_without_the_newer_fields_is_read(tmp_path: Path) -> None:
     content = json.loads(file.read_text())
     del content["skipped_workloads"], content["runs"][0]["load"]["server_cpu_s"]
     del content["workloads"][0]["clients"], content["workloads"][0]["buffer_bytes"]
+    del content["workloads"][0]["per_take"]
     file.write_text(json.dumps(content))
     found = archive.load(file)
     assert found.workloads == [parallel]
