@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from penstock.chaos import machines
 from penstock.chaos.disks import DEFAULT_BYTES, DiskKind
 from penstock.chaos.faults import registry
+from penstock.chaos.member.plan import WorkerClient
 from penstock.chaos.plan import Profile, Range
 from penstock.chaos.programs import prepare
 from penstock.chaos.workload import (
@@ -291,12 +292,22 @@ def working(workers: Workers, *senders: Senders) -> WorkloadOptions:
     return WorkloadOptions(topics, senders, workers=(workers,)).only("senders", "workers")
 
 
+ALL_WORKERS: tuple[WorkerClient, ...] = ("stub", KAFKA_WORKER, "process")
 HUNDRED_WORKERS = working(
-    Workers(clients=("stub",)), Senders(count=1, rate=60.0), Senders(count=1, rate=40.0, compression="lz4")
+    Workers(clients=ALL_WORKERS), Senders(count=1, rate=60.0), Senders(count=1, rate=40.0, compression="lz4")
 )
 KEYED_JOBS = Senders(count=2, rate=25.0, keyed=True, keys=120, delayed=0.05)
 """Each key has a job every few seconds, so some usually wait behind one that is delayed or whose worker has died."""
-IN_ORDER = Workers(processes=6, per_process=8, ordered=True, lease_s=3.0, max_deliveries=3, pace_s=0.2, delay_s=3.0)
+IN_ORDER = Workers(
+    processes=6,
+    per_process=8,
+    clients=("stub", "process"),
+    ordered=True,
+    lease_s=3.0,
+    max_deliveries=3,
+    pace_s=0.2,
+    delay_s=3.0,
+)
 QUEUE_LIMITS = GROUP_LIMITS | {"queues_topic_partitions": 2}
 _KILLS = {"kill-queue-node": 4.0, **dict.fromkeys(("kill-leader", "kill-controller", "kill-node", "kill-all"), 1.0)}
 _LINKS_AND_PAUSES = {
@@ -444,7 +455,12 @@ _ALL: tuple[Scenario, ...] = (
         limits=GROUP_LIMITS,
         kafka=True,
     ),
-    _of_queues("queues", "100 workers on one queue while nodes and workers are killed", _KILLS, HUNDRED_WORKERS),
+    _of_queues(
+        "queues",
+        "100 workers of both protocols on one queue while nodes and workers are killed",
+        _KILLS,
+        HUNDRED_WORKERS,
+    ),
     _of_queues("queue-links", "the same workers while links fail and nodes freeze", _LINKS_AND_PAUSES, HUNDRED_WORKERS),
     _of_queues(
         "queue-order",
@@ -520,10 +536,20 @@ _ALL: tuple[Scenario, ...] = (
         ["kill-queue-node"],
         11.0,
         workload=working(
-            replace(IN_ORDER, processes=3, per_process=4, lease_s=2.0, pace_s=0.1, delay_s=1.0, freeze_s=(0.5, 3.0)),
+            replace(
+                IN_ORDER,
+                processes=3,
+                per_process=4,
+                clients=ALL_WORKERS,
+                lease_s=2.0,
+                pace_s=0.1,
+                delay_s=1.0,
+                freeze_s=(0.5, 3.0),
+            ),
             replace(KEYED_JOBS, delay_s=2.0),
         ),
         limits=QUEUE_LIMITS,
+        kafka=True,
     ),
     _quick(
         "quick-kafka",

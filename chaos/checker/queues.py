@@ -49,7 +49,7 @@ class Settlement:
 
 @dataclass(slots=True)
 class Delivery:
-    """One job in the hands of one worker. Its lease began between `since` and `at`, and lasted until `end` at least."""
+    """One job in the hands of one worker. Its lease began between `since` and `at`, and it was held until `end`."""
 
     job: Job
     value: int
@@ -143,11 +143,14 @@ class Queues:
 
 
 def _end_of(delivery: Delivery) -> float:
-    """Return until when the worker was promised the job, or shown to have it still, and had not let go of it."""
-    promised, let_go = max(delivery.since + delivery.lease_s, delivery.handled), math.inf
+    """Return until when the worker was promised the job, or shown to have it still, and had not let go of it.
+
+    A handler that the library lets run holds its job in any case.
+    """
+    promised, let_go = delivery.since + delivery.lease_s, math.inf
     for one in delivery.settlements:
         if one.result == OK and delivery.has_receipt:
             promised = max(promised, one.sent + (delivery.lease_s if one.action == EXTEND else 0.0))
         if one.action != EXTEND:
             let_go = min(let_go, one.sent)
-    return min(promised, let_go)
+    return max(min(promised, let_go), delivery.handled)

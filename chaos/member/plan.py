@@ -71,6 +71,8 @@ class WorkersPlan:
     seed: str
     count: int
     lease_s: float
+    max_deliveries: int
+    dead_letter_topic: str
     most_jobs: int
     pace_s: float
     delay_s: float

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from penstock.chaos.history import value_of
-from penstock.chaos.member import stub_workers
+from penstock.chaos.member import library_workers, stub_workers
 from penstock.chaos.member.jobs import Orders
 from penstock.chaos.member.mover import Mover
 from penstock.chaos.member.plan import MemberPlan, SenderPlan, Stall, WorkersPlan
@@ -70,6 +70,8 @@ def _work(plan: WorkersPlan, connection: socket.socket, reader: Iterable[bytes])
         from penstock.chaos.member import share_workers  # noqa: PLC0415  it must not be loaded before the fork
 
         share_workers.live(plan, connection, orders)
+    elif plan.client == "process":
+        library_workers.live(plan, connection, orders)
     else:
         stub_workers.live(plan, connection, orders)
 

@@ -55,6 +55,8 @@ class WorkerProcesses(Process):
             seed=f"{common.seed} {self.name}",
             count=options.per_process,
             lease_s=options.lease_s,
+            max_deliveries=options.max_deliveries,
+            dead_letter_topic=common.topic(options.dead_letter_topic),
             most_jobs=options.most_jobs,
             pace_s=options.pace_s,
             delay_s=options.delay_s,

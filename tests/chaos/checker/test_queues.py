@@ -189,6 +189,14 @@ def test_the_library_lets_a_handler_run_beyond_its_lease(book, until, found):
     assert second_worker(book, 21) == found
 
 
+def test_the_library_puts_a_job_back_while_its_handler_runs(book):
+    book.jobs(1)
+    taken = book.take("a", 0, at=10)
+    book.settle(taken, "again", 11)
+    book.recorder.read("a", "job_handled", 10, job=taken.name, until=13)
+    assert second_worker(book, 12) == {"job-held-twice"}
+
+
 @pytest.mark.parametrize(("at", "found"), [(14, {"job-held-twice"}), (16, set())])
 def test_of_kafkas_clients_the_earliest_lease_counts(book, at, found):
     book.jobs(1)
