@@ -124,7 +124,9 @@ def _are_one(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
 # It is written last, so a backup without one does not exist. It is JSON with a checksum of its own, and names all
 # other objects by their SHA-256.
 
-FORMAT = 1
+FORMAT = 2
+FORMAT_WITHOUT_QUEUES = 1
+"""A backup without queues has this one, so that older versions can restore it."""
 FOLDER = "backups/"
 SUFFIX = ".json"
 SEGMENTS = "segments/"
@@ -165,8 +167,23 @@ class GroupOffsetBackup:
 
 
 @dataclass(frozen=True, slots=True)
+class QueueBackup:
+    """A queue in a manifest."""
+
+    name: str
+    settings: Mapping[str, Any]
+    """The fields of QueueSettings."""
+    topics: tuple[str, ...]
+    """Those of the backup in which it has begun."""
+    other_topics: tuple[str, ...]
+    """Those that the backup does not have."""
+    state: str
+    """Name of the object with its cursors and open jobs: a serialized QueueStatePage with each partition once."""
+
+
+@dataclass(frozen=True, slots=True)
 class BackupManifest:
-    """The table of contents of one backup: its metadata, topics and committed offsets."""
+    """The table of contents of one backup: its metadata, topics, committed offsets and queues."""
 
     name: str
     created_ms: int
@@ -175,6 +192,7 @@ class BackupManifest:
     """Name of the object with users, ACLs, limits and schemas."""
     topics: tuple[TopicBackup, ...]
     offsets: tuple[GroupOffsetBackup, ...]
+    queues: tuple[QueueBackup, ...] = ()
 
     @property
     def segments(self) -> Iterator[BackupSegment]:
@@ -191,7 +209,8 @@ class BackupManifest:
     @property
     def objects(self) -> dict[str, int | None]:
         """The names of all other objects, with their sizes where those are known."""
-        return {METADATA + self.metadata: None} | {SEGMENTS + one.name: one.size for one in self.segments}
+        unsized = dict.fromkeys(METADATA + name for name in (self.metadata, *(queue.state for queue in self.queues)))
+        return unsized | {SEGMENTS + one.name: one.size for one in self.segments}
 
 
 def name_at(created_ms: int) -> str:
@@ -206,15 +225,18 @@ def path_of(name: str) -> str:
 
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Return the stored form."""
-    backup = _text(asdict(manifest))
-    return f'{{"format":{FORMAT},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
+    fields = asdict(manifest)
+    if not manifest.queues:
+        del fields["queues"]
+    backup, number = _text(fields), FORMAT if manifest.queues else FORMAT_WITHOUT_QUEUES
+    return f'{{"format":{number},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
 
 
 def decode_manifest(path: str, data: bytes) -> BackupManifest:
     """Read the stored form. Raises DamagedObjectError."""
     try:
         document = json.loads(data)
-        if document["format"] != FORMAT:
+        if document["format"] not in (FORMAT_WITHOUT_QUEUES, FORMAT):
             raise DamagedObjectError(path, f"its format is {document['format']}, this version reads {FORMAT}: upgrade")
         backup = document["backup"]
         if name_of(_text(backup).encode()) != document["sha256"]:
@@ -229,10 +251,18 @@ def _text(backup: Any) -> str:
 
 
 def _manifest(backup: dict[str, Any]) -> BackupManifest:
-    topics, offsets = backup.pop("topics"), backup.pop("offsets")
+    topics, offsets, queues = backup.pop("topics"), backup.pop("offsets"), backup.pop("queues", ())
     return BackupManifest(
-        **backup, topics=tuple(map(_topic, topics)), offsets=tuple(GroupOffsetBackup(**offset) for offset in offsets)
+        **backup,
+        topics=tuple(map(_topic, topics)),
+        offsets=tuple(GroupOffsetBackup(**offset) for offset in offsets),
+        queues=tuple(map(_queue, queues)),
     )
+
+
+def _queue(queue: dict[str, Any]) -> QueueBackup:
+    topics, others = queue.pop("topics"), queue.pop("other_topics")
+    return QueueBackup(**queue, topics=tuple(topics), other_topics=tuple(others))
 
 
 def _topic(topic: dict[str, Any]) -> TopicBackup:

@@ -1,8 +1,9 @@
 """Makes a backup: reads the cluster, writes what the repository does not have yet, and the manifest last.
 
-The order gives the backup its meaning. Committed offsets of groups are read first, then the ends of all partitions at
-about the same time, then the schemas, and the records at last. So each record up to its partition's end is in the
-backup, and so is its schema. A transaction that is open at that moment ends its partition before its first record.
+The order gives the backup its meaning. Committed offsets of groups and the states of queues are read first, then the
+ends of all partitions at about the same time, then the schemas, and the records at last. So each record up to its
+partition's end is in the backup, and so is its schema. A job that was given up is open in its queue, or has its dead
+letter, or both. A transaction that is open at that moment ends its partition before its first record.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from contextlib import aclosing
 from dataclasses import asdict, dataclass, field
 
 from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.admin.queues import QueueSummary
 from penstock.client.backup.backup_format import (
     METADATA,
     SEGMENTS,
@@ -19,6 +21,7 @@ from penstock.client.backup.backup_format import (
     BackupSegmentBuilder,
     GroupOffsetBackup,
     PartitionBackup,
+    QueueBackup,
     SegmentWithContent,
     TopicBackup,
     encode_manifest,
@@ -36,15 +39,19 @@ from penstock.client.backup.backup_plan import (
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.queue_plan import saved_state
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
-from penstock.client.errors import UnknownGroupError
+from penstock.client.errors import UnknownGroupError, UnknownQueueError
+from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
 from penstock.v1 import backup_service_pb2
 
 PARTITIONS_AT_ONCE = 4
 """Each has one segment in memory."""
 GROUPS_AT_ONCE = 16
+QUEUES_AT_ONCE = 4
+"""Each has its open jobs in memory."""
 ATTEMPTS = 10
 """To read a log that changes behind the reader."""
 
@@ -95,17 +102,20 @@ class BackupJob:
         cluster_id = (await self._cluster.describe_cluster()).cluster_id
         former = await self._former(cluster_id)
         topics = self._topics(await self._cluster.list_topics(), patterns)
+        self._present = await self._readable(former)
         committed = await self._committed({topic.name for topic in topics})
+        queues = await self._save_queues(topics, every=not patterns)
         extents = await self._extents(topics)
         entries = await self._cluster.read_metadata()
         metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
-        self._present = await self._readable(former)
         await self._write(METADATA + name_of(metadata), metadata)
         saved = await self._save(topics, extents, former)
         ends = {(topic.name, at): one.end for topic in saved for at, one in enumerate(topic.partitions)}
         offsets = tuple(_clamped(one, ends[one.topic, one.partition]) for one in committed)
         created_ms = self._cluster.now_ms()
-        manifest = BackupManifest(name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets)
+        manifest = BackupManifest(
+            name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets, queues
+        )
         await self._check_complete(manifest)
         await self._repository.store.write(path_of(manifest.name), encode_manifest(manifest))
         return manifest
@@ -162,6 +172,30 @@ class BackupJob:
             ]
 
         return [one for found in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in found]
+
+    async def _save_queues(self, topics: Sequence[TopicDescription], *, every: bool) -> tuple[QueueBackup, ...]:
+        """Write the states of the queues of these topics. `every`: also of queues that have begun in none of them."""
+        try:
+            listed = await self._cluster.list_queues()
+        except UnknownCallError:  # the cluster's version has no queues
+            return ()
+        sizes = {topic.topic_id: len(topic.partitions) for topic in topics}
+        saved: list[QueueBackup] = []
+
+        async def save(queue: QueueSummary) -> None:
+            try:
+                state, others = saved_state(await self._cluster.read_queue_state(queue.name), sizes)
+            except UnknownQueueError:  # it was deleted meanwhile
+                return
+            if state.partitions or every:
+                content, names = state.SerializeToString(), sorted({one.topic for one in state.partitions})
+                await self._write(METADATA + name_of(content), content)
+                saved.append(QueueBackup(queue.name, asdict(queue.settings), tuple(names), others, name_of(content)))
+
+        names = {topic.name for topic in topics}
+        wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
+        await for_each(wanted, save, QUEUES_AT_ONCE)
+        return tuple(sorted(saved, key=lambda queue: queue.name))
 
     async def _extents(self, topics: Sequence[TopicDescription]) -> list[_PartitionRange]:
         """Return what each partition has now. What comes later is for the next backup."""

@@ -30,6 +30,7 @@ from penstock.v1 import access_service_pb2, common_pb2
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
 from penstock.v1 import consumer_service_pb2 as consume_pb
+from penstock.v1 import queue_service_pb2 as queue_pb
 
 # ---- Reading a log.
 
@@ -299,6 +300,28 @@ class BackupAdmin(Admin):
             )
             kept += answer.kept
         return kept
+
+    async def read_queue_state(self, queue: str) -> list[queue_pb.QueueStatePage]:
+        """Return the cursors and open jobs of a queue. Raises UnknownQueueError."""
+        pages: list[queue_pb.QueueStatePage] = []
+        request = queue_pb.ReadQueueStateRequest(queue=queue)
+        while True:
+            answer = await self._caller.read(
+                lambda c: c.queues.ReadQueueState, request, queue_pb.ReadQueueStateResponse
+            )
+            pages.append(answer.state)
+            request.page_token = answer.next_page_token
+            if not request.page_token:
+                return pages
+
+    async def restore_queue_state(self, queue: str, page: queue_pb.QueueStatePage) -> None:
+        """Give a queue the next page of its state. Raises QueueInUseError."""
+        await self._caller.change(
+            lambda c: c.queues.RestoreQueueState,
+            queue_pb.RestoreQueueStateRequest(queue=queue, state=page),
+            queue_pb.RestoreQueueStateResponse,
+            repeatable=True,
+        )
 
     async def offsets(
         self, partitions: Mapping[str, int], position: Literal["earliest", "latest"], isolation: Isolation

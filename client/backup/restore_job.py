@@ -1,7 +1,8 @@
 """Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
 
-Schemas and users come first, then the records, then the committed offsets of groups. A topic takes records of producers
-only when all of that is done. So what tells an unfinished restore is the topic's setting `restoring`.
+Schemas and users come first, then the records, then the committed offsets of groups and the queues. A topic takes
+records of producers, and gives jobs to queues, only when all of that is done. So what tells an unfinished restore is
+the topic's setting `restoring`.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from penstock.client.backup.backup_format import (
     BackupSegment,
     GroupOffsetBackup,
     LostOffsets,
+    QueueBackup,
     batches_in,
     gaps,
     lost_in,
@@ -25,6 +27,7 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.queue_restore import QueueRestore
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository, incomplete
 from penstock.client.backup.restore_plan import (
@@ -39,10 +42,12 @@ from penstock.client.backup.restore_plan import (
     requests,
     targets,
 )
+from penstock.client.errors import InvalidRequestError
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import backup_service_pb2
+from penstock.v1.queue_service_pb2 import QueueStatePage
 
 NAMED = 5
 """So many ranges of offsets are in an error. `verify` lists all."""
@@ -58,6 +63,7 @@ class BackupReader:
         self.lost: list[LostOffsets] = []
         """What was left out so far."""
         self.lacks_metadata = False
+        self.lost_queues: dict[str, None] = {}
         self._repository = place
         self._manifest = manifest
         self._skips_damaged = skips_damaged
@@ -88,6 +94,16 @@ class BackupReader:
             self.lacks_metadata = True
             return ()
         return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
+
+    async def queue_state(self, queue: QueueBackup) -> QueueStatePage:
+        """Return the cursors and open jobs of a queue. If they are lost and that may be, there are none."""
+        try:
+            return QueueStatePage.FromString(await self._repository.read(METADATA + queue.state))
+        except DamagedObjectError as error:
+            if not self._skips_damaged:
+                raise self._damaged(error, [f"which jobs of queue {queue.name!r} are done"]) from error
+            self.lost_queues[queue.name] = None
+            return QueueStatePage()
 
     async def batches(
         self, log: PartitionToRestore, segment: BackupSegment, log_end: int
@@ -143,11 +159,12 @@ class RestoreOptions:
     skips_existing: bool = False
     skips_damaged: bool = False
     """Restore the rest of a damaged backup."""
+    with_queues: bool = True
 
 
 @dataclass(slots=True)
 class RestoreProgress:
-    """The records, topics and groups restored so far, and the offsets that are lost."""
+    """The records, topics, groups and queues restored so far, and the offsets that are lost."""
 
     records: int = 0
     """Offsets that the cluster has."""
@@ -159,6 +176,9 @@ class RestoreProgress:
     """Records that the backup has lost."""
     lacks_metadata: bool = False
     """It has also lost users, ACLs, limits and schemas."""
+    queues: list[str] = field(default_factory=list)
+    lost_queues: Sequence[str] = ()
+    """Queues of which it has only the settings."""
 
 
 class RestoreJob:
@@ -184,6 +204,11 @@ class RestoreJob:
         self.result.total_records = sum(one.end - one.log_start for target in found for one in target.topic.partitions)
         source = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
         await source.check(logs_of(found))
+        queues = QueueRestore(self._cluster, source.queue_state, self.result.notes)
+        if wishes.with_queues and manifest.queues:
+            self.result.queues = await queues.plan(
+                manifest, found, present, every=not (wishes.topics or wishes.renames)
+            )
         if wishes.with_metadata:
             await self._restore_metadata(source, validate_only=validate_only)
         mark = mark_of(manifest.name, skips_damaged=wishes.skips_damaged)
@@ -197,9 +222,10 @@ class RestoreJob:
             await self._fill(found, mark, source, wishes)
             for group, offsets in groups.items():
                 await self._commit(group, offsets)
+            await queues.run()
             for target in found:
                 await self._cluster.alter_topic(target.name, reset=["restoring"])
-        self.result.lost = source.lost
+        self.result.lost, self.result.lost_queues = source.lost, list(source.lost_queues)
 
     async def _restore_metadata(self, source: BackupReader, *, validate_only: bool) -> None:
         kept = await self._cluster.restore_metadata(await source.metadata(), validate_only=validate_only)
@@ -270,7 +296,11 @@ class RestoreJob:
         points = {
             TopicPartition(one.topic, one.partition): CommitPoint(one.offset, metadata=one.metadata) for one in offsets
         }
-        errors = [one.error for one in await self._cluster.alter_offsets(group, points) if one.error is not None]
+        try:
+            errors = [one.error for one in await self._cluster.alter_offsets(group, points) if one.error is not None]
+        except InvalidRequestError as error:  # a queue has its name
+            self.result.notes.append(f"group {group} is left out: {error}")
+            return
         if errors:
             self.result.notes.append(f"group {group} keeps its offsets: {errors[0]}")
 

@@ -87,12 +87,12 @@ def count_text(count: int, noun: str) -> str:
 
 app = typer.Typer(help="Back up a cluster, and restore it.", no_args_is_help=True, rich_markup_mode=None)
 NOTHING: tuple[Cell, ...] = (None,) * len(LostOffsets._fields)
-COLUMNS = ("backup", "topics", "partitions", "groups", "bytes")
+COLUMNS = ("backup", "topics", "partitions", "groups", "bytes", "queues")
 
 
 @command(app, "create", "bootstrap", "timeout")
 def create(settings: Settings, place: Place, *, topics: Topics = None, rate: Rate = None, keep: Keep = None) -> int:
-    """Back up topics, committed offsets of groups, schemas, users, ACLs and limits.
+    """Back up topics, committed offsets of groups, queues, schemas, users, ACLs and limits.
 
     Only what PLACE does not have yet is written. The cluster stays in use. If it is interrupted, run it again.
 
@@ -262,6 +262,7 @@ def _document(manifest: BackupManifest) -> dict[str, Any]:
         "partitions": sum(len(topic.partitions) for topic in manifest.topics),
         "groups": len({one.group for one in manifest.offsets}),
         "bytes": manifest.size,
+        "queues": len(manifest.queues),
     }
 
 
@@ -290,6 +291,9 @@ def restore(  # noqa: PLR0913  the options of the command
             help="Users, ACLs, limits and schemas. Default: with all topics, but not with some.",
         ),
     ] = None,
+    queues: Annotated[
+        bool, typer.Option("--queues/--no-queues", help="The queues of the restored topics, with their open jobs.")
+    ] = True,
     skip_existing: Annotated[bool, typer.Option("--skip-existing", help="Leave out topics that exist.")] = False,
     skip_damaged: Annotated[
         bool, typer.Option("--skip-damaged", help="Restore the rest of a damaged backup, and list what it has lost.")
@@ -315,6 +319,7 @@ def restore(  # noqa: PLR0913  the options of the command
         with_metadata=not (topics or renames) if metadata is None else metadata,
         skips_existing=skip_existing,
         skips_damaged=skip_damaged,
+        with_queues=queues,
     )
     pace = pace_of(rate)
 
@@ -328,20 +333,24 @@ def restore(  # noqa: PLR0913  the options of the command
             await job.run(manifest, options, validate_only=settings.dry_run)
         for note in result.notes:
             say(note)
-        counts = f"{count_text(len(result.topics), 'topic')} and the offsets of {count_text(result.groups, 'group')}"
+        counts = count_text(len(result.topics), "topic")
+        counts += f", {count_text(len(result.queues), 'queue')}" if result.queues else ""
+        counts += f" and the offsets of {count_text(result.groups, 'group')}"
         verb = "could be restored" if settings.dry_run else "restored"
         document = {
             "backup": manifest.name,
             "topics": result.topics,
             "groups": result.groups,
+            "queues": result.queues,
             "notes": result.notes,
             "lost": [one._asdict() for one in result.lost],
             "lacks_metadata": result.lacks_metadata,
+            "lost_queues": result.lost_queues,
             "dry_run": settings.dry_run,
         }
         tables = [OutputTable(LostOffsets._fields, result.lost)] if result.lost else []
         show(settings, document, f"{counts} {verb} from backup {manifest.name}", *_losses(result), *tables)
-        return EXIT_UNHEALTHY if result.lost or result.lacks_metadata else EXIT_OK
+        return EXIT_UNHEALTHY if result.lost or result.lacks_metadata or result.lost_queues else EXIT_OK
 
     return with_cluster(settings, once)
 
@@ -349,7 +358,8 @@ def restore(  # noqa: PLR0913  the options of the command
 def _losses(result: RestoreProgress) -> list[str]:
     """Say what the backup has lost. Tables show the offsets."""
     metadata = ["Lost, and not restored: users, ACLs, limits and schemas"] if result.lacks_metadata else []
-    return [*metadata, *(["Lost, and not restored: the records at these offsets"] if result.lost else [])]
+    queues = [f"Lost, and not restored: which jobs of queue {name!r} are done" for name in result.lost_queues]
+    return [*metadata, *queues, *(["Lost, and not restored: the records at these offsets"] if result.lost else [])]
 
 
 def register_restore(app: typer.Typer) -> None:

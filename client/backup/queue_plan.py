@@ -1,0 +1,83 @@
+"""What a backup keeps of a queue's state, and the pages in which it comes back. Pure."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from penstock.client.backup.restore_plan import TopicToRestore
+from penstock.v1.queue_service_pb2 import QueueOffset, QueuePartitionState, QueueStatePage
+
+PAGE_JOBS = 2_000
+"""What RestoreQueueState takes at once. A partition counts as one here."""
+
+
+def saved_state(
+    pages: Iterable[QueueStatePage], partitions: Mapping[bytes, int]
+) -> tuple[QueueStatePage, tuple[str, ...]]:
+    """Return the pages as one, and the names of the topics that are left out.
+
+    `partitions`: how many the backup has of each topic, by id. One that was made again meanwhile has another id.
+    """
+    state, others = QueueStatePage(), set[str]()
+    for page in pages:
+        state.retried.extend(page.retried)
+        for one in page.partitions:
+            if one.topic_id not in partitions:
+                others.add(one.topic)
+            elif one.partition >= partitions[one.topic_id]:
+                continue
+            elif one.continued:
+                state.partitions[-1].jobs.extend(one.jobs)
+            else:
+                state.partitions.append(one)
+    return state, tuple(sorted(others))
+
+
+def restored_partitions(state: QueueStatePage, found: Sequence[TopicToRestore]) -> Iterator[QueuePartitionState]:
+    """Yield the partitions of these topics under their new names, with nothing above the ends of their logs.
+
+    A log is shorter than its cursor if an unclean election has cut it during the backup. The coordinator would notice
+    that only if it reads the log before new records fill the gap, and skip those otherwise.
+    """
+    targets = {target.topic.name: target for target in found}
+    for one in state.partitions:
+        if one.topic in targets:
+            topic, name = targets[one.topic]
+            cursor = min(one.cursor, topic.partitions[one.partition].end)
+            yield QueuePartitionState(
+                topic=name,
+                partition=one.partition,
+                source=one.source,
+                cursor=cursor,
+                floor=min(one.floor, max(0, cursor)),
+                jobs=(job for job in one.jobs if job.offset < cursor),
+            )
+
+
+def restored_retries(
+    state: QueueStatePage, found: Sequence[TopicToRestore], surviving: Mapping[bytes, str]
+) -> Iterator[QueueOffset]:
+    """Yield how far dead letters were retried: in restored topics, and in `surviving` ones, whose names are by id."""
+    targets = {bytes.fromhex(target.topic.topic_id): target for target in found}
+    for one in state.retried:
+        if one.topic_id in targets and one.partition < len(targets[one.topic_id].topic.partitions):
+            topic, name = targets[one.topic_id]
+            yield QueueOffset(
+                topic=name, partition=one.partition, offset=min(one.offset, topic.partitions[one.partition].end)
+            )
+        if one.topic_id in surviving:
+            yield QueueOffset(topic=surviving[one.topic_id], partition=one.partition, offset=one.offset)
+
+
+def pages_of(partitions: Iterable[QueuePartitionState], retried: Iterable[QueueOffset]) -> Iterator[QueueStatePage]:
+    """Yield the pages for RestoreQueueState. Further jobs of a partition begin a page, as the coordinator demands."""
+    page, room = QueueStatePage(retried=retried), PAGE_JOBS
+    for one in partitions:
+        for first in range(0, max(1, len(one.jobs)), PAGE_JOBS):
+            jobs = one.jobs[first : first + PAGE_JOBS]
+            if page.partitions and len(jobs) >= room:
+                yield page
+                page, room = QueueStatePage(), PAGE_JOBS
+            head = page.partitions.add(topic=one.topic, partition=one.partition, source=one.source, jobs=jobs)
+            head.cursor, head.floor, head.continued = one.cursor, one.floor, first > 0
+            room -= 1 + len(jobs)
+    if page.partitions or page.retried:
+        yield page

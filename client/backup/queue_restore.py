@@ -1,0 +1,156 @@
+"""Restores the queues of the topics that a restore brings back.
+
+A queue that exists keeps its settings, and its state in all other topics. A queue that cannot get its state ends the
+restore, before any change if that can be seen: its workers would otherwise do all jobs of the topics again.
+"""
+
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import asdict
+from typing import Any, NamedTuple
+
+from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.admin.queues import QueueSummary
+from penstock.client.backup.backup_format import BackupManifest, QueueBackup
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.queue_plan import pages_of, restored_partitions, restored_retries
+from penstock.client.backup.restore_plan import TopicToRestore
+from penstock.client.errors import QueueExistsError, TopicExistsError
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.printable import command_line, shell_word
+from penstock.protocol.reasons import Reason
+from penstock.v1.queue_service_pb2 import QueueStatePage
+
+
+class _QueueToRestore(NamedTuple):
+    """A queue with the topics whose state it gets."""
+
+    saved: QueueBackup
+    topics: Sequence[TopicToRestore]
+    settings: Mapping[str, Any] | None
+    """None: it exists."""
+    has_other_topics: bool
+    """In the cluster. Then it knows better than the backup how far its dead letters were retried."""
+
+
+@contextlib.contextmanager
+def _restoring(queue: str) -> Iterator[None]:
+    try:
+        yield
+    except PenstockError as error:
+        raise _refusal(queue, error.message) from error
+
+
+def _refusal(queue: str, why: str) -> BackupError:
+    return BackupError(f"queue {queue!r} cannot be restored: {why}. Then run this again; or use --no-queues")
+
+
+class QueueRestore:
+    """The part of a restore that is about queues. Its methods raise BackupError and PenstockError."""
+
+    def __init__(
+        self, cluster: BackupAdmin, read: Callable[[QueueBackup], Awaitable[QueueStatePage]], notes: list[str]
+    ) -> None:
+        """`notes` gets what the operator should know."""
+        self._cluster = cluster
+        self._read = read
+        self._notes = notes
+        self._planned: list[_QueueToRestore] = []
+        self._found: Sequence[TopicToRestore] = ()
+        self._present: Mapping[str, TopicDescription] = {}
+        self._missing_topics: dict[str, None] = {}
+        """Dead-letter topics that neither the backup nor the cluster has."""
+
+    async def plan(
+        self,
+        manifest: BackupManifest,
+        found: Sequence[TopicToRestore],
+        present: Mapping[str, TopicDescription],
+        *,
+        every: bool,
+    ) -> list[str]:
+        """Check all and change nothing. Return the names of the queues. `every`: also those without topics."""
+        self._found, self._present = found, present
+        names = {target.topic.name for target in found}
+        wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
+        existing = await self._existing(wanted[0].name) if wanted else set()
+        for saved in wanted:
+            with _restoring(saved.name):
+                if saved.name in existing:
+                    self._plan_existing(saved, (await self._cluster.describe_queue(saved.name)).summary)
+                else:
+                    await self._plan_new(saved, manifest)
+        for planned in self._planned:
+            await self._read(planned.saved)  # damage shows now
+        return [planned.saved.name for planned in self._planned]
+
+    async def _existing(self, first: str) -> set[str]:
+        try:
+            return {queue.name for queue in await self._cluster.list_queues()}
+        except PenstockError as error:
+            if error.reason is not Reason.UNSUPPORTED:
+                raise
+            raise _refusal(first, "the cluster's version has no queues, so upgrade it") from error
+
+    def _topics_of(self, saved: QueueBackup) -> list[TopicToRestore]:
+        return [target for target in self._found if target.topic.name in saved.topics]
+
+    def _settings_of(self, saved: QueueBackup) -> dict[str, Any]:
+        """Return the settings, with the new name of the dead-letter topic."""
+        names, letters = {target.topic.name: target.name for target in self._found}, saved.settings["dead_letter_topic"]
+        return {**saved.settings, "dead_letter_topic": names.get(letters, letters)}
+
+    def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
+        """A copy of a topic that the queue still reads stays out of it: dead letters could not tell the two apart."""
+        others = set(queue.topics) - {target.name for target in self._found}
+        topics = [target for target in self._topics_of(saved) if target.topic.name not in others]
+        for topic, name in self._topics_of(saved):
+            if topic.name in others:
+                self._notes.append(f"queue {saved.name!r} goes on with topic {topic.name}, and does not get {name}")
+        if topics and (queue.workers or (queue.counts and queue.counts.leased)):
+            raise _refusal(saved.name, "it has workers: stop them, and wait until their leases have ended")
+        if topics:
+            self._planned.append(_QueueToRestore(saved, topics, None, bool(others)))
+        if (topics or not saved.topics) and asdict(queue.settings) != self._settings_of(saved):
+            self._notes.append(f"queue {saved.name!r} exists, and keeps its settings, which differ from the backup's")
+
+    async def _plan_new(self, saved: QueueBackup, manifest: BackupManifest) -> None:
+        settings, topics = self._settings_of(saved), self._topics_of(saved)
+        letters = settings["dead_letter_topic"]
+        is_restored = any(target.name == letters for target in self._found)
+        checked = settings if letters in self._present else settings | {"dead_letter_topic": None}
+        await self._cluster.create_queue(saved.name, validate_only=True, **checked)
+        if letters is not None and not is_restored and letters not in self._present:
+            if any(topic.name == letters for topic in manifest.topics):
+                ways = (
+                    f"add `--topics {shell_word(letters)}`, or run `{command_line('penstock topic create', letters)}`"
+                )
+                raise _refusal(saved.name, f"its dead-letter topic is not among the restored ones: {ways}")
+            self._missing_topics[letters] = None
+            self._notes.append(f"the backup lacks {letters}, the dead-letter topic of {saved.name!r}: it begins empty")
+        if left := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
+            text = f"queue {saved.name!r} comes back without {', '.join(left)}"
+            self._notes.append(f"{text}: if a worker names such a topic, it begins there as its setting `start` says")
+        self._planned.append(_QueueToRestore(saved, topics, settings, has_other_topics=False))
+
+    async def run(self) -> None:
+        """Create the planned queues, and give them their states. Their topics must have all records, and be closed."""
+        for topic in self._missing_topics:
+            with contextlib.suppress(TopicExistsError):
+                await self._cluster.create_topic(topic, 1)
+        surviving = {topic.topic_id: name for name, topic in self._present.items()}
+        for saved, topics, settings, has_other_topics in self._planned:
+            state = await self._read(saved)
+            retried = restored_retries(state, self._found, {} if has_other_topics else surviving)
+            with _restoring(saved.name):
+                if settings is not None:
+                    await self._create(saved.name, settings)
+                for page in pages_of(restored_partitions(state, topics), retried):
+                    await self._cluster.restore_queue_state(saved.name, page)
+
+    async def _create(self, name: str, settings: Mapping[str, Any]) -> None:
+        try:
+            await self._cluster.create_queue(name, **settings)
+        except QueueExistsError:
+            raise _refusal(name, "somebody has created it meanwhile: stop its workers, and delete it") from None
