@@ -3,6 +3,7 @@
     topics    topic
     records   produce, consume, schema, transaction
     groups    group
+    queues    queue
     access    user (with whoami), acl, quota, client, certificates
     nodes     cluster, broker
     tools     backup, bench, dev, debug

@@ -13,6 +13,7 @@ _MODULES: dict[str, tuple[str, ...]] = {
     "produce": ("records.produce",),
     "consume": ("records.consume",),
     "group": ("groups.group",),
+    "queue": ("queues.queue", "queues.jobs"),
     "whoami": ("access.user",),
     "user": ("access.user",),
     "acl": ("access.acl",),

@@ -264,9 +264,13 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
     RESOURCE is topic:NAME, group:NAME, transactional-id:NAME, subject:NAME or cluster. A * behind the name stands for
     all names that begin so. To read, write, delete or alter includes to describe.
 
+    A queue has the ACLs of the group with its name, so queue:NAME means group:NAME. A worker needs --read on it and
+    on its topics. To create and alter it needs --alter-configs; to retry, purge, reset and delete it, --delete.
+
     \b
     Examples:
       penstock acl add alice --read topic:orders --read group:billing
+      penstock acl add mailer --read queue:mailing --read topic:mails
       penstock acl add Role:writers --write topic:orders- --prefixed
       penstock acl add --allow-principal User:alice --consumer --topic orders --group billing
     """

@@ -42,13 +42,16 @@ def operation_of(text: str) -> Operation:
 
 
 def resource_of(text: str) -> AclResourcePattern:
-    """Read TYPE:NAME, TYPE:BEGINNING*, TYPE:*, `TYPE:NAME* (literal)` or `cluster`."""
+    """Read TYPE:NAME, TYPE:BEGINNING*, TYPE:*, `TYPE:NAME* (literal)` or `cluster`.
+
+    Queues share their names and ACLs with groups, so `queue:` is another spelling of `group:`.
+    """
     if text == "cluster":
         return AclResourcePattern("cluster", CLUSTER_NAME)
     kind, _, name = text.partition(":")
-    known = kind.replace("-", "_")
+    known = "group" if kind == "queue" else kind.replace("-", "_")
     if known not in RESOURCE_TYPES or known == "cluster" or not name:
-        raise typer.BadParameter(f"{text!r} is not a resource: {_TYPES}, or cluster")
+        raise typer.BadParameter(f"{text!r} is not a resource: {_TYPES}, queue:NAME, or cluster")
     if name.endswith(f"*{LITERAL}"):
         return AclResourcePattern(cast("ResourceType", known), name.removesuffix(LITERAL))
     is_prefix = name != ANYTHING and name.endswith("*")

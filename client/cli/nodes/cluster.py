@@ -89,6 +89,17 @@ class GroupCoordinatorLoad:
         return [{"node_id": node, "offsets_partitions": led, "groups": groups} for node, led, groups in found]
 
 
+async def _queue_fields(admin: Admin) -> dict[str, int]:
+    """Return the fields for `cluster status`; none if the cluster's version has no queues."""
+    try:
+        queues = await admin.list_queues()
+    except PenstockError as error:
+        if error.reason is Reason.UNSUPPORTED:
+            return {}
+        raise
+    return {"queues": len(queues), "queues_without_coordinator": sum(one.coordinator is None for one in queues)}
+
+
 # ---- The commands for the cluster as a whole.
 
 app = typer.Typer(help="The cluster as a whole.", no_args_is_help=True, rich_markup_mode=None)
@@ -133,6 +144,7 @@ def status(settings: Settings) -> int:
             "metadata_version": cluster.metadata_version,
             "feature_level": cluster.feature_level,
             **({} if coordinators is None else coordinators.fields()),
+            **await _queue_fields(admin),
         }
         rows = [(name, str(value).lower() if isinstance(value, bool) else value) for name, value in document.items()]
         show(settings, document, OutputTable(("what", "value"), rows))

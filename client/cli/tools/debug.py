@@ -53,6 +53,8 @@ MAX_FILE_BYTES = 8 * 1024 * 1024
 """Of a longer log, its end is taken."""
 MAX_GROUPS = 100
 """Groups that are described with their members and lag: the first ones by name."""
+MAX_QUEUES = 100
+"""The same for queues, with their workers and partitions."""
 METRICS_TIMEOUT_S = 5.0
 PACKAGES = ("grpcio", "protobuf", "lmdb", "pysyncobj", "uvloop")
 
@@ -68,6 +70,7 @@ async def from_cluster(admin: Admin, errors: dict[str, str]) -> Parts:
         "brokers.json": admin.broker_usage,
         "stores.json": admin.list_logs,
         "groups.json": lambda: _groups(admin),
+        "queues.json": lambda: _queues(admin),
         "transactions.json": admin.list_transactions,
     }
     parts = {}
@@ -83,6 +86,12 @@ async def _groups(admin: Admin) -> list[Any]:
     groups = await admin.list_groups()
     described = [await admin.describe_group(group.group_id) for group in groups[:MAX_GROUPS]]
     return [*described, *groups[MAX_GROUPS:]]
+
+
+async def _queues(admin: Admin) -> list[Any]:
+    queues = await admin.list_queues()
+    described = [one if one.error else await admin.describe_queue(one.name) for one in queues[:MAX_QUEUES]]
+    return [*described, *queues[MAX_QUEUES:]]
 
 
 async def from_addresses(addresses: Mapping[str, str], errors: dict[str, str]) -> Parts:

@@ -73,7 +73,7 @@ def test_what_is_missing_is_said() -> None:
             chosen.acls()
     with pytest.raises(typer.BadParameter, match="say which"):
         select(host="10.0.0.1").filters()  # or it would remove all that there is for this address
-    for text in ("orders", "topic:", "cluster:x", "queue:x", ""):
+    for text in ("orders", "topic:", "cluster:x", "stream:x", "queue:", ""):
         with pytest.raises(typer.BadParameter, match="is not a resource: topic:NAME"):
             resource_of(text)
     with pytest.raises(typer.BadParameter, match="alter-configs"):

@@ -1,0 +1,211 @@
+"""`penstock queue retry`, `purge` and `reset`: changes which records are jobs.
+
+What is confirmed is what is done: a purge and a reset name the offsets that were looked up before the question.
+"""
+
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from penstock.client import Admin, InvalidRequestError, QueueOffset, RetriedJobs, TopicPartition
+from penstock.client.cli.common.arguments import confirm
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, say, show
+from penstock.client.cli.common.times import place_option
+from penstock.client.cli.groups.group import SHOWN_BEFORE, parse_topics
+from penstock.client.cli.groups.group_text import counted
+from penstock.client.cli.queues.queue import Name, ask_about_queues
+from penstock.client.cli.queues.queue_text import offset_document
+from penstock.client.cli.settings import Format, Settings, command
+from penstock.protocol.limits import MAX_OPEN_JOBS
+from penstock.protocol.printable import command_line, printable
+from penstock.protocol.reasons import Reason
+
+
+def retry(
+    settings: Settings,
+    name: Name,
+    max_jobs: Annotated[
+        int | None, typer.Option(min=1, max=MAX_OPEN_JOBS, help="Only so many jobs. Default: all.")
+    ] = None,
+) -> int:
+    """Give the jobs that were given up to the workers again, each with all its deliveries.
+
+    The queue reads its dead letters from where the last retry ended, and opens their records again. Nothing is
+    published, and the letters stay. Exit code 1 if some are left although --max-jobs is not reached.
+
+    \b
+    Examples:
+      penstock queue retry mailing --dry-run
+      penstock queue retry mailing --max-jobs 10
+    """
+
+    async def once(admin: Admin) -> int:
+        found = await admin.retry_jobs(name, max_jobs=max_jobs, validate_only=settings.dry_run)
+        document = {"queue": name, **asdict(found), "dry_run": settings.dry_run}
+        table = OutputTable(("retried", "skipped", "more"), [(found.retried, found.skipped, str(found.more).lower())])
+        is_cut_short = found.more and found.retried != max_jobs
+        lines = _retry_lines(name, found, dry_run=settings.dry_run, is_cut_short=is_cut_short)
+        show(settings, document, *([table] if settings.format is Format.TSV else lines))
+        return EXIT_FAILED if is_cut_short and not settings.dry_run else EXIT_OK
+
+    return ask_about_queues(settings, once)
+
+
+def _retry_lines(name: str, found: RetriedJobs, *, dry_run: bool, is_cut_short: bool) -> list[str]:
+    if not (found.retried or found.skipped or found.more):
+        return [f"queue {printable(name)} has no dead letters that were not retried yet"]
+    lines = [f"{counted(found.retried, 'job')} of queue {printable(name)} {'could be ' * dry_run}retried"]
+    if found.skipped:
+        lines.append(f"{found.skipped:,} skipped: open already, purged, or deleted from their topic")
+    if is_cut_short:
+        describe = command_line("penstock queue describe", name)
+        lines.append(f"more are left: run it again. If the queue is full, `{describe}` says why")
+    elif found.more:
+        lines.append("more are left")
+    return lines
+
+
+def purge(
+    settings: Settings,
+    name: Name,
+    topic: Annotated[
+        list[str] | None, typer.Option("--topic", metavar="TOPIC", help="Only this topic's jobs. Repeatable.")
+    ] = None,
+) -> int:
+    """Drop the jobs that wait now, also those that were put back or are delayed. Workers may go on.
+
+    Jobs that are taken may still be settled, but do not come again. The records stay in their topics, and earlier dead
+    letters can no longer be retried.
+
+    \b
+    Examples:
+      penstock queue purge mailing --dry-run
+      penstock queue purge mailing --topic newsletters --yes
+    """
+
+    async def once(admin: Admin) -> int:
+        found = await admin.purge_queue(name, topics=topic or None, validate_only=True)
+        if found.purged and not settings.dry_run:
+            confirm(settings, f"Drop {counted(found.purged, 'waiting job')} of queue {printable(name)}?")
+            found = await admin.purge_queue(name, below=found.below)
+        below = [offset_document(one) for one in found.below]
+        document = {"queue": name, "purged": found.purged, "below": below, "dry_run": settings.dry_run}
+        text = f"{counted(found.purged, 'job')} of queue {printable(name)} {'could be ' * settings.dry_run}purged"
+        if settings.format is Format.TSV:
+            show(settings, document, OutputTable(("purged",), [(found.purged,)]))
+        else:
+            show(settings, document, text if found.purged else f"no job of queue {printable(name)} waits")
+        return EXIT_OK
+
+    return ask_about_queues(settings, once)
+
+
+def reset(
+    settings: Settings,
+    name: Name,
+    *,
+    topic: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="TOPIC[:P,...]", help="A topic, or some of its partitions. Repeatable. Default: all of the queue."
+        ),
+    ] = None,
+    to: Annotated[
+        str | None,
+        typer.Option(
+            metavar="WHERE", help="earliest, latest, an offset, latest-100, -2h, ISO 8601, @ and ms since 1970."
+        ),
+    ] = None,
+    forget: Annotated[
+        bool, typer.Option("--forget", help="Take the topics out of the queue, until a worker names them again.")
+    ] = False,
+) -> int:
+    """Let a queue begin anew: all records from a position on are jobs, also those that were done, and none before.
+
+    Stop the workers first, and wait 10 s.
+
+    \b
+    Examples:
+      penstock queue reset mailing --to -2h --dry-run
+      penstock queue reset mailing --topic mails:0,1 --to earliest
+      penstock queue reset mailing --topic newsletters --forget
+    """
+    scope = parse_topics(topic)
+    if forget is (to is not None):
+        raise typer.BadParameter("give either --to, as in `--to earliest`, or --forget")
+    if forget and (scope.partitions or not scope.topics):
+        raise typer.BadParameter("name the topics to forget, without partitions, as in `--topic mails`")
+    place = None if to is None else place_option(to, "--to")
+
+    async def once(admin: Admin) -> int:
+        if place is None:
+            return await _forget(settings, admin, name, scope.topics or [])
+        offsets = await admin.reset_queue(
+            name, place, topics=scope.topics, partitions=scope.partitions, validate_only=True
+        )
+        if not offsets:
+            text = f"queue {name!r} has not begun in any topic: name one with --topic"
+            raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
+        partitions = (await admin.describe_queue(name)).partitions
+        former = {(one.topic, one.partition): one.start_offset for one in partitions}
+        if not settings.dry_run:
+            _ask(settings, name, offsets, former)
+            wanted = {TopicPartition(one.topic, one.partition): one.offset for one in offsets}
+            offsets = await admin.reset_queue(name, wanted)
+        return _show_reset(settings, name, offsets, former)
+
+    return ask_about_queues(settings, once)
+
+
+async def _forget(settings: Settings, admin: Admin, name: str, topics: Sequence[str]) -> int:
+    await admin.reset_queue(name, "forget", topics=topics, validate_only=True)
+    present = (await admin.describe_queue(name)).summary.topics
+    for topic in topics:
+        if topic not in present:
+            say(f"penstock: queue {name!r} takes no jobs from a topic {topic!r} now")
+    named = ", ".join(map(printable, topics))
+    if not settings.dry_run:
+        confirm(settings, f"Let queue {printable(name)} forget which jobs of {named} are done?")
+        await admin.reset_queue(name, "forget", topics=topics)
+    text = f"queue {printable(name)} {'could forget' if settings.dry_run else 'has forgotten'} {named}"
+    show(settings, {"queue": name, "forgotten": list(topics), "dry_run": settings.dry_run}, text)
+    return EXIT_OK
+
+
+def _ask(
+    settings: Settings, name: str, offsets: Sequence[QueueOffset], former: dict[tuple[str, int], int | None]
+) -> None:
+    """List the changes, if there is a terminal, and ask for confirmation."""
+    if not settings.yes and sys.stdin.isatty():
+        for one in offsets[:SHOWN_BEFORE]:
+            start = former.get(one[:2])
+            say(f"  {one.topic}[{one.partition}]  {'none' if start is None else start} -> {one.offset}")
+        if len(offsets) > SHOWN_BEFORE:
+            say(f"  and {len(offsets) - SHOWN_BEFORE} more")
+    partitions = counted(len(offsets), "partition")
+    confirm(settings, f"Reset queue {printable(name)} in {partitions}, and forget which jobs are done there?")
+
+
+def _show_reset(
+    settings: Settings, name: str, offsets: Sequence[QueueOffset], former: dict[tuple[str, int], int | None]
+) -> int:
+    rows = [(one.topic, one.partition, former.get(one[:2]), one.offset) for one in offsets]
+    partitions = [offset_document(one) | {"former_offset": former.get(one[:2])} for one in offsets]
+    verb = "could be reset" if settings.dry_run else "reset"
+    show(
+        settings,
+        {"queue": name, "partitions": partitions, "dry_run": settings.dry_run},
+        f"queue {printable(name)} {verb} in {counted(len(offsets), 'partition')}",
+        OutputTable(("topic", "partition", "former", "offset"), rows),
+    )
+    return EXIT_OK
+
+
+def register(app: typer.Typer) -> None:
+    """Add the commands to `penstock queue`."""
+    command(app, "retry", "bootstrap", "timeout", "dry_run")(retry)
+    command(app, "purge", "bootstrap", "timeout", "dry_run", "yes")(purge)
+    command(app, "reset", "bootstrap", "timeout", "dry_run", "yes")(reset)

@@ -1,0 +1,358 @@
+"""`penstock queue`: shows queues with their jobs and workers; creates, alters and deletes them."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import asdict
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client import (
+    Admin,
+    PenstockError,
+    QueueDescription,
+    QueueExistsError,
+    QueueSettings,
+    UnknownQueueError,
+)
+from penstock.client.cli.common.arguments import confirm, each, finish, with_errors
+from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
+from penstock.client.cli.queues.queue_text import (
+    PARTITION_COLUMNS,
+    exact_duration,
+    head_lines,
+    leases_table,
+    partitions_table,
+    queue_document,
+    queues_table,
+    settings_line,
+    settings_table,
+    summary_document,
+    workers_table,
+)
+from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.places import PositionSyntaxError, parse_moment
+from penstock.protocol import limits
+from penstock.protocol.printable import command_line, printable
+from penstock.protocol.reasons import Reason
+
+ASKED_AT_ONCE = 8
+"""How many queues are described in parallel."""
+DEFAULT_LEASES = 1_000
+
+app = typer.Typer(
+    help="Create and inspect queues; retry, purge and reset their jobs.", no_args_is_help=True, rich_markup_mode=None
+)
+
+Name = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
+Names = Annotated[list[str] | None, typer.Argument(metavar="QUEUE", help="Names of queues.", show_default=False)]
+
+
+def advised(error: PenstockError) -> PenstockError:
+    """Return an error with the next step on the command line, where its message has none."""
+    topic = error.metadata.get("topic", "")
+    advice = {
+        Reason.UNKNOWN_QUEUE: "`penstock queue list` shows the queues",
+        Reason.QUEUE_EXISTS: "`penstock queue alter` changes its settings",
+        Reason.UNKNOWN_TOPIC: topic and f"to create it: {command_line('penstock topic create', topic)}",
+    }.get(error.reason)
+    return type(error)(error.reason, f"{error.message}; {advice}", error.metadata) if advice else error
+
+
+def ask_about_queues(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
+    """Do as `ask` does, with advice in errors."""
+
+    async def advising(admin: Admin) -> int:
+        try:
+            return await once(admin)
+        except PenstockError as error:
+            raise advised(error) from None
+
+    return ask(settings, advising)
+
+
+# ---- Looking.
+
+
+@command(app, "list", "bootstrap", "timeout", "watch")
+def list_(settings: Settings) -> int:
+    """List the queues with their jobs: waiting, taken, put back, given up, and the age of the oldest.
+
+    Exit code 1 if the coordinator of a queue did not answer.
+
+    \b
+    Example: penstock queue list --watch
+    """
+
+    async def once(admin: Admin) -> int:
+        queues = await admin.list_queues()
+        table = queues_table(queues, exact=settings.format is Format.TSV)
+        show(settings, {"queues": [summary_document(one) for one in queues]}, table)
+        if not settings.is_json:
+            for one in queues:
+                if one.full or one.write_error or one.dead_letter_error:
+                    say(f"`{command_line('penstock queue describe', one.name)}` says what holds it up")
+        return finish(settings, {one.name: _of_queue(one.name, one.error) for one in queues if one.error is not None})
+
+    return ask_about_queues(settings, once)
+
+
+def _of_queue(name: str, error: PenstockError) -> PenstockError:
+    return PenstockError(error.reason, f"queue {name!r}: {error.message}", error.metadata)
+
+
+@command(app, "describe", "bootstrap", "timeout", "watch")
+def describe(
+    settings: Settings, names: Names = None, every: Annotated[bool, typer.Option("--all", help="All queues.")] = False
+) -> int:
+    """Show queues with their settings, jobs, workers and partitions, and what holds them up.
+
+    \b
+    Example: penstock queue describe mailing --watch
+    """
+    if every is bool(names):
+        raise typer.BadParameter("name the queues, or give --all")
+
+    async def once(admin: Admin) -> int:
+        wanted = list(dict.fromkeys(names or [one.name for one in await admin.list_queues()]))
+        found: dict[str, QueueDescription] = {}
+
+        async def add(name: str) -> None:
+            try:
+                found[name] = await admin.describe_queue(name)
+            except UnknownQueueError:
+                if not every:
+                    raise  # otherwise it was deleted after it was listed
+
+        errors = await each(wanted, add, at_once=ASKED_AT_ONCE)
+        queues = [found[name] for name in wanted if name in found]
+        document = with_errors({"queues": [queue_document(one) for one in queues]}, errors)
+        show(settings, document, *_shown(settings, queues))
+        return finish(settings, errors)
+
+    return ask_about_queues(settings, once)
+
+
+def _shown(settings: Settings, queues: Sequence[QueueDescription]) -> list[OutputTable | str]:
+    """Return the output of `describe`; for TSV one table with all partitions."""
+    if settings.format is Format.TSV:
+        rows = [(one.summary.name, *row) for one in queues for row in partitions_table(one.partitions, exact=True).rows]
+        return [OutputTable(("queue", *PARTITION_COLUMNS), rows)]
+    parts: list[OutputTable | str] = []
+    for one in queues:
+        parts += [*([""] if parts else []), *head_lines(one.summary)]
+        parts += [workers_table(one.workers)] if one.workers else []
+        parts += [partitions_table(one.partitions, exact=False)] if one.partitions else []
+    return parts
+
+
+@command(app, "leases", "bootstrap", "timeout", "watch")
+def leases(
+    settings: Settings,
+    name: Name,
+    worker: Annotated[str | None, typer.Option(metavar="NAME", help="Only the jobs of this worker.")] = None,
+    limit: Annotated[
+        int, typer.Option(min=1, max=limits.MAX_OPEN_JOBS, help="Number of jobs to show, by partition and offset.")
+    ] = DEFAULT_LEASES,
+) -> int:
+    """Show which worker holds which job, and for how much longer.
+
+    \b
+    Example: penstock queue leases mailing --worker mailer-3
+    """
+
+    async def once(admin: Admin) -> int:
+        found = await admin.list_leases(name, worker=worker, limit=limit + 1)
+        shown, more, exact = found[:limit], len(found) > limit, settings.format is Format.TSV
+        holder = "no worker holds a job" if not worker else f"worker {printable(worker)} holds no job"
+        part = leases_table(shown, exact=exact) if shown or exact else f"{holder} of queue {printable(name)}"
+        show(settings, {"queue": name, "leases": [asdict(one) for one in shown], "more": more}, part)
+        if more and not settings.is_json:
+            say(f"there are more than these {limit:,}: raise --limit")
+        return EXIT_OK
+
+    return ask_about_queues(settings, once)
+
+
+# ---- Settings.
+
+Lease = Annotated[
+    str | None, typer.Option(metavar="DURATION", help="How long a worker holds a job, 1s to 12h. At first 30s.")
+]
+MaxDeliveries = Annotated[
+    int | None, typer.Option(min=1, max=limits.MAX_DELIVERIES, help="A job is given up after so many. At first 5.")
+]
+DeadLetterTopic = Annotated[
+    str | None,
+    typer.Option(metavar="TOPIC", help="Gets the jobs that are given up, with your rights. It must exist."),
+]
+Start = Annotated[
+    str | None,
+    typer.Option(metavar="WHERE", help="Where it begins in a topic: earliest, latest, or as -2h. At first earliest."),
+]
+MaxOpen = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=limits.MAX_OPEN_JOBS,
+        help="Limit of jobs that are taken, put back, delayed or behind their key. At first 100000.",
+    ),
+]
+
+
+def _duration_ms(text: str) -> int | None:
+    """Parse 30s or 1h30m. None: it is no duration."""
+    try:
+        return -parse_moment(f"-{text}", 0) if text[-1:].isalpha() else None
+    except PositionSyntaxError:
+        return None
+
+
+def lease_option(text: str | None) -> int | None:
+    """Parse --lease into ms."""
+    ms = None if text is None else _duration_ms(text)
+    if text is not None and (ms is None or not limits.MIN_LEASE_MS <= ms <= limits.MAX_LEASE_MS):
+        bounds = f"{exact_duration(limits.MIN_LEASE_MS)} to {exact_duration(limits.MAX_LEASE_MS)}"
+        raise typer.BadParameter(f"{text!r} is not a duration from {bounds}, like 30s or 5m", param_hint="--lease")
+    return ms
+
+
+def _start_option(text: str | None) -> dict[str, Any]:
+    if text in {None, "earliest", "latest"}:
+        return {"start": text}
+    ms = _duration_ms(text[1:]) if text and text.startswith("-") else None
+    if ms is None:
+        raise typer.BadParameter(f"{text!r} is not earliest, latest, or a time ago like -2h", param_hint="--start")
+    return {"start": "by_duration", "start_duration_ms": ms}
+
+
+def _show_settings(settings: Settings, name: str, found: QueueSettings, verb: str) -> int:
+    document = {"queue": name, "settings": asdict(found), "dry_run": settings.dry_run}
+    if settings.format is Format.TSV:
+        show(settings, document, settings_table(found))
+    else:
+        show(settings, document, f"queue {printable(name)} {verb}", settings_line(found))
+    return EXIT_OK
+
+
+@command(app, "create", "bootstrap", "timeout", "dry_run")
+def create(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    name: Name,
+    *,
+    topic: Annotated[
+        list[str] | None,
+        typer.Option("--topic", metavar="TOPIC", help="Begin in it now, not when a worker first names it. Repeatable."),
+    ] = None,
+    lease: Lease = None,
+    max_deliveries: MaxDeliveries = None,
+    dead_letter_topic: DeadLetterTopic = None,
+    ordered: Annotated[
+        bool, typer.Option("--ordered", help="Give jobs with the same key one after another. It cannot be altered.")
+    ] = False,
+    start: Start = None,
+    max_open: MaxOpen = None,
+    if_not_exists: Annotated[bool, typer.Option("--if-not-exists", help="Leave a queue that exists as it is.")] = False,
+) -> int:
+    """Create a queue. Otherwise its first worker does.
+
+    Without a dead-letter topic, jobs that are given up are only counted and logged, and cannot be retried.
+
+    \b
+    Examples:
+      penstock queue create mailing --topic mails --dead-letter-topic mails-dead
+      penstock queue create billing --topic orders --ordered --lease 5m --start latest
+    """
+    asked = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
+    wanted: dict[str, Any] = {**asked, **_start_option(start), "dead_letter_topic": dead_letter_topic}
+
+    async def once(admin: Admin) -> int:
+        try:
+            made = await admin.create_queue(
+                name, topic or (), ordered=ordered, validate_only=settings.dry_run, **wanted
+            )
+        except QueueExistsError:
+            if not if_not_exists:
+                raise
+            return _show_settings(settings, name, (await admin.describe_queue(name)).summary.settings, "exists")
+        return _show_settings(settings, name, made, "could be created" if settings.dry_run else "created")
+
+    return ask_about_queues(settings, once)
+
+
+@command(app, "alter", "bootstrap", "timeout", "dry_run")
+def alter(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    name: Name,
+    *,
+    lease: Lease = None,
+    max_deliveries: MaxDeliveries = None,
+    dead_letter_topic: DeadLetterTopic = None,
+    no_dead_letter_topic: Annotated[
+        bool, typer.Option("--no-dead-letter-topic", help="Only count and log the jobs that are given up.")
+    ] = False,
+    start: Start = None,
+    max_open: MaxOpen = None,
+) -> int:
+    """Change settings of a queue, also while it has workers. The others stay.
+
+    \b
+    Example: penstock queue alter mailing --lease 2m --max-deliveries 10
+    """
+    if no_dead_letter_topic and dead_letter_topic is not None:
+        raise typer.BadParameter("--dead-letter-topic and --no-dead-letter-topic cannot be used together")
+    if dead_letter_topic == "":
+        raise typer.BadParameter("it is empty; --no-dead-letter-topic removes it", param_hint="--dead-letter-topic")
+    asked = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
+    letters = "" if no_dead_letter_topic else dead_letter_topic
+    wanted: dict[str, Any] = {**asked, **_start_option(start), "dead_letter_topic": letters}
+    if all(value is None for value in wanted.values()):
+        raise typer.BadParameter("nothing to change: give a setting, as in `--lease 2m`")
+
+    async def once(admin: Admin) -> int:
+        found = await admin.alter_queue(name, validate_only=settings.dry_run, **wanted)
+        return _show_settings(settings, name, found, "could be altered" if settings.dry_run else "altered")
+
+    return ask_about_queues(settings, once)
+
+
+@command(app, "delete", "bootstrap", "timeout", "dry_run", "yes")
+def delete(
+    settings: Settings,
+    names: Names = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="Also with workers, leases, or dead letters that are not written yet.")
+    ] = False,
+    if_exists: Annotated[bool, typer.Option("--if-exists", help="Ignore queues that do not exist.")] = False,
+) -> int:
+    """Delete queues, which forget what is done. Their topics stay.
+
+    Stop the workers first: one that calls creates the queue anew, and may get all records again.
+
+    \b
+    Example: penstock queue delete mailing --yes
+    """
+    wanted = list(dict.fromkeys(names or ()))
+    if not wanted:
+        raise typer.BadParameter("name the queues to delete")
+    if not settings.dry_run:
+        confirm(settings, f"Delete {', '.join(map(printable, wanted))}, and forget which jobs are done?")
+
+    async def once(admin: Admin) -> int:
+        deleted: list[str] = []
+
+        async def remove(name: str) -> None:
+            try:
+                await admin.delete_queue(name, force=force, validate_only=settings.dry_run)
+            except UnknownQueueError:
+                if not if_exists:
+                    raise
+            else:
+                deleted.append(name)
+
+        errors = await each(wanted, remove)
+        verb = "could be deleted" if settings.dry_run else "deleted"
+        document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
+        show(settings, with_errors(document, errors), *(f"queue {printable(name)} {verb}" for name in deleted))
+        return finish(settings, errors)
+
+    return ask_about_queues(settings, once)

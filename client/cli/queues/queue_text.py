@@ -1,0 +1,229 @@
+"""Formats queues as table rows, lines and JSON documents, and says what to do about their problems. Pure."""
+
+from collections.abc import Sequence
+from dataclasses import asdict, fields
+from typing import Any
+
+from penstock.client import (
+    JobLease,
+    PenstockError,
+    QueueCounts,
+    QueueDescription,
+    QueueOffset,
+    QueuePartitionDescription,
+    QueueSettings,
+    QueueSummary,
+    QueueWorker,
+)
+from penstock.client.cli.common.acl_text import hint
+from penstock.client.cli.common.output import Cell, OutputTable, error_document
+from penstock.client.cli.common.times import duration_text
+from penstock.client.cli.groups.group_text import counted
+from penstock.protocol.printable import command_line, printable, shell_word
+from penstock.protocol.reasons import Reason
+
+COUNT_COLUMNS = ("waiting", "taken", "put_back", "delayed", "done", "given_up", "oldest")
+QUEUE_COLUMNS = ("queue", "topics", "workers", *COUNT_COLUMNS, "note")
+PARTITION_COLUMNS = ("topic", "partition", "start", "end", *COUNT_COLUMNS, "note")
+LEASE_COLUMNS = ("worker", "topic", "partition", "offset", "deliveries", "remaining")
+TOPICS_SHOWN = 3
+"""In a row of the list, for people."""
+_UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
+
+
+def exact_duration(ms: int) -> str:
+    """Return a duration as the options take it: 30s, 90m."""
+    return next(f"{ms // size}{unit}" for unit, size in _UNITS if ms % size == 0) if ms else "0s"
+
+
+def _duration(ms: int | None, *, exact: bool) -> Cell:
+    return ms if exact or ms is None else duration_text(ms)
+
+
+def _count_cells(counts: QueueCounts | None, *, exact: bool) -> Sequence[Cell]:
+    if counts is None:
+        return (None,) * len(COUNT_COLUMNS)
+    numbers = counts.waiting, counts.leased, counts.put_back, counts.delayed, counts.done, counts.given_up
+    return (*numbers, _duration(counts.oldest_age_ms, exact=exact))
+
+
+# ---- Tables. `exact`: all names, and times in ms, for programs.
+
+
+def queues_table(queues: Sequence[QueueSummary], *, exact: bool) -> OutputTable:
+    """Return a table with a row for each queue."""
+    rows: list[Sequence[Cell]] = []
+    for one in queues:
+        shown = one.topics if exact else one.topics[:TOPICS_SHOWN]
+        topics = ",".join(shown) + (f" and {len(one.topics) - len(shown)} more" if shown != one.topics else "")
+        workers = None if one.counts is None else one.workers
+        rows.append((one.name, topics or None, workers, *_count_cells(one.counts, exact=exact), _note(one)))
+    return OutputTable(QUEUE_COLUMNS, rows)
+
+
+def _note(queue: QueueSummary) -> str | None:
+    problems = (
+        (queue.error, "no answer"),
+        (queue.write_error, "cannot write"),
+        (queue.full, "full"),
+        (queue.dead_letter_error, "dead letters stuck"),
+    )
+    return ", ".join(text for problem, text in problems if problem) or None
+
+
+def partitions_table(partitions: Sequence[QueuePartitionDescription], *, exact: bool) -> OutputTable:
+    """Return a table with a row for each partition."""
+    rows = [
+        (
+            *(one.topic, one.partition, one.start_offset, one.end_offset),
+            *_count_cells(one.counts, exact=exact),
+            None if one.error is None else str(one.error),
+        )
+        for one in partitions
+    ]
+    return OutputTable(PARTITION_COLUMNS, rows)
+
+
+def workers_table(workers: Sequence[QueueWorker]) -> OutputTable:
+    """Return a table for people, with a row for each worker."""
+    rows = [(one.worker, one.leased, _duration(one.idle_ms, exact=False)) for one in workers]
+    return OutputTable(("worker", "taken", "idle"), rows)
+
+
+def leases_table(leases: Sequence[JobLease], *, exact: bool) -> OutputTable:
+    """Return a table with a row for each leased job."""
+    rows = [
+        (one.worker, one.topic, one.partition, one.offset, one.deliveries, _duration(one.remaining_ms, exact=exact))
+        for one in leases
+    ]
+    return OutputTable(LEASE_COLUMNS, rows)
+
+
+def settings_table(settings: QueueSettings) -> OutputTable:
+    """Return the settings for programs."""
+    values = asdict(settings) | {"ordered": str(settings.ordered).lower()}
+    return OutputTable(tuple(values), [tuple(values.values())])
+
+
+# ---- Lines for people.
+
+
+def settings_line(settings: QueueSettings) -> str:
+    """Return all settings."""
+    ago_ms, letters = settings.start_duration_ms, settings.dead_letter_topic
+    facts = [
+        f"lease {exact_duration(settings.lease_ms)}",
+        f"max deliveries {settings.max_deliveries:,}",
+        "no dead-letter topic" if letters is None else f"dead letters to {printable(letters)}",
+        "ordered by key" if settings.ordered else "not ordered",
+        f"start {settings.start if ago_ms is None else '-' + exact_duration(ago_ms)}",
+        f"max open {settings.max_open:,}",
+    ]
+    return "  " + ", ".join(facts)
+
+
+def head_lines(queue: QueueSummary) -> list[str]:
+    """Return the lines that are shown above a queue's tables."""
+    coordinator = "no coordinator" if queue.coordinator is None else f"coordinator node {queue.coordinator}"
+    lines = [f"{printable(queue.name)}  {counted(queue.workers, 'worker')}  {coordinator}"]
+    lines.append(settings_line(queue.settings))
+    if (counts := queue.counts) is not None:
+        oldest = "" if counts.oldest_age_ms is None else f", the oldest is {duration_text(counts.oldest_age_ms)} old"
+        waiting = f"{counts.waiting:,} waiting ({counts.put_back:,} put back, {counts.delayed:,} delayed)"
+        lines.append(f"  now: {waiting}, {counts.leased:,} taken{oldest}")
+        totals = [f"{counts.done:,} done", f"{counts.given_up:,} given up"]
+        totals += [f"{counted(counts.expired, 'lease')} expired"] if counts.expired else []
+        totals += [f"{counts.purged:,} purged"] if counts.purged else []
+        totals += [f"{counts.vanished:,} deleted from their topic before they were settled"] if counts.vanished else []
+        lines.append(f"  so far: {', '.join(totals)}")
+    return [*lines, *(f"  {line}" for line in problem_lines(queue))]
+
+
+def problem_lines(queue: QueueSummary) -> list[str]:
+    """Say what holds a queue up, and what to do."""
+    lines = []
+    if queue.write_error is not None:
+        lines.append(f"nobody can take or settle jobs: {printable(queue.write_error.message)}")
+        lines.append("  see `penstock cluster health`")
+    if queue.full and queue.counts is not None:
+        lines += _why_full(queue, queue.counts)
+    if queue.dead_letter_error is not None and queue.counts is not None:
+        stuck = counted(queue.counts.dying, "dead letter")
+        lines.append(f"{stuck} cannot be written: {printable(queue.dead_letter_error.message)}")
+        lines += (f"  {line}" for line in _for_letters(queue, queue.dead_letter_error))
+    return lines
+
+
+def _why_full(queue: QueueSummary, counts: QueueCounts) -> list[str]:
+    others = counts.open - counts.leased - counts.dying - counts.delayed
+    rest = "put back, or behind a job with their key" if queue.settings.ordered else "ready to be taken again"
+    kinds = (counts.leased, "taken"), (counts.delayed, "delayed"), (counts.dying, "given up"), (others, rest)
+    shares = ", ".join(f"{count:,} {kind}" for count, kind in kinds if count > 0)
+    if counts.open < queue.settings.max_open:
+        head = "full: the queues of its coordinator's node have as many open jobs as `queue_open_jobs` allows"
+        return [head, "  no further jobs are begun: `penstock queue list` shows the other queues"]
+    alter = command_line("penstock queue alter", queue.name, options="--max-open N")
+    return [
+        f"full: {counted(counts.open, 'job')} open ({shares}), and the limit is {queue.settings.max_open:,}",
+        f"  no further jobs are begun until some are settled; to raise the limit: {alter}",
+    ]
+
+
+def _for_letters(queue: QueueSummary, error: PenstockError) -> list[str]:
+    topic = queue.settings.dead_letter_topic or ""
+    if error.reason is Reason.UNKNOWN_TOPIC:
+        return [f"to create the topic: {command_line('penstock topic create', topic)}"]
+    if error.reason is not Reason.ACCESS_DENIED:
+        return [f"they are kept, and tried again: see `{command_line('penstock topic describe', topic)}`"]
+    alter = command_line("penstock queue alter", queue.name, options=f"--dead-letter-topic {shell_word(topic)}")
+    grant = hint(error)
+    return [
+        *([] if grant is None else [f"an administrator can allow it: {grant}"]),
+        f"to have them written with your own rights: {alter}",
+    ]
+
+
+# ---- JSON documents.
+
+
+def _with_errors(document: dict[str, Any], **errors: PenstockError | None) -> dict[str, Any]:
+    return document | {name: error_document(error) for name, error in errors.items() if error is not None}
+
+
+def _count_fields(counts: QueueCounts | None) -> dict[str, Any]:
+    return dict.fromkeys(one.name for one in fields(QueueCounts)) if counts is None else asdict(counts)
+
+
+def summary_document(queue: QueueSummary) -> dict[str, Any]:
+    """Return a queue as a JSON object for a list."""
+    document = {
+        "queue": queue.name,
+        "topics": list(queue.topics),
+        "workers": queue.workers,
+        "coordinator": queue.coordinator,
+        "full": queue.full,
+        **_count_fields(queue.counts),
+        "settings": asdict(queue.settings),
+    }
+    return _with_errors(
+        document, dead_letter_error=queue.dead_letter_error, write_error=queue.write_error, error=queue.error
+    )
+
+
+def queue_document(queue: QueueDescription) -> dict[str, Any]:
+    """Return a queue as a JSON object, with its workers and partitions."""
+    return {
+        **summary_document(queue.summary),
+        "workers": [asdict(one) for one in queue.workers],
+        "partitions": [_partition_document(one) for one in queue.partitions],
+    }
+
+
+def _partition_document(one: QueuePartitionDescription) -> dict[str, Any]:
+    place = {name: getattr(one, name) for name in ("topic", "partition", "start_offset", "end_offset")}
+    return _with_errors(place | asdict(one.counts), error=one.error)
+
+
+def offset_document(one: QueueOffset) -> dict[str, Any]:
+    """Return an offset as a JSON object."""
+    return {"topic": one.topic, "partition": one.partition, "offset": one.offset}

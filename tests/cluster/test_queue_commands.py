@@ -1,0 +1,239 @@
+"""`penstock queue` and the queues of `Admin`, on a real node."""
+
+import asyncio
+import re
+
+import grpc
+import pytest
+
+from penstock.client import (
+    InvalidRequestError,
+    OutcomeUnknownError,
+    QueueSettings,
+    RetriedJobs,
+    TopicPartition,
+    UnknownPartitionError,
+    blocking,
+)
+from penstock.client.admin import queues
+from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
+from tests.cluster.conftest import CALM
+from tests.cluster.operating_queues import FEW_PARTITIONS, Jobs, Shell, lost_answer, tapped, until
+from tests.cluster.queueing import AGAIN, GIVE_UP, seconds
+from tests.nodes import formatted, running
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def bootstrap(tmp_path_factory):
+    plan = make_plan(free_ports(2), limits=CALM | FEW_PARTITIONS)
+    with running(formatted(tmp_path_factory.mktemp("node"), plan)) as cluster:
+        yield cluster.bootstrap
+
+
+@pytest.fixture(scope="module")
+def admin(bootstrap):
+    with blocking.Admin(bootstrap) as opened:
+        yield opened
+
+
+@pytest.fixture
+def jobs(bootstrap):
+    with grpc.insecure_channel(bootstrap) as channel:
+        yield Jobs(bootstrap, channel)
+
+
+@pytest.fixture
+def shell(capsys, bootstrap):
+    return Shell(capsys, bootstrap)
+
+
+def test_a_queue_from_creation_to_deletion(shell, admin, jobs):
+    create = ("queue", "create", jobs.queue, "--topic", jobs.topic, "--dead-letter-topic", jobs.dead, "--ordered")
+    assert f"penstock topic create {jobs.topic}" in shell.refusal(*create)
+    admin.create_topic(jobs.topic, 2)
+    admin.create_topic(jobs.dead, 1)
+    assert shell(*create, "--dry-run")["dry_run"]
+    assert "penstock queue list" in shell.refusal("queue", "describe", jobs.queue)
+    out, _ = shell.text(*create, "--lease", "1m30s", "--start", "-2h")
+    assert f"lease 90s, max deliveries 5, dead letters to {jobs.dead}, ordered by key, start -2h" in out
+    assert "penstock queue alter" in shell.refusal(*create)
+    assert shell(*create, "--if-not-exists")["settings"]["lease_ms"] == 90_000
+    assert shell("queue", "alter", jobs.queue, "--max-open", 7, "--dry-run")["settings"]["max_open"] == 7
+    shell("queue", "alter", jobs.queue, "--max-deliveries", 2, "--no-dead-letter-topic", "--start", "latest")
+    summary = admin.describe_queue(jobs.queue).summary
+    assert (summary.settings, summary.topics) == (
+        QueueSettings(90_000, 2, None, ordered=True, start="latest", start_duration_ms=None, max_open=100_000),
+        (jobs.topic,),
+    )
+    assert "no dead-letter topic" in shell.refusal("queue", "retry", jobs.queue)
+    assert shell("cluster", "status")["queues"] == len(admin.list_queues())
+    jobs.send(1)
+    jobs.take(1)
+    assert "stop them" in shell.refusal("queue", "delete", jobs.queue, "--yes")
+    assert shell("queue", "delete", jobs.queue, "--force", "--dry-run")["deleted"] == []
+    assert shell("queue", "delete", jobs.queue, "none", "--force", "--if-exists", "--yes")["deleted"] == [jobs.queue]
+    assert jobs.queue not in [one.name for one in admin.list_queues()]
+
+
+def test_counts_workers_and_leases(shell, admin, jobs, monkeypatch):
+    taken = jobs.create(admin, 20).take(10, "first")
+    jobs.settle(taken[:4])
+    jobs.settle(taken[4:5], GIVE_UP)
+    jobs.settle(taken[5:7], AGAIN, delay=seconds(3600))
+    jobs.take(2, "evil\x1b[2J\nname")
+    jobs.until(waiting=10, given_up=1, dying=0)
+    assert re.search(rf"{jobs.queue} +{jobs.topic} +2 +10 +5 +2 +2 +4 +1 +\d", shell.text("queue", "list")[0])
+    out, _ = shell.text("queue", "describe", jobs.queue)
+    assert "now: 10 waiting (2 put back, 2 delayed), 5 taken, the oldest is" in out
+    assert re.search(r"^evil\\x1b\[2J\\nname +2 ", out, re.MULTILINE)
+    (found,) = [one for one in shell("queue", "describe", "--all")["queues"] if one["queue"] == jobs.queue]
+    assert [(one["start_offset"], one["end_offset"], one["leased"]) for one in found["partitions"]] == [(5, 20, 5)]
+    head, row = shell.text("queue", "describe", jobs.queue, "--format", "tsv")[0].splitlines()
+    assert int(dict(zip(head.split("\t"), row.split("\t"), strict=True))["oldest"]) >= found["oldest_age_ms"]
+    monkeypatch.setattr(queues, "PAGE_SIZE", 2)
+    listed = shell("queue", "leases", jobs.queue, "--limit", 4)
+    assert ([one["offset"] for one in listed["leases"]], listed["more"]) == ([7, 8, 9, 10], True)
+    assert [one.offset for one in admin.list_leases(jobs.queue, worker="first")] == [7, 8, 9]
+    assert "holds no job" in shell.text("queue", "leases", jobs.queue, "--worker", "third")[0]
+
+
+def test_a_queue_that_stands_still_says_why(shell, admin, jobs):
+    taken = jobs.create(admin, 5, max_open=3).take(3)
+    admin.delete_topic(jobs.dead)
+    jobs.settle(taken[:1], GIVE_UP)
+    until(lambda: admin.describe_queue(jobs.queue).summary.dead_letter_error)
+    out, err = shell.text("queue", "list")
+    assert "full, dead letters stuck" in out
+    assert f"penstock queue describe {jobs.queue}" in err
+    out, _ = shell.text("queue", "describe", jobs.queue)
+    assert "full: 3 jobs open (2 taken, 1 given up), and the limit is 3" in out
+    assert "1 dead letter cannot be written" in out
+    assert f"penstock topic create {jobs.dead}" in out
+    assert shell("queue", "describe", jobs.queue)["queues"][0]["dead_letter_error"]["reason"] == "UNKNOWN_TOPIC"
+
+
+def test_retry(shell, admin, jobs):
+    jobs.settle(jobs.create(admin, 6).take(6), GIVE_UP)
+    jobs.until(given_up=6, dying=0)
+    assert shell("queue", "retry", jobs.queue, "--dry-run")["retried"] == 6
+    assert "1 job of queue" in shell.text("queue", "retry", jobs.queue, "--max-jobs", 1)[0]
+    admin.alter_queue(jobs.queue, max_open=3)
+    assert "run it again" in shell.text("queue", "retry", jobs.queue, code=1)[0]
+    assert jobs.take_all(3) == [(0, 1), (1, 1), (2, 1)]
+    admin.alter_queue(jobs.queue, max_open=10)
+    assert admin.retry_jobs(jobs.queue) == RetriedJobs(3, 0, more=False)
+    assert "no dead letters" in shell.text("queue", "retry", jobs.queue)[0]
+
+
+def test_a_retry_goes_on_while_there_is_room_and_ends_although_jobs_fail_again(bootstrap, admin, jobs):
+    jobs.settle(jobs.create(admin, 5).take(5), GIVE_UP)
+    jobs.until(given_up=5, dying=0)
+    admin.alter_queue(jobs.queue, max_open=2)
+    calls = []
+
+    def fail(count):
+        jobs.settle(jobs.take(count), GIVE_UP)
+        jobs.until(open=0)
+
+    async def tap(_, request, call):
+        answer = await call()
+        if not request.validate_only:
+            calls.append(answer.retried)
+            await asyncio.to_thread(fail, answer.retried)
+        return answer
+
+    with tapped(blocking.Admin(bootstrap), tap) as own:
+        assert own.retry_jobs(jobs.queue).retried == 5
+    assert calls == [2, 2, 1]
+
+
+def test_purge_drops_what_was_confirmed(shell, admin, jobs, monkeypatch):
+    jobs.create(admin, 5)
+    assert "confirm with --yes" in shell("queue", "purge", jobs.queue, code=2)["error"]["message"]
+    assert "no jobs from a topic 'other'" in shell.refusal("queue", "purge", jobs.queue, "--topic", "other")
+    assert shell("queue", "purge", jobs.queue, "--topic", jobs.topic, "--dry-run")["purged"] == 5
+    monkeypatch.setattr("penstock.client.cli.queues.jobs.confirm", lambda *_: jobs.send(2))
+    assert shell("queue", "purge", jobs.queue)["purged"] == 5
+    assert jobs.take_all(2) == [(5, 1), (6, 1)]
+
+
+def test_a_purge_whose_answer_is_lost_spares_newer_jobs(bootstrap, admin, jobs):
+    jobs.create(admin, 3)
+    purges = []
+
+    async def tap(_, request, call):
+        answer = await call()
+        purges.extend([] if request.validate_only else [answer.purged])
+        if purges == [3]:
+            await asyncio.to_thread(jobs.send, 1)
+            raise lost_answer()
+        return answer
+
+    with tapped(blocking.Admin(bootstrap), tap) as own:
+        own.purge_queue(jobs.queue)
+    assert purges == [3, 0]
+    assert jobs.take_all(1) == [(3, 1)]
+
+
+@pytest.mark.parametrize(("method", "more"), [("retry_jobs", ()), ("reset_queue", ("latest-1",))])
+def test_retry_and_reset_are_not_repeated(bootstrap, admin, jobs, method, more):
+    jobs.create(admin, 3)
+    changes = []
+
+    async def tap(_, request, call):
+        answer = await call()
+        if request.validate_only:
+            return answer
+        changes.append(request)
+        raise lost_answer()
+
+    with tapped(blocking.Admin(bootstrap), tap) as own, pytest.raises(OutcomeUnknownError):
+        getattr(own, method)(jobs.queue, *more)
+    assert len(changes) == 1
+
+
+def test_reset(shell, admin, jobs):
+    jobs.create(admin, 10, partitions=2).send(4, partition=1)
+    reset = ("queue", "reset", jobs.queue)
+
+    def offsets(*words):
+        return [(one["partition"], one["offset"]) for one in shell(*reset, *words)["partitions"]]
+
+    assert offsets("--to", "latest", "--dry-run") == [(0, 10), (1, 4)]
+    assert offsets("--to", "latest-6", "--dry-run") == [(0, 4), (1, 0)]
+    assert offsets("--to", "-1h", "--dry-run") == [(0, 0), (1, 0)]
+    assert "above the end 4" in shell.refusal(*reset, "--to", 7, "--yes")
+    assert "has no partition 2" in shell.refusal(*reset, "--to", 0, "--topic", f"{jobs.topic}:2")
+    assert "confirm with --yes" in shell(*reset, "--to", "latest", code=2)["error"]["message"]
+    jobs.until(waiting=14)
+    assert shell(*reset, "--forget", "--topic", jobs.topic, "--yes")["forgotten"] == [jobs.topic]
+    assert "name one with --topic" in shell.refusal(*reset, "--to", "latest")
+    assert [one.offset for one in admin.reset_queue(jobs.queue, "latest", topics=[jobs.topic])] == [10, 4]
+    assert admin.reset_queue(jobs.queue, "earliest", topics=[]) == []
+    assert offsets("--to", 8, "--topic", f"{jobs.topic}:0", "--yes") == [(0, 8)]
+    assert jobs.take_all(2) == [(8, 1), (9, 1)]
+    assert "stop them" in shell.refusal(*reset, "--to", "earliest", "--yes")
+
+
+def test_what_admin_refuses(admin, jobs):
+    jobs.create(admin)
+    place = TopicPartition(jobs.topic, 0)
+    for told, call in {
+        "lease_ms is 5, not between": lambda: admin.alter_queue(jobs.queue, lease_ms=5),
+        "not an integer": lambda: admin.alter_queue(jobs.queue, max_open="7"),
+        "not one of earliest": lambda: admin.create_queue("new", start="soon"),
+        "goes with": lambda: admin.create_queue("new", start="latest", start_duration_ms=5),
+        "a list of names": lambda: admin.create_queue("new", jobs.topic),
+        "limit is 0": lambda: admin.list_leases(jobs.queue, limit=0),
+        "max_jobs is 0": lambda: admin.retry_jobs(jobs.queue, max_jobs=0),
+        "an offset is -1": lambda: admin.reset_queue(jobs.queue, {place: -1}),
+        "whole topics": lambda: admin.reset_queue(jobs.queue, "forget", partitions=[place]),
+        "not both": lambda: admin.purge_queue(jobs.queue, topics=[], below=[]),
+    }.items():
+        with pytest.raises(InvalidRequestError, match=told):
+            call()
+    with pytest.raises(UnknownPartitionError):
+        admin.reset_queue(jobs.queue, {TopicPartition(jobs.topic, 9): 0})
