@@ -10,9 +10,12 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from penstock.client import Admin, PenstockError
-from penstock.client.local.plan import make_plan
+from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
+from penstock.node.broker import Broker
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.services.health.queue_health import PATIENCE_MS
+from penstock.node.settings.config import load
 from penstock.raft.metadata.image import queues_index
 from tests.cluster.queueing import AGAIN, GIVE_UP, PATIENCE_S, raw_queue, seconds
 from tests.nodes import formatted, running
@@ -115,6 +118,26 @@ async def test_jobs_that_are_trimmed_away_are_reported(cluster):
         assert found.message == f"queue {queue.name!r} has lost 3 unsettled jobs to retention, a trim or compaction"
         look = partial(exported, cluster, await queue.coordinator(), reason="JOBS_VANISHED")
         assert (await until(look))["health_problems"] == 1
+
+
+async def test_a_coordinator_that_fails_is_reported(tmp_path, monkeypatch):
+    """The node runs in this process, so that a bug can be put into it."""
+    ports = free_ports(3)
+    alone = formatted(tmp_path / "cluster", replace(make_plan(ports[:2]).with_metrics(ports[2:]), limits=LIMITS))
+    (tmp_path / "node.toml").write_text(node_config(alone.plan, alone.plan.nodes[0], alone.data_dir(1)))
+    node = asyncio.create_task(Broker(load(tmp_path / "node.toml")).run())
+    try:
+        async with raw_queue(alone) as queue, Admin(alone.bootstrap) as admin:
+            await queue.send(b"job")
+            with monkeypatch.context() as patch:
+                patch.setattr(QueueCoordinatorCore, "step", lambda *_: 1 // 0)
+                found = await until(partial(said, admin, topic="__queues"), lambda found: "COORDINATOR_FAILED" in found)
+            assert "of '__queues' has failed" in found["COORDINATOR_FAILED"].message
+            assert (await exported(alone, 1, topic="__queues"))["coordinator_restarts_total"] >= 1
+            await queue.until(waiting=1)
+    finally:
+        node.cancel()
+        await asyncio.gather(node, return_exceptions=True)
 
 
 @pytest.mark.long

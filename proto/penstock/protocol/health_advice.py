@@ -187,8 +187,8 @@ ADVICE: Mapping[str, Advice] = {
     "QUEUE_FULL": Advice(
         "workers get no new jobs of the queue until open ones are settled; producers go on",
         "`penstock queue describe {queue}` shows what is open. If dead letters are not written, mend that first. If "
-        "jobs are put back or wait for one key, mend the workers; give long delays a queue of their own. Or raise "
-        "max_open with `penstock queue alter`",
+        "jobs are put back or wait for one key, mend the workers; give long delays a queue of their own. Or allow "
+        "more: `penstock queue alter {queue} --max-open N`",
     ),
     "QUEUE_CANNOT_WRITE": Advice(
         "workers can neither take nor settle jobs of these queues; nothing is lost",
