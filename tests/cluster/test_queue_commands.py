@@ -218,6 +218,27 @@ def test_reset(shell, admin, jobs):
     assert "stop them" in shell.refusal(*reset, "--to", "earliest", "--yes")
 
 
+def test_consume_works_a_queue_off(shell, admin, jobs):
+    jobs.settle(jobs.create(admin, 250).take(1), AGAIN, delay=seconds(3600))
+    consume = ("consume", jobs.topic, "--queue", jobs.queue)
+    assert shell.text(*consume, "--max-records", 3)[0].split() == ["1", "2", "3"]
+    jobs.until(done=3, leased=0, put_back=1)
+    assert sorted(map(int, shell.text(*consume, "--exit-at-end")[0].split())) == list(range(4, 250))
+    jobs.until(done=249, leased=0, waiting=1)
+    assert len(shell.text("consume", jobs.topic, "--queue", f"{jobs.queue}-new", "--exit-at-end")[0].split()) == 250
+
+
+def test_jobs_that_consume_cannot_print_are_not_done(shell, admin, jobs, monkeypatch):
+    def fail(*_):
+        raise OSError("the disk is full")
+
+    jobs.create(admin, 3)
+    monkeypatch.setattr("penstock.client.cli.records.consume._RecordPrinter.write", fail)
+    with pytest.raises(OSError, match="the disk is full"):
+        shell.text("consume", jobs.topic, "--queue", jobs.queue)
+    jobs.until(done=0, leased=0, waiting=3)
+
+
 def test_what_admin_refuses(admin, jobs):
     jobs.create(admin)
     place = TopicPartition(jobs.topic, 0)

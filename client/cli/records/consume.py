@@ -23,6 +23,7 @@ from penstock.client import (
 )
 from penstock.client.cli.common.output import EXIT_OK
 from penstock.client.cli.common.times import offsets_at, place_option
+from penstock.client.cli.records.consume_queue import QueueConsumeJob, work_off
 from penstock.client.cli.records.formatters import (
     CSV_COLUMNS,
     TSV_COLUMNS,
@@ -299,6 +300,9 @@ def consume(  # noqa: PLR0913  the options of the command
     commit: Annotated[
         OffsetCommitMode, typer.Option(help="With --group: commit the records that were printed, or nothing.")
     ] = OffsetCommitMode.AUTO,
+    queue: Annotated[
+        str | None, typer.Option(help="Take the records as jobs of this queue. Those that were printed are done.")
+    ] = None,
     decode: Annotated[
         bool, typer.Option("--decode", help="Show keys and values that have a schema as JSON, not as bytes.")
     ] = False,
@@ -318,6 +322,7 @@ def consume(  # noqa: PLR0913  the options of the command
       penstock consume orders --offset -100 --exit-at-end --format csv
       penstock consume orders --offset 2026-01-31 --until 2026-02-01
       penstock consume orders --group billing --from-beginning
+      penstock consume mails --queue mailing --max-records 10
       penstock consume orders --from-beginning --decode
     """
     topics = tuple(dict.fromkeys([*(names or ()), *(topic or ())]))
@@ -327,11 +332,8 @@ def consume(  # noqa: PLR0913  the options of the command
         raise typer.BadParameter(f"{isolation!r} is not one of {', '.join(_ISOLATIONS)}", param_hint="--isolation")
     if partition and len(topics) != 1:
         raise typer.BadParameter("--partition can be used with one topic only")
-    if group is None and commit is not OffsetCommitMode.AUTO:
-        raise typer.BadParameter("can be used with --group only", param_hint="--commit")
-    if group is not None and (partition or offset is not None or until is not None):
-        text = "--partition, --offset and --until cannot be used with --group: the group decides what is read"
-        raise typer.BadParameter(text)
+    has_range = bool(partition) or offset is not None or until is not None
+    _check_sharing(group, queue, commit, has_range=has_range, from_beginning=from_beginning)
     timeout_ms, addresses = int(settings.timeout_s * 1000), settings.addresses
     options = cast(
         ConsumerOptions, {"isolation": isolation, "request_timeout_ms": timeout_ms, "address_map": addresses}
@@ -344,8 +346,10 @@ def consume(  # noqa: PLR0913  the options of the command
         decoding = in_json if settings.format in {Format.JSON, Format.JSONL} else in_text
         formatter = decoding(formatter, defaults=defaults)
     servers = settings.servers()
-    job: StandaloneConsumeJob | GroupConsumeJob
-    if group is not None:
+    job: StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob
+    if queue is not None:
+        job = QueueConsumeJob(servers, queue, topics, exit_at_end, max_records, options)
+    elif group is not None:
         begin: Literal["earliest", "latest"] = "earliest" if from_beginning else "latest"
         job = GroupConsumeJob(
             servers, group, topics, begin, commit is OffsetCommitMode.AUTO, exit_at_end, max_records, options
@@ -359,6 +363,24 @@ def consume(  # noqa: PLR0913  the options of the command
     if settings.format in _HEADS:
         output.write(_HEADS[settings.format])
     return _run_until_stopped(_read_checked(settings, job, output))
+
+
+def _check_sharing(
+    group: str | None, queue: str | None, commit: OffsetCommitMode, *, has_range: bool, from_beginning: bool
+) -> None:
+    """Refuse what does not go with --group or --queue."""
+    if group is None and commit is not OffsetCommitMode.AUTO:
+        raise typer.BadParameter("can be used with --group only", param_hint="--commit")
+    if group is not None and queue is not None:
+        raise typer.BadParameter("--group and --queue cannot be used together")
+    if group is not None and has_range:
+        text = "--partition, --offset and --until cannot be used with --group: the group decides what is read"
+        raise typer.BadParameter(text)
+    if queue is not None and (has_range or from_beginning):
+        text = "--partition, --offset, --until and --from-beginning cannot be used with --queue"
+        raise typer.BadParameter(
+            f"{text}: a new queue begins at the first record, and `penstock queue reset` moves one"
+        )
 
 
 def _range(
@@ -426,10 +448,12 @@ def _run_until_stopped(reading: Coroutine[Any, Any, None]) -> int:
 
 
 async def _read_checked(
-    settings: Settings, job: StandaloneConsumeJob | GroupConsumeJob, output: _RecordPrinter
+    settings: Settings, job: StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob, output: _RecordPrinter
 ) -> None:
     await settings.check_cluster()
-    if isinstance(job, GroupConsumeJob):
+    if isinstance(job, QueueConsumeJob):
+        await work_off(job, output.records)
+    elif isinstance(job, GroupConsumeJob):
         await read_in_group(job, output.records)
     else:
         await read_topics(job, output.records)
