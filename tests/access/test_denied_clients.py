@@ -12,8 +12,10 @@ from penstock.client import (
     AclFilter,
     Admin,
     Consumer,
+    DeadLetter,
     PenstockError,
     Producer,
+    Retry,
     TopicPartition,
     UnauthenticatedError,
 )
@@ -266,3 +268,25 @@ async def test_offsets_are_not_told_without_the_right(admin: Admin, user: User) 
         assert says(await error_of(asking.describe_topic("secret")), user, "DESCRIBE", "TOPIC", "secret")
         await user.may("describe topic secret")
         assert [one.offset for one in await asking.list_offsets("secret")] == [0]
+
+
+async def test_a_worker_that_may_only_read(user: User) -> None:
+    name, dead = user.name, f"{user.name}-dead"
+    for topic in (name, dead):
+        await user.admin.create_topic(topic, partitions=1)
+    async with as_user(Producer(user.bootstrap), (await user.admin.create_token("root")).token) as producer:
+        await producer.send_and_wait(name, b"job")
+    await user.may(f"read topic {name}")
+    async with user.client(Consumer, queue=name, topics=[name]) as consumer:
+
+        async def stop(_: object) -> None:
+            consumer.stop()
+
+        assert f"may not READ group '{name}'" in str(await error_of(consumer.process(stop)))
+        await user.may(f"read group {name}")
+        error = await error_of(consumer.process(stop, on_failure=DeadLetter(dead)))
+        assert isinstance(error, AccessDeniedError)
+        assert f"can run `penstock queue create {name} --dead-letter-topic {dead}`" in error.message
+        assert (await consumer.process(stop, on_failure=Retry())).processed == 1
+        await user.may_not(f"read group {name}")
+        assert isinstance(await error_of(consumer.process(stop)), AccessDeniedError)
