@@ -24,6 +24,8 @@ OVERHEAD_BYTES = 100
 """Counted for each record, and for each header: about what it takes in an answer besides its content."""
 _DUE_DIGITS = 18
 """So a time fits into 64 bits."""
+_TRUSTED_BYTES = 32 * 1024
+"""More is split into pieces even if its batch claims few records: it may be millions of empty ones."""
 _INT64 = range(-(2**63), 2**63)
 
 _Row: TypeAlias = tuple[int, int, bytes | None, bytes | None, Headers]
@@ -97,8 +99,8 @@ class BatchSplitter:
             raise InvalidBatchError(f"{self._count} records have {position} bytes, but the batch has {len(data)}")
 
     def _record_set_rows(self, data: bytes) -> Iterator[list[_Row]]:
-        done = 0
-        for piece, count in record_set_pieces(data, self._count):
+        done, most = 0, self._count if len(data) <= _TRUSTED_BYTES else max(self._count, PIECE_RECORDS + 1)
+        for piece, count in record_set_pieces(data, most):
             columns = columns_of(piece, count, 0, done) if count > 1 else None
             if columns is None:
                 yield _rows_of(piece)

@@ -100,6 +100,8 @@ class QueueCoordinatorCore:
         self._log_bytes = 0
         self._restating: Iterator[None] | None = None
         self._restated_from = 0
+        self._restated_bytes = 0
+        """Of the log when the state had last been written again. Long names and reasons exceed ENTRY_BYTES by far."""
 
     def load(self, table: QueueLogTable, image: MetadataImage) -> Iterator[None]:
         """Take what the log says. `image` has at least the table's version. Yields now and then.
@@ -264,7 +266,7 @@ class QueueCoordinatorCore:
 
     def _restate(self, log_end_offset: int) -> int | None:
         """Write some of the state again, if the log is long. Return the new log start with the last piece (rule 55)."""
-        if self._restating is None and self._log_bytes > RESTATE_BYTES:
+        if self._restating is None and self._log_bytes > max(RESTATE_BYTES, 2 * self._restated_bytes):
             partitions = sum(len(own) for queue in self.queues.values() for own in queue.partitions.values())
             if self._log_bytes > RESTATE_FACTOR * (ENTRY_BYTES * self.context.open_jobs + PARTITION_BYTES * partitions):
                 self._restating, self._restated_from, self._log_bytes = self._pieces(), log_end_offset, 0
@@ -295,12 +297,13 @@ class QueueCoordinatorCore:
     def _finish(self, log_start_offset: int | None) -> Step:
         context, record = self.context, pb.QueueLogRecord(metadata_version=self.context.image.version)
         waited = self._waits.take_due(context.now_ms, WAITING_INPUTS)
-        for call in waited:
-            self._touch(call.request.queue_id)
+        ending = {self._touch(call.request.queue_id) for call in waited}
         touched, self._touched = self._touched, {}
         for queue in touched:
             if queue.serve():
                 self._touched[queue] = None
+            if queue in ending:  # with a full cache only a waiting call causes a read, and some calls never wait
+                self._reads += queue.reads.plan()
         for call in waited:
             if (own := self.queues.get(call.request.queue_id)) is not None:
                 own.on_waited(call)
@@ -316,6 +319,8 @@ class QueueCoordinatorCore:
         # The record of a new log start has the metadata version, also if no queue is left.
         value = record.SerializeToString() if record.queues or log_start_offset is not None else None
         self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES
+        if log_start_offset is not None:
+            self._restated_bytes = self._log_bytes
         step = Step(value, self._reads, self._answers[:], self._outcomes, parcels, dropped, log_start_offset)
         self._answers.clear()
         self._reads, self._outcomes = [], []

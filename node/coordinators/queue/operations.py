@@ -263,7 +263,8 @@ def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage
     """Return a page of cursors and open jobs, and where the next one begins."""
     page, room, image = v1.QueueStatePage(), STATE_PAGE_JOBS, queue.context.coordinator.image
     for (topic_id, index), offset in sorted(queue.retried.items()) if position == StatePosition() else ():
-        page.retried.add(topic=image.topics[topic_id].name, topic_id=topic_id, partition=index, offset=offset)
+        if topic_id in image.topics:  # a retry may end after its topic was deleted
+            page.retried.add(topic=image.topics[topic_id].name, topic_id=topic_id, partition=index, offset=offset)
     for name, partition in _named(queue):
         if (name, partition.index) < position[:2]:
             continue

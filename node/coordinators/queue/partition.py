@@ -563,8 +563,6 @@ class QueuePartition:
             if entry is not None and entry.offset not in self._contents and self._may_give(entry):
                 return entry.offset
             heapq.heappop(lacking)
-            if entry is not None:
-                self._offer(entry)
         return None
 
     def take_ahead(self, contents: Sequence[JobContent], next_offset: int, last_epoch: int) -> None:
@@ -589,6 +587,7 @@ class QueuePartition:
             if coordinator.has_spare_cache or self._may_give(entry):
                 self._contents[entry.offset] = content
                 coordinator.cached_bytes += content.size + CACHED_BYTES
+                self._offer(entry)
         while (offset := self.first_lacking()) is not None and first_offset <= offset < next_offset:
             if offset in found:  # the drop of an earlier record has freed its key
                 return
@@ -668,8 +667,11 @@ class QueuePartition:
                 self._discard(entry)
         return not self._stale
 
-    def diverge(self, end_offset: int) -> None:
-        """After an unclean election, the log has other records from this offset on, or none."""
+    def diverge(self, end_offset: int, last_epoch: int | None) -> None:
+        """After an unclean election, the log has other records from this offset on, or none.
+
+        `last_epoch`: of the record before. None: the log may differ below too, and the next read will tell.
+        """
         lost = [entry for entry in self.entries.values() if entry.offset >= end_offset]
         parcels = {entry.parcel: None for entry in lost if entry.parcel is not None}
         for entry in lost:
@@ -678,8 +680,9 @@ class QueuePartition:
         for parcel in parcels:
             self.repack(parcel)
         self.floor, self.log_start_offset = min(self.floor, end_offset), min(self.log_start_offset, end_offset)
-        self.cursor, self.cursor_epoch, self.end_offset = min(self.cursor, end_offset), NO_EPOCH, None
-        self._stale = []
+        if end_offset <= self.cursor:
+            self.cursor, self.cursor_epoch = end_offset, self.cursor_epoch if last_epoch is None else last_epoch
+        self.end_offset, self._stale = None, []
         self.queue.dirty[self] = None
         self.forget_contents()
 

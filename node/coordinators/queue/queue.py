@@ -363,9 +363,7 @@ class Queue:
     def _is_coming(self, selection: Selection) -> bool:
         reads, members = self.reads, selection.members
         coming = (*reads.unknown, *reads.stocked, *self.context.offering)
-        return not self.context.is_full and any(
-            partition in members and (reads.is_coming(partition) or partition.at_hand) for partition in coming
-        )
+        return any(partition in members and (reads.is_coming(partition) or partition.at_hand) for partition in coming)
 
     # ---- the end of a step
 

@@ -108,6 +108,8 @@ class ReadPlanner:
 
     def is_coming(self, partition: QueuePartition) -> bool:
         """Whether a read may soon bring jobs that exist already."""
+        if self._queue.is_full:  # only records that are open can be given
+            return partition.error is None and partition.first_lacking() is not None
         return partition.error is None and (partition in self.unknown or partition in self.stocked)
 
     # ---- planning
@@ -247,9 +249,12 @@ class ReadPlanner:
 
     def _on_error(self, partition: QueuePartition, error: PenstockError) -> None:
         if error.reason is Reason.DIVERGED:
-            partition.diverge(int(error.metadata["end_offset"]))
+            partition.diverge(int(error.metadata["end_offset"]), int(error.metadata["leader_epoch"]))
         elif error.reason is Reason.OFFSET_ABOVE_END:
-            partition.diverge(int(error.metadata["log_end_offset"]))
+            partition.diverge(int(error.metadata["log_end_offset"]), None)
         else:
             partition.error = error
             self._failed[partition] = None
+            return
+        if partition in self.active:
+            self.unknown[partition] = None

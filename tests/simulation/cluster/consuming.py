@@ -121,6 +121,8 @@ class FinalReader(ClientProcess):
         """`finds_times`: it looks for offsets by time, too; and logs may begin later than where it reads."""
         super().__init__(site)
         self._finds_times = finds_times
+        self.skipped = {COPIES}
+        """Topics that have checks of their own."""
         self.content: Content | None = None
         self.last_error = ""
 
@@ -143,7 +145,7 @@ class FinalReader(ClientProcess):
         try:
             content = Content()
             for topic in await admin.list_topics():
-                if topic.name != COPIES:
+                if topic.name not in self.skipped:
                     content.names[topic.name] = topic.topic_id
             if content.names:
                 await self._read_topics(consumer, content)

@@ -88,6 +88,8 @@ KINDS = {
         Kind("store", "tests.simulation.store", seeds=1000, chunk=25),
         Kind("members", "tests.simulation.members", seeds=2000, chunk=100),
         Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100),
+        Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25),
+        Kind("queueing", "tests.simulation.queueing", seeds=100, chunk=5),
     )
 }
 ALL = "all"

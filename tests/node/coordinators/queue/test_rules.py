@@ -1,0 +1,226 @@
+"""Rules 47 to 58, each by its shortest schedule. The worlds of tests/simulation/queues try the others."""
+
+from dataclasses import replace
+
+import pytest
+
+from penstock.node.coordinators.queue import operations
+from penstock.node.coordinators.queue.contents import key_hash
+from penstock.node.coordinators.queue.messages import (
+    AGAIN,
+    DONE,
+    EXTEND,
+    GIVE_UP,
+    GONE,
+    LOST,
+    OK,
+    UNTOUCHED,
+    WorkerRequest,
+)
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import queue_service_pb2 as v1
+from tests.node.coordinators.queue.stand import DEAD, MAILS, QUEUE, QUEUE_ID, Stand, offsets_of, settlements, topic
+
+LEASE_MS = 30_000
+EXPIRED_MS = LEASE_MS + 200
+
+
+def test_rule_47_an_extension_and_a_repeated_done_are_answered_with_a_record():
+    stand = Stand(1)
+    taken = stand.take()
+    stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "ada", settlements(taken, EXTEND)))
+    assert stand.step().record is not None
+    answers = [stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "ada", settlements(taken, DONE))) for _ in range(2)]
+    assert answers == [[], []]
+    assert stand.step().record is not None
+    assert [answer.results for (answer,) in answers] == [[OK], [GONE]]
+
+
+def test_rule_48_a_new_coordinator_starts_a_lease_anew():
+    stand = Stand(1)
+    taken = stand.take()
+    stand.wait(LEASE_MS - 1)
+    stand.replace_coordinator()
+    stand.wait(LEASE_MS - 1)
+    assert not stand.take(worker="bob").jobs
+    assert stand.settle(taken) == [OK]
+
+
+def test_rule_48_an_expired_lease_is_not_revived():
+    stand = Stand(1)
+    taken = stand.take()
+    stand.wait(EXPIRED_MS)
+    stand.replace_coordinator()
+    assert stand.settle(taken, EXTEND) == [LOST]
+
+
+def test_rule_48_a_purge_leaves_a_lease_running():
+    stand = Stand(3)
+    taken = stand.take(1)
+    below = [v1.QueueOffset(topic_id=MAILS, offset=3)]
+    assert stand.operate(lambda queue: operations.purge(below, queue, validate_only=False)) == 2
+    assert stand.settle(taken, EXTEND) == stand.settle(taken, AGAIN) == [OK]
+    assert not stand.take().jobs
+
+
+def test_rule_49_only_the_present_lease_counts():
+    stand = Stand(1)
+    first = stand.take()
+    stand.settle(first, AGAIN)
+    stand.replace_coordinator()
+    second = stand.take()
+    assert second.lease > first.lease
+    assert (stand.settle(first), stand.settle(second)) == ([LOST], [OK])
+
+
+def test_rule_49_a_lease_of_a_later_coordinator_is_not_judged():
+    stand = Stand(1)
+    former = stand.core
+    stand.replace_coordinator()
+    taken, stand.core = stand.take(), former
+    with pytest.raises(PenstockError, match="NOT_COORDINATOR"):
+        stand.settle(taken)
+
+
+def test_rule_50_a_new_coordinator_gives_what_is_open_and_what_follows():
+    stand = Stand(5)
+    taken = stand.take(3)
+    stand.settle(taken, DONE, [0, 2])
+    stand.settle(taken, AGAIN, [1])
+    stand.replace_coordinator()
+    assert sorted(offsets_of(stand.take()) + offsets_of(stand.take())) == [1, 3, 4]
+
+
+def drained(stand):
+    """Do all jobs, and return their offsets and leader epochs."""
+    jobs = []
+    while (taken := stand.take()).jobs:
+        jobs += [(job.offset, job.leader_epoch) for job in taken.jobs]
+        stand.settle(taken)
+    return sorted(jobs)
+
+
+def test_rule_50_records_that_replace_others_after_an_unclean_election_are_jobs():
+    stand = Stand(6)
+    taken = stand.take()
+    stand.settle(taken, DONE, [0, 2, 3])
+    stand.settle(taken, AGAIN, [1, 4])
+    stand.elect_uncleanly(kept=3, end=7)
+    stand.wait(1)
+    assert stand.settle(taken, DONE, [5]) == [LOST]
+    assert drained(stand) == [(1, 0), (3, 1), (4, 1), (5, 1), (6, 1)]
+
+
+def test_rule_50_the_end_of_a_cut_log_is_not_taken_for_where_it_diverges():
+    stand = Stand(9, cache_bytes=0)
+    taken = stand.take()
+    stand.settle(taken, DONE, range(8))
+    stand.settle(taken, AGAIN, [8])
+    stand.elect_uncleanly(kept=2, end=5)
+    stand._reads.clear()  # the read of the open record is answered before the one that waits at the leader
+    assert drained(stand) == [(2, 1), (3, 1), (4, 1)]
+
+
+def test_rule_50_a_second_unclean_election_is_noticed_too():
+    stand = Stand(6)
+    drained(stand)
+    stand.elect_uncleanly(kept=4, end=4)
+    stand.wait(1)
+    stand.elect_uncleanly(kept=2, end=5)
+    stand.wait(1)
+    assert drained(stand) == [(2, 2), (3, 2), (4, 2)]
+
+
+def test_rule_51_a_record_that_is_put_back_keeps_its_key():
+    stand = Stand(4, key_of=[b"a", b"a", b"b", None].__getitem__, ordered=True)
+    taken = stand.take()
+    assert offsets_of(taken) == [0, 2, 3]
+    stand.settle(taken, AGAIN, [0], delay_ms=5_000)
+    assert not stand.take().jobs
+    stand.wait(5_000)
+    assert drained(stand) == [(0, 0), (1, 0)]
+
+
+def test_rule_51_a_retried_record_waits_for_the_lease_of_its_key():
+    stand = Stand(2, key_of=lambda _: b"a", ordered=True)
+    stand.settle(stand.take(), GIVE_UP)
+    later = stand.take()
+    letter = operations.Letter(0, stand.queue.topics["mails"].source, 0, 0, 100, key_hash(b"a"))
+    stand.operate(lambda queue: operations.retry(operations.RetryPiece((DEAD, 0), 0, [letter], 1, 10), queue))
+    assert not stand.take().jobs
+    stand.settle(later, AGAIN)
+    assert offsets_of(stand.take()) == [0]
+
+
+def test_rule_52_a_delay_ends_at_its_time_and_by_a_trusted_clock():
+    stand = Stand(1)
+    stand.settle(stand.take(), AGAIN, delay_ms=5_000)
+    stand.wait(4_990)
+    assert not stand.take().jobs
+    stand.is_clock_trusted = False
+    stand.wait(10)
+    assert not stand.take().jobs
+    stand.is_clock_trusted = True
+    assert offsets_of(stand.take()) == [0]
+
+
+def test_rule_53_deliveries_are_counted_across_coordinators_up_to_the_limit():
+    stand, counts = Stand(1, max_deliveries=3), []
+    for action in (AGAIN, UNTOUCHED, None, AGAIN):
+        taken = stand.take()
+        counts += [job.deliveries for job in taken.jobs]
+        stand.replace_coordinator()
+        stand.settle(taken, action) if action else stand.wait(EXPIRED_MS)
+    assert counts == [1, 2, 2, 3]
+    assert not stand.take().jobs
+
+
+def test_rule_54_a_parcel_keeps_its_number_until_its_letters_are_committed():
+    stand = Stand(2, dead_letter_topic="dead")
+    stand.settle(stand.take(), GIVE_UP)
+    stand.core.on_parcel(stand.parcels[-1], PenstockError(Reason.OUTCOME_UNKNOWN, ""))
+    stand.run()
+    stand.wait(1_000)
+    stand.replace_coordinator()
+    assert [(one.parcel.number, len(one.jobs)) for one in stand.parcels] == 3 * [(stand.parcels[0].parcel.number, 2)]
+    stand.core.on_parcel(stand.parcels[-1], None)
+    stand.run()
+    assert not stand.partition.entries
+
+
+def test_rule_56_a_late_release_by_a_member_lets_the_lease_run_out():
+    stand = Stand(1)
+    first = stand.take()
+    assert stand.settle(first._replace(lease=b""), AGAIN, by_member=True) == [OK]
+    assert not stand.take(worker="bob").jobs
+    stand.wait(EXPIRED_MS)
+    second = stand.take()
+    assert stand.settle(second, AGAIN, by_member=True) == [OK]
+    assert not stand.take(worker="bob").jobs
+    assert stand.settle(first._replace(lease=b""), DONE, worker="bob", by_member=True) == [LOST]
+    assert stand.settle(first._replace(lease=b""), DONE, by_member=True) == [OK]
+
+
+@pytest.mark.parametrize("cache_bytes", [0, 1 << 27])
+def test_rule_57_a_full_queue_gives_only_what_is_open(cache_bytes):
+    stand = Stand(10, max_open=3, cache_bytes=cache_bytes)
+    taken = stand.take()
+    assert offsets_of(taken) == [0, 1, 2]
+    assert not stand.take().jobs
+    stand.settle(taken, AGAIN, [1])
+    assert offsets_of(stand.take()) == [1]
+    stand.settle(taken, DONE, [0])
+    assert offsets_of(stand.take()) == [3]
+
+
+def test_rule_58_a_topic_or_a_queue_that_is_made_again_is_another_one():
+    stand, new = Stand(2), b"n" * 16
+    taken = stand.take()
+    stand.image = replace(stand.image, topics={new: topic(new, "mails")}, topic_ids={"mails": new})
+    assert stand.settle(taken) == [GONE, GONE]
+    assert offsets_of(stand.call(WorkerRequest(QUEUE, QUEUE_ID, "ada", (), (new,), max_jobs=9))) == [0, 1]
+    stand.image = replace(stand.image, queues={QUEUE: replace(stand.image.queues[QUEUE], queue_id=QUEUE_ID + 1)})
+    with pytest.raises(PenstockError, match="UNKNOWN_QUEUE"):
+        stand.take()
+    assert stand.core.context.open_jobs == stand.core.context.cached_bytes == 0

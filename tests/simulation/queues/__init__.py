@@ -1,0 +1,35 @@
+"""Seeded, deterministic lives of queues: the real coordinator between models of its logs, its node and its workers."""
+
+import logging
+import traceback
+from unittest import mock
+
+from tests.simulation.cluster.checks import Violation
+from tests.simulation.cluster.clocks import ProcessTime
+from tests.simulation.cluster.plan import from_json, to_json
+from tests.simulation.cluster.world import Result
+from tests.simulation.queues.plan import in_small, plan_of
+from tests.simulation.queues.world import World
+
+__all__ = ["Result", "from_json", "plan_of", "run", "to_json"]
+
+
+def run(seed, plan=None, *, record=False):
+    """Run the world of a seed."""
+    failure, log = None, logging.getLogger("penstock.node.coordinators.queue")
+    with (
+        mock.patch("penstock.node.process.clock.time", ProcessTime()),
+        mock.patch.object(log, "disabled", new=True),
+        in_small(seed),
+    ):
+        world = World(seed, record=record)
+        try:
+            world.play(plan_of(seed) if plan is None else plan)
+        except Violation as violation:
+            failure = str(violation)
+        except Exception:  # noqa: BLE001  what the product raises is a failure too
+            failure = traceback.format_exc()
+        finally:
+            world.loop.close()
+    scheduler = world.scheduler
+    return Result(seed, scheduler.hash, failure, scheduler.lines, scheduler.events, dict(+world.audit.facts))

@@ -1,0 +1,102 @@
+"""Looks into coordinators: counters agree with entries, memory with the log, and a trimmed log with its history."""
+
+from penstock.node.coordinators.queue.partition import CACHED_BYTES
+from tests.simulation.cluster.checks import Violation
+
+CHECKED_SHARE = 0.2
+"""Of the steps. What is wrong mostly stays so, and looking costs more than a step."""
+
+
+def _agree(invariant, what, said, counted):
+    if said != counted:
+        raise Violation(f"{invariant}: {what} is {said}, not {counted}")
+
+
+def _bytes(contents):
+    return sum(content.size + CACHED_BYTES for content in contents)
+
+
+def _timed(deadlines):
+    return sum(map(len, deadlines._items.values()))
+
+
+def check_counters(core):
+    """Between two steps, each counter is what counting gives."""
+    every = []
+    for queue in core.queues.values():
+        partitions, context = queue.all_partitions(), queue.context
+        every += partitions
+        for partition in partitions:
+            _check_partition(partition)
+        _agree("Counters", "open_jobs", context.open_jobs, sum(len(one.entries) for one in partitions))
+        _agree("Counters", "dying", context.dying, sum(one.dying for one in partitions))
+        _agree("Counters", "dying", context.dying, sum(len(parcel.entries) for parcel in context.parcels))
+        _agree("Counters", "ahead_bytes", context.ahead_bytes, sum(one.ahead_bytes for one in partitions))
+    context, cached = core.context, sum(one.ahead_bytes + _bytes(one._contents.values()) for one in every)
+    _agree("Counters", "the node's open_jobs", context.open_jobs, sum(len(one.entries) for one in every))
+    _agree("Counters", "cached_bytes", context.cached_bytes, cached)
+    _agree("Counters", "the number of delays", _timed(context.delays), sum(one.delayed for one in every))
+    _agree("Counters", "the number of running leases", _timed(context.leases), sum(len(one.leased) for one in every))
+    _agree("Counters", "the number of waits", _timed(core._waits), sum(one._waiting for one in core.queues.values()))
+
+
+def _check_partition(partition):
+    entries = partition.entries.values()
+    waiting = [entry for entry in entries if entry.lease is None and entry.parcel is None]
+    counted = (
+        sum(entry.lease is not None for entry in entries),
+        sum(entry.parcel is not None for entry in entries),
+        sum(entry.deliveries > 0 for entry in waiting),
+        sum(entry.timer_ms > 0 for entry in waiting),
+        _bytes(partition.ahead),
+    )
+    said = len(partition.leased), partition.dying, partition.put_back, partition.delayed, partition.ahead_bytes
+    _agree("Counters", "(leased, dying, put_back, delayed, ahead_bytes)", said, counted)
+    _agree("Counters", "what is cached and not open", partition._contents.keys() - partition.entries.keys(), set())
+    offered = {*partition._ready, *partition._lacking}
+    forgotten = [entry.offset for entry in waiting if entry.offset not in offered and partition._may_give(entry)]
+    _agree("Counters", "what may be given and is not offered", forgotten, [])
+
+
+def check_empty(core):
+    """A coordinator whose queues are finished, and which nobody has called for some time, keeps nothing."""
+    _agree("NothingLeft", "(open_jobs, cached_bytes)", (core.context.open_jobs, core.context.cached_bytes), (0, 0))
+    for queue in core.queues.values():
+        kept = queue.workers, queue._selections, queue._selected, queue._refused, queue._sending, queue.context.parcels
+        reads = queue.reads.active, queue.reads.stocked, queue.reads._backlog, queue.reads._backlog_reads
+        _agree("NothingLeft", "what a queue keeps", [one for one in (*kept, *reads) if one], [])
+
+
+def check_written(core, audit):
+    """Between two steps, the log has all that the coordinator has."""
+    for queue_id, queue in core.queues.items():
+        for partition in queue.all_partitions():
+            account = audit.account(queue_id, partition.topic_id, partition.index)
+            if partition in queue.context.dirty:
+                continue  # by loading
+            said = {
+                offset: (one.deliveries, one.has_expired, one.due_ms, _number(one.lease), _number(one.parcel))
+                for offset, one in partition.entries.items()
+            }
+            written = {offset: (*one[:4], one.parcel) for offset, one in account.entries.items()}
+            _agree("AllIsWritten", f"in memory, {account}", (partition.cursor, said), (account.cursor, written))
+
+
+def _number(numbered):
+    return b"" if numbered is None else numbered.number
+
+
+def check_trimmed(trimmed, whole, image):
+    """Rule 55: two tables say the same of all that exists."""
+    for info in image.queues.values():
+        _agree("TrimmedLog", f"queue {info.name}", *(_stored(table, info, image) for table in (trimmed, whole)))
+    _agree("TrimmedLog", "the metadata version", trimmed.metadata_version, whole.metadata_version)
+
+
+def _stored(table, info, image):
+    stored = table.queues.get(info.queue_id)
+    if stored is None:
+        return {}, {}, {}
+    topic_ids = {topic.topic_id for topic in stored.topics.values()} & image.topics.keys()
+    partitions = {key: one for key, one in stored.partitions.items() if key[0] in topic_ids and one.cursor >= 0}
+    return stored.topics, partitions, {key: one for key, one in stored.retried.items() if key[0] in image.topics}

@@ -1,0 +1,363 @@
+"""A world of queues: coordinators that replace each other, workers, an operator, and the topics that they work off."""
+
+import asyncio
+import random
+from dataclasses import replace
+
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.queue import administration, messages, queue
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import NOT_BEFORE_HEADER
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import PartitionInfo, TopicConfig, TopicInfo
+from penstock.raft.metadata.queues import QueueInfo, QueueSettings
+from penstock.v1 import queue_service_pb2 as v1
+from penstock.v1 import record_pb2
+from tests.simulation.cluster.checks import Violation
+from tests.simulation.cluster.clocks import EPOCH_S
+from tests.simulation.kernel.loop import SimLoop
+from tests.simulation.kernel.scheduler import START, Scheduler
+from tests.simulation.queues import counters
+from tests.simulation.queues.audit import JOB_BYTES, Audit
+from tests.simulation.queues.logs import DataLog, StateLog
+from tests.simulation.queues.nodes import Node
+from tests.simulation.queues.plan import SECONDS, options_of
+from tests.simulation.queues.workers import Habits, Worker
+
+TOPICS, LETTERS = ("orders", "events"), "dead"
+STALL_S = 15.0
+"""Without faults, a queue that has jobs changes within this time: leases, delays and waiting reads are shorter."""
+FINISH_S = 600.0
+EVENTS_PER_S = 60_000
+
+
+def draw_settings(rng, *, ordered):
+    """Draw the settings of a queue."""
+    return QueueSettings(
+        lease_ms=rng.choice((1_000, 1_500)),
+        max_deliveries=rng.choice((1, 2, 3, 6)),
+        dead_letter_topic=LETTERS if rng.random() < 0.85 else "",
+        ordered=ordered,
+        max_open=rng.choice((1, 4, 12, 100_000, 100_000)),
+    )
+
+
+def await_finish(audit, topics_of, run_for):
+    """Go on until no job is left, and for a moment in which calls that were under way may open some."""
+    passed_s = still_s = 0.0
+    while (left := audit.unfinished(topics_of)) or still_s < 2.5:
+        progress = audit.progress
+        run_for(0.5)
+        passed_s, still_s = passed_s + 0.5, still_s + 0.5 if progress == audit.progress else 0.0
+        if still_s > STALL_S or passed_s > FINISH_S:
+            raise Violation(f"liveness: {left}")
+
+
+class World:
+    """Runs one seed. Each kind of action is a method, which gets chance of its own."""
+
+    def __init__(self, seed, *, record=False):
+        self.options = options_of(seed)
+        self.scheduler = Scheduler(seed, record=record)
+        self.rng = self.scheduler.rng("world")
+        self.loop = SimLoop(self.scheduler, "all", lambda: 1e-5)
+        self.loop.after_turn = self._look_at_errors
+        self.audit = Audit(self.scheduler, self._is_removed)
+        self.state = StateLog(self)
+        self.logs, self.nodes, self._workers = {}, [], {}
+        self.is_calm = False
+        self.rests_until = self._outage_until = 0.0
+        self._produced = 0
+
+    # ---- what all parts use
+
+    @property
+    def wall_ms(self):
+        return int(1000 * (EPOCH_S + self.scheduler.now))
+
+    def lag_s(self):
+        is_slow = not self.is_calm and self.rng.random() < self.options.slow_share
+        return self.rng.random() * (2.0 if is_slow else 0.002 if self.is_calm else self.options.lag_s)
+
+    async def travel(self):
+        """A message is under way, and may be lost."""
+        await asyncio.sleep(self.lag_s())
+        is_bad = self.scheduler.now < self._outage_until and self.rng.random() < 0.7
+        if not self.is_calm and (is_bad or self.rng.random() < self.options.slow_share):
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, "the connection broke")
+
+    def log_of(self, topic_id, index):
+        if topic_id not in self.audit.image.topics:
+            raise PenstockError(Reason.UNKNOWN_TOPIC, "the topic was deleted")
+        return self.logs[topic_id, index]
+
+    def _is_removed(self, topic_id, index, offset):
+        log = self.logs[topic_id, index]
+        return offset < log.log_start_offset or offset in log.compacted
+
+    def spawn(self, work):
+        """Start a task that may fail as a call does."""
+        task = self.loop.create_task(work)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task):
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, Exception) and not isinstance(error, PenstockError):
+            self.scheduler.fail(error)
+
+    def guarded(self, check, *arguments):
+        try:
+            check(*arguments)
+        except Violation as violation:
+            self.scheduler.fail(violation)
+
+    def _look_at_errors(self):
+        if self.loop.errors:
+            self.scheduler.fail(self.loop.errors[0].get("exception") or RuntimeError(self.loop.errors[0]["message"]))
+
+    # ---- the course
+
+    def play(self, plan):
+        self.loop.run(self._begin)
+        for action in plan:
+            self.scheduler.at(START + action.time, self.loop.run, self._perform, action)
+        self._run_for(SECONDS)
+        self._run_for(self.rests_until - self.scheduler.now)
+        self.loop.run(self._heal)
+        self._finish()
+        self.rests_until = float("inf")
+        self._run_for(max(self.options.waits_ms) / 1000 + queue.IDLE_MS / 1000 + 3.0)
+        counters.check_empty(self.nodes[-1].coordinator.core)
+        self.audit.at_end()
+        self._run_for(0.1)
+        if self.scheduler.failure is not None:
+            raise self.scheduler.failure
+
+    def _run_for(self, seconds):
+        end = self.scheduler.now + seconds
+        while self.scheduler.now < end:
+            most = self.scheduler.events + EVENTS_PER_S
+            self.scheduler.run_until(min(end, self.scheduler.now + 1), lambda most=most: self.scheduler.events > most)
+            if self.scheduler.events > most:
+                raise Violation(f"spinning: {EVENTS_PER_S} events in a second")
+
+    def _begin(self):
+        rng, options = self.scheduler.rng("begin"), self.options
+        for name, count in ((TOPICS[0], options.partitions), (TOPICS[1], 1), (LETTERS, rng.choice((1, 2)))):
+            self._make_topic(name, count)
+        for number in range(options.queues):
+            self._make_queue(rng, f"q{number}")
+        self.nodes.append(Node(self, 1))
+        for number in range(options.queues * options.workers):
+            habits = Habits(
+                f"q{number % options.queues}", TOPICS, options.waits_ms, rng.random() < options.member_share
+            )
+            self._start_worker(number, habits)
+
+    def _start_worker(self, number, habits):
+        name = f"w{number}.{self.scheduler.number()}"
+        worker = Worker(name, habits, self._line, self, self.scheduler.rng(name))
+        self._workers[number] = habits, self.spawn(worker.run())
+
+    def _perform(self, action):
+        self.scheduler.trace(action.kind, action.value)
+        getattr(self, f"_{action.kind}")(random.Random(action.value))
+
+    def _heal(self):
+        self.scheduler.trace("heal")
+        self.is_calm, self.state.refuses_until = True, 0.0
+        self._relieve(self.nodes[-1])
+        self.nodes[-1].skew_ms = 0
+        for log in self.logs.values():
+            log.end_transaction(committed=self.rng.random() < 0.5)
+        if LETTERS not in self.audit.image.topic_ids:
+            self._make_topic(LETTERS, 1)
+
+    def _finish(self):
+        await_finish(self.audit, lambda _: TOPICS, self._run_for)
+
+    # ---- calls
+
+    async def _reach(self):
+        """Return a coordinator: mostly the last one, but also one that has not heard that it was replaced."""
+        version = self.audit.image.version
+        await self.travel()
+        alive = [node for node in self.nodes if node.coordinator.state is not CoordinatorState.CLOSED]
+        node = self.rng.choice(alive) if self.rng.random() < 0.4 else self.nodes[-1]
+        await node.await_metadata(version)
+        return node.serving()
+
+    async def _line(self, request, timeout_s):
+        if not self.is_calm and self.rng.random() < 0.05:
+            self.loop.call_later(self.lag_s(), lambda: self.spawn(self._work(request, timeout_s)))  # a router repeats
+        call = self.spawn(self._work(request, timeout_s))
+        try:
+            response = await asyncio.shield(call)
+        except asyncio.CancelledError:
+            self.loop.call_later(self.lag_s(), call.cancel)
+            raise
+        await self.travel()
+        return request.queue_id, messages.decode_response(messages.encode_response(response))
+
+    async def _work(self, request, timeout_s):
+        coordinator = await self._reach()
+        return await coordinator.work(messages.decode_request(messages.encode_request(request)), timeout_s)
+
+    async def _operate(self, handler, request):
+        return await handler(await self._reach(), request, 5.0)
+
+    # ---- metadata
+
+    def _commit(self, **changes):
+        image = self.audit.image
+        self.audit.images.append(replace(image, version=image.version + 1, **changes))
+        if self.nodes:
+            self.loop.call_later(self.lag_s(), self.nodes[-1].learn, self.audit.image)
+
+    def _make_topic(self, name, count, topic_id=None):
+        image = self.audit.image
+        topic_id = topic_id or (image.version + 1).to_bytes(16)
+        partitions = tuple(PartitionInfo(index, (1,), (1,), (), 1, 0, 0, 1) for index in range(count))
+        for index in range(count):
+            self.logs.setdefault((topic_id, index), DataLog(self, topic_id, index))
+        topics = {**image.topics, topic_id: TopicInfo(topic_id, name, TopicConfig(), partitions)}
+        self._commit(topics=topics, topic_ids={**image.topic_ids, name: topic_id})
+
+    def _delete_topic(self, name):
+        image = self.audit.image
+        topics = {topic_id: topic for topic_id, topic in image.topics.items() if topic.name != name}
+        self._commit(topics=topics, topic_ids={topic.name: topic_id for topic_id, topic in topics.items()})
+
+    def _make_queue(self, rng, name):
+        image = self.audit.image
+        info = QueueInfo(name, image.version + 1, image.version + 1, draw_settings(rng, ordered=rng.random() < 0.5))
+        self._commit(queues={**image.queues, name: info})
+
+    def _any_queue(self, rng):
+        return self.audit.image.queues[f"q{rng.randrange(self.options.queues)}"]
+
+    def _any_place(self, rng):
+        topic = self.audit.image.topics[self.audit.image.topic_ids[TOPICS[rng.random() < 0.25]]]
+        return topic.topic_id, rng.randrange(len(topic.partitions))
+
+    def _alter(self, rng):
+        info = self._any_queue(rng)
+        info = replace(info, settings=draw_settings(rng, ordered=info.settings.ordered))
+        self._commit(queues={**self.audit.image.queues, info.name: info})
+
+    def _grow(self, rng):
+        topic = self.audit.image.topics[self._any_place(rng)[0]]
+        self._make_topic(topic.name, len(topic.partitions) + 1, topic.topic_id)
+
+    def _recreate_topic(self, rng):
+        name = rng.choice(TOPICS)
+        self._delete_topic(name)
+        self._make_topic(name, rng.choice((1, 2)))
+
+    def _recreate_letters(self, rng):
+        self._delete_topic(LETTERS)
+        if rng.random() < 0.7:
+            self._make_topic(LETTERS, rng.choice((1, 2)))
+
+    def _recreate_queue(self, rng):
+        name = self._any_queue(rng).name
+        self._commit(queues={other: info for other, info in self.audit.image.queues.items() if other != name})
+        self._make_queue(rng, name)
+
+    # ---- topics
+
+    def _produce(self, rng, *, is_transactional=False):
+        records = [self._record(rng) for _ in range(rng.choice((1, 1, 2, 4, 9)))]
+        compression = rng.choice((record_pb2.COMPRESSION_NONE, record_pb2.COMPRESSION_ZSTD))
+        self.logs[self._any_place(rng)].append(
+            records, is_transactional=is_transactional, compression=compression, as_kafka=rng.random() < 0.4
+        )
+
+    def _record(self, rng):
+        self._produced += 1
+        size = JOB_BYTES + 1 if rng.random() < 0.01 else rng.choice((0, 0, 0, 600))
+        key = None if rng.random() < 0.15 else b"k%d" % rng.randrange(self.options.keys)
+        record = record_pb2.Record(key=key, value=(b"v%d" % self._produced).ljust(size))
+        if rng.random() < 0.1:
+            record.headers.add(key=NOT_BEFORE_HEADER, value=b"%d" % (self.wall_ms + rng.randrange(-500, 2_500)))
+        return record
+
+    def _transaction(self, rng):
+        self._produce(rng, is_transactional=True)
+
+    def _decide(self, rng):
+        for log in self.logs.values():
+            log.end_transaction(committed=rng.random() < 0.5)
+
+    def _trim(self, rng):
+        log = self.logs[self._any_place(rng)]
+        log.trim(rng.randint(0, log.stable_end))
+
+    def _compact(self, rng):
+        self.logs[self._any_place(rng)].compact(rng)
+
+    def _elect(self, rng):
+        self.logs[self._any_place(rng)].elect()
+
+    def _unclean(self, rng):
+        self.logs[self._any_place(rng)].elect(rng.choice((1, 2, 5)))
+
+    # ---- faults
+
+    def _replace(self, rng):
+        old, error = self.nodes[-1], PenstockError(Reason.NOT_COORDINATOR, "another node leads")
+        self.nodes.append(Node(self, len(self.nodes) + 1))
+        self.loop.call_later(rng.choice((0.0, 0.1, 2.0)) * rng.random(), old.coordinator.close, error)
+        self.audit.facts["replaced coordinators"] += 1
+
+    def _refuse(self, rng):
+        self.state.refuses_until = self.scheduler.now + 2 * rng.random()
+
+    def _outage(self, rng):
+        self._outage_until = self.scheduler.now + 2 * rng.random()
+
+    def _crash_worker(self, rng):
+        number = rng.randrange(len(self._workers))
+        habits, task = self._workers[number]
+        task.cancel()
+        self._start_worker(number, habits)
+
+    def _clock(self, rng):
+        self.nodes[-1].skew_ms = rng.randint(500, 5_000)
+        self.loop.call_later(2 * rng.random(), setattr, self.nodes[-1], "skew_ms", 0)
+
+    def _pressure(self, rng):
+        """Other coordinators of the node take all its cache, or all its open jobs, for a while."""
+        setattr(self.nodes[-1].others, rng.choice(("cached_bytes", "open_jobs")), 1 << 30)
+        self.loop.call_later(3 * rng.random(), self._relieve, self.nodes[-1])
+
+    def _relieve(self, node):
+        node.others.cached_bytes = node.others.open_jobs = 0
+
+    # ---- the operator
+
+    def _retry(self, rng):
+        request = v1.RetryJobsRequest(queue=self._any_queue(rng).name, max_jobs=rng.choice((0, 0, 1)))
+        self.spawn(self._operate(administration.retry, request))
+
+    def _purge(self, rng):
+        (topic_id, index), name = self._any_place(rng), self._any_queue(rng).name
+        offset = rng.randint(0, self.logs[topic_id, index].stable_end)
+        below = v1.QueueOffset(topic=self.audit.image.topics[topic_id].name, topic_id=topic_id, partition=index)
+        below.offset = offset
+        self.audit.on_purge(topic_id, index, offset)
+        self.spawn(self._operate(administration.purge, v1.PurgeQueueRequest(queue=name, below=[below])))
+
+    def _rest(self, rng):
+        """All workers pause until the queues have forgotten them. Then one may be reset."""
+        self.rests_until = self.scheduler.now + max(self.options.waits_ms) / 1000 + queue.IDLE_MS / 1000 + 4.0
+        if rng.random() < 0.6:
+            where = rng.choice(({"earliest": {}}, {"latest": {}}, {"forget": True}))
+            request = v1.ResetQueueRequest(queue=self._any_queue(rng).name, **where)
+            self.loop.call_at(self.rests_until - 1.0, lambda: self.spawn(self._reset(request)))
+
+    async def _reset(self, request):
+        self.audit.may_reset = True
+        await self._operate(administration.reset, request)
+        self.audit.facts["resets"] += 1
