@@ -70,6 +70,7 @@ TABLES = {
     "publishing": "tests.simulation.cluster.publishing_mutants",
     "transactions": "tests.simulation.transactions.mutants",
     "copying": "tests.simulation.copying.mutants",
+    "queues": "tests.simulation.queues.mutants",
 }
 
 

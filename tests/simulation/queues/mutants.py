@@ -1,0 +1,269 @@
+"""Deliberate bugs of queues: each of rules 47 to 58 taken away. The worlds of queues must show each."""
+
+from penstock.node.coordinators.queue import core, records
+from penstock.node.coordinators.queue.coordinator import QueueCoordinator
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore
+from penstock.node.coordinators.queue.messages import DONE, EXTEND, GONE, WorkerResponse
+from penstock.node.coordinators.queue.partition import CoordinatorContext, QueueContext, QueuePartition
+from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.requests.queues import leader_reads
+from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
+from tests.simulation.members.mutants import _rewritten
+from tests.simulation.queues import run
+from tests.simulation.transactions.mutants import Mutant
+
+BUDGET = 1_000
+_step, _submit, _write = QueueCoordinatorCore.step, QueueCoordinatorCore.submit, QueueCoordinator._write
+_expire, _load_queue = QueuePartition.expire, records.load_queue
+
+
+def caught(mutant, seeds):
+    """Return the first of these seeds whose world violates an invariant. A mere exception does not count."""
+    with mutant.apply():
+        for seed in seeds:
+            failure = run(seed).failure
+            if failure is not None and not failure.startswith("Traceback"):
+                return seed
+    return None
+
+
+def _answered_at_once(is_meant):
+    def step(self, given):
+        made = _step(self, given)
+        early = [one for one in made.answers if isinstance(one[1], WorkerResponse) and is_meant(one[0].request, one[1])]
+        for call, answer in early:
+            call.reply(answer)
+        return made._replace(answers=[one for one in made.answers if one not in early])
+
+    return QueueCoordinatorCore, "step", step
+
+
+def _only(action):
+    return lambda request, _: not request.max_jobs and [one.action for one in request.settlements] == [action]
+
+
+def _gone_at_once(self, call):
+    request, queue = call.request, self.queues.get(call.request.queue_id)
+    if queue is not None and not request.max_jobs and len(request.settlements) == 1:
+        topic_id, index, offset, *_ = request.settlements[0]
+        for partition in queue.partitions.get(topic_id, [])[index : index + 1]:
+            if offset < partition.cursor and offset not in partition.entries:
+                call.reply(WorkerResponse([GONE]))
+                return
+    _submit(self, call)
+
+
+def _expire_in_memory(self, entry):
+    _expire(self, entry)
+    if entry.offset in self.entries and entry.parcel is None:
+        del self.changed[entry.offset]
+
+
+def _send_at_once(self):
+    for order in self._writing.parcels:
+        self._spawn(self._send(order))
+    self._writing = self._writing._replace(parcels=())
+    _write(self)
+
+
+def _loaded_without(**forgotten):
+    def load_queue(queue, stored, image):
+        for partition in stored.partitions.values():
+            entries = partition.entries.items()
+            partition.entries = {offset: (*own, state._replace(**forgotten)) for offset, (*own, state) in entries}
+        return _load_queue(queue, stored, image)
+
+    return core, "load_queue", load_queue
+
+
+def _mutant(name, rule, what, change, *, first_seed=0):
+    """`change`: a patch, or what `_rewritten` makes one of."""
+    return Mutant(name, rule, what, (change if len(change) == 3 else _rewritten(*change),), BUDGET, first_seed)
+
+
+MUTANTS = [
+    _mutant(
+        "a lease at once",
+        "47",
+        "jobs are given before their leases are committed",
+        _answered_at_once(lambda _, answer: answer.jobs),
+    ),
+    _mutant(
+        "an extension at once",
+        "47",
+        "an extension is confirmed before it is committed",
+        _answered_at_once(_only(EXTEND)),
+    ),
+    _mutant(
+        "a settlement at once",
+        "47",
+        "DONE is confirmed before it is committed",
+        _answered_at_once(_only(DONE)),
+    ),
+    _mutant(
+        "GONE at once",
+        "47",
+        "a repeated DONE hears GONE while its original is not committed",
+        (QueueCoordinatorCore, "submit", _gone_at_once),
+    ),
+    _mutant(
+        "leases forgotten at loading",
+        "48",
+        "a new coordinator takes leased records for waiting ones",
+        _loaded_without(lease=None),
+    ),
+    _mutant(
+        "expiry not written",
+        "48",
+        "the end of a lease is only in memory, so the next coordinator revives it",
+        (QueuePartition, "expire", _expire_in_memory),
+    ),
+    _mutant(
+        "purge drops leased entries",
+        "48",
+        "a purge or a trim takes a record from its worker",
+        (QueuePartition, "sweep", "entry.lease is None and ", ""),
+    ),
+    _mutant(
+        "leases end early",
+        "48",
+        "a lease ends before its worker believes so",
+        (core, "LEASE_GRACE_MS", -200),
+    ),
+    _mutant(
+        "any lease counts",
+        "49",
+        "a settlement of an earlier delivery counts for the present one",
+        (QueuePartition, "settle", "lease.number == number if number", "True if number"),
+    ),
+    _mutant(
+        "numbers without the epoch",
+        "49",
+        "a new coordinator gives the lease numbers of its predecessor again",
+        (CoordinatorContext, "new_number", "self.leader_epoch", "0"),
+    ),
+    _mutant(
+        "a replaced coordinator judges",
+        "49",
+        "a lease of a later coordinator is said to be lost",
+        (QueueCoordinatorCore, "_receive", "settlement.lease >= later", "False"),
+    ),
+    _mutant(
+        "cursor without entries",
+        "50",
+        "a record that is not leased at once is not written",
+        (QueuePartition, "_insert", "self._note(entry.offset)", "self.queue.dirty[self] = None"),
+    ),
+    _mutant(
+        "a cut log is not checked again",
+        "50",
+        "after an unclean election the cursor goes to the log's end, not to where the log diverges",
+        (QueuePartition, "diverge", "self.cursor_epoch if last_epoch is None", "NO_EPOCH if last_epoch is None"),
+    ),
+    _mutant(
+        "putting back frees the key",
+        "51",
+        "a record is given while an earlier one of its key waits",
+        (QueuePartition, "_may_give", "self._keys[hashed][0] == entry.offset and ", ""),
+    ),
+    _mutant(
+        "leases of the key ignored",
+        "51",
+        "a retried record is given while a later one of its key is leased",
+        (QueuePartition, "_may_give", " and hashed not in self._leased_keys", ""),
+    ),
+    _mutant(
+        "wakes early",
+        "52",
+        "delays end too soon",
+        (QueueCoordinatorCore, "step", "take_due(context.trusted_ms,", "take_due(context.trusted_ms + 400,"),
+    ),
+    _mutant(
+        "any clock",
+        "52",
+        "delays end by a clock that is not trusted",
+        (QueueCoordinatorCore, "_begin", "given.is_clock_trusted", "True"),
+    ),
+    _mutant(
+        "counts forgotten",
+        "53",
+        "a new coordinator counts deliveries from 0",
+        _loaded_without(deliveries=0),
+    ),
+    _mutant(
+        "a lowered limit is not seen",
+        "53",
+        "a waiting record is given although it has had all deliveries that the queue now allows",
+        (QueuePartition, "give_ready", " or entry.deliveries >= most", ""),
+    ),
+    _mutant(
+        "sent early",
+        "54",
+        "a parcel is published before it is committed",
+        (QueueCoordinator, "_write", _send_at_once),
+    ),
+    _mutant(
+        "renumbered",
+        "54",
+        "a parcel that is sent again has another number",
+        (Queue, "_refuse", "self.dead_letter_error = error", "parcel.source.repack(parcel)"),
+    ),
+    _mutant(
+        "gone early",
+        "54",
+        "the records of a parcel go although its letters were not confirmed",
+        (Queue, "on_parcel", "error is not None", "False"),
+    ),
+    _mutant(
+        "trimmed early",
+        "55",
+        "the log is trimmed before the last piece of the state is written again",
+        (
+            QueueCoordinatorCore,
+            "_restate",
+            "True) is None:\n        return None",
+            "True) is None:\n        return self._restating and self._restated_from",
+        ),
+    ),
+    _mutant(
+        "released by member id",
+        "56",
+        "a release without a lease number ends the member's present lease",
+        (QueuePartition, "settle", "(not number or entry.has_expired)", "entry.has_expired"),
+    ),
+    _mutant(
+        "released after an expiry",
+        "56",
+        "a release of the delivery that has expired ends the next one",
+        (QueuePartition, "settle", "(not number or entry.has_expired)", "not number"),
+    ),
+    _mutant(
+        "no limit",
+        "57",
+        "records are opened beyond max_open",
+        (QueueContext, "is_full", False),
+    ),
+    _mutant(
+        "uncommitted",
+        "58",
+        "records of open and aborted transactions are jobs",
+        (leader_reads, "ISOLATION_READ_COMMITTED", ISOLATION_READ_UNCOMMITTED),
+    ),
+    _mutant(
+        "topics by name",
+        "58",
+        "in a topic that was made again, the queue does not begin at the start",
+        (Queue, "follow", "self._begin(topic, ())", "self._begin(topic, [1])"),
+    ),
+    _mutant(
+        "queues by name",
+        "58",
+        "a call for a deleted queue is served by the one that has its name now",
+        (
+            QueueCoordinatorCore,
+            "_queue",
+            "if info is None or info.queue_id != queue_id:",
+            "if not (queue_id := info and info.queue_id):",
+        ),
+    ),
+]
