@@ -65,7 +65,7 @@ def light(page: Page) -> None:
 
 def queue(page: Page) -> None:
     """A queue with its workers. It needs more height."""
-    page.set_viewport_size({"width": SIZE["width"], "height": 1080})
+    page.set_viewport_size({"width": SIZE["width"], "height": 864})
     page.goto("/#/queues/packing")
     page.get_by_text("0/s").wait_for()
     take(page, "queue")
