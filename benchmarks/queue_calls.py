@@ -3,13 +3,17 @@
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from typing import TYPE_CHECKING
 
 import grpc
+from google.protobuf.duration_pb2 import Duration
 
 from penstock.protocol.calls import answer_of
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
+
+if TYPE_CHECKING:
+    from penstock.v1.queue_service_pb2_grpc import QueueServiceAsyncStub
 
 CALL_TIMEOUT_S = 60.0
 
@@ -22,7 +26,7 @@ class Queue:
     node_id: int
     """The coordinator."""
     address: str
-    stub: QueueServiceStub
+    stub: "QueueServiceAsyncStub"
 
     async def take(self, most: int, wait_s: float, done: Sequence[pb.Job] = ()) -> Sequence[pb.Job]:
         """Settle jobs as done, and take others. Raises RuntimeError unless each settlement is confirmed."""
@@ -30,7 +34,7 @@ class Queue:
             queue=self.name,
             topics=[self.name],
             max_jobs=most,
-            wait=timedelta(seconds=wait_s),
+            wait=Duration(seconds=int(wait_s), nanos=int(wait_s % 1 * 1e9)),
             settlements=[pb.Settlement(receipt=job.receipt, action=pb.SETTLEMENT_ACTION_DONE) for job in done],
         )
         response: pb.TakeResponse = await answer_of(self.stub.Take(request, timeout=CALL_TIMEOUT_S))

@@ -15,8 +15,9 @@ import os
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from pathlib import Path
+
+from google.protobuf.duration_pb2 import Duration
 
 from benchmarks.cluster import new_cluster
 from benchmarks.procfs import usage
@@ -104,7 +105,7 @@ async def fill(bootstrap: str, count: int, *, delayed: bool) -> None:
 async def behind_a_stuck_job(cluster: DevCluster, jobs: int) -> Stuck:
     """Settle so many jobs behind one that stays leased. Raises RuntimeError unless each is settled exactly once."""
     await fill(cluster.bootstrap, 1 + jobs, delayed=False)
-    settings = QueueSettings(lease=timedelta(milliseconds=MAX_LEASE_MS))
+    settings = QueueSettings(lease=Duration(seconds=MAX_LEASE_MS // 1000))
     async with Admin(cluster.bootstrap) as admin, new_queue(cluster.bootstrap, NAME, settings) as queue:
         gauge = Gauge(cluster, admin, queue)
         sizes = [await gauge.read()]

@@ -425,6 +425,7 @@ async def _queue_tail(bootstrap: str, workload: Workload) -> Load:
                 await queue.settle(jobs)
 
     async with new_queue(bootstrap, workload.name) as queue, _paced_producer(bootstrap, workload) as producer:
+        await queue.take(1, 0.0)  # waits until the coordinator is ready, so that no backlog forms
         async with asyncio.TaskGroup() as group:
             for _ in range(workload.clients):
                 group.create_task(work(queue))
