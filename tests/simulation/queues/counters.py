@@ -1,6 +1,7 @@
 """Looks into coordinators: counters agree with entries, memory with the log, and a trimmed log with its history."""
 
 from penstock.node.coordinators.queue.partition import CACHED_BYTES
+from penstock.node.coordinators.queue.reads import ReadKind
 from tests.simulation.cluster.checks import Violation
 
 CHECKED_SHARE = 0.2
@@ -56,6 +57,19 @@ def _check_partition(partition):
     offered = {*partition._ready, *partition._lacking}
     forgotten = [entry.offset for entry in waiting if entry.offset not in offered and partition._may_give(entry)]
     _agree("Counters", "what may be given and is not offered", forgotten, [])
+
+
+def check_awake(core):
+    """After a step that leaves no work, no call waits for a job that is at hand, or that nobody has begun to read."""
+    for queue in () if core.has_work else core.queues.values():
+        reads, is_full = queue.reads, queue.context.is_full
+        for partition in (one for selection in queue._awaited for one in selection.members):
+            open_ones = [entry.offset for entry in partition.entries.values() if partition._may_give(entry)]
+            if any(offset in partition._contents for offset in open_ones) or (partition.ahead and not is_full):
+                raise Violation(f"Awake: a call waits, and partition {partition.index} has a job at hand")
+            is_reading = reads._backlog_reads or reads._is_reading(partition, ReadKind.AHEAD) or reads._failed
+            if (open_ones or (partition.unread and not is_full)) and not is_reading:
+                raise Violation(f"Awake: a call waits, and partition {partition.index} has a job that is not read")
 
 
 def check_empty(core):

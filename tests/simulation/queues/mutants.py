@@ -1,5 +1,7 @@
 """Deliberate bugs of queues: each of rules 47 to 58 taken away. The worlds of queues must show each."""
 
+from unittest import mock
+
 from penstock.node.coordinators.queue import core, records
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
@@ -9,7 +11,7 @@ from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.requests.queues import leader_reads
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
 from tests.simulation.members.mutants import _rewritten
-from tests.simulation.queues import run
+from tests.simulation.queues import counters, run
 from tests.simulation.transactions.mutants import Mutant
 
 BUDGET = 1_000
@@ -18,8 +20,8 @@ _expire, _load_queue = QueuePartition.expire, records.load_queue
 
 
 def caught(mutant, seeds):
-    """Return the first of these seeds whose world violates an invariant. A mere exception does not count."""
-    with mutant.apply():
+    """Return the first of these seeds whose audit fails. An exception or a look into the memory does not count."""
+    with mutant.apply(), mock.patch.object(counters, "CHECKED_SHARE", 0.0):
         for seed in seeds:
             failure = run(seed).failure
             if failure is not None and not failure.startswith("Traceback"):

@@ -18,6 +18,7 @@ from tests.simulation.queues import counters
 from tests.simulation.queues.logs import StateReplica
 
 TICK_S = 0.25
+MANY_JOBS = 10_000
 
 
 class Node:
@@ -26,6 +27,7 @@ class Node:
     def __init__(self, world, leader_epoch):
         self._world, self._looks = world, world.scheduler.rng("counters")
         self.image = world.audit.images[max(0, len(world.audit.images) - 1 - world.rng.choice((0, 0, 1, 3)))]
+        self._has_room = True
         self.skew_ms = 0
         """Not 0: the clock is not trusted."""
         self.others = SimpleNamespace(cached_bytes=0, open_jobs=0)
@@ -52,11 +54,16 @@ class Node:
 
     def _checked_step(self, given):
         world, core = self._world, self.coordinator.core
-        if self._looks.random() < counters.CHECKED_SHARE:
-            counters.check_counters(core)
-            if world.state.leader is self._replica:
-                counters.check_written(core, world.audit)
-        return self._step(given)
+        self._has_room = self._has_room and given.open_limit > MANY_JOBS
+        if self._looks.random() >= counters.CHECKED_SHARE:
+            return self._step(given)
+        counters.check_counters(core)
+        if world.state.leader is self._replica:
+            counters.check_written(core, world.audit)
+        step = self._step(given)
+        if self._has_room:  # room that other queues make is seen only at the next tick
+            counters.check_awake(core)
+        return step
 
     def _tick(self):
         if self.coordinator.state is not CoordinatorState.CLOSED:

@@ -27,6 +27,8 @@ SHARES = {
     "frail": 10,
     "copying": 12,
     "transactions": 8,
+    "queueing": 8,
+    "queues": 6,
     "members": 6,
     "consensus": 5,
     "replication": 5,

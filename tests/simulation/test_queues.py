@@ -1,0 +1,54 @@
+"""Worlds of queues: some seeds of both kinds, and each deliberate bug."""
+
+from collections import Counter
+
+import pytest
+
+from tests.simulation import queueing, queues
+from tests.simulation.queues import mutants
+
+NEAR = 300
+"""Seeds to try from a mutant's first one on. If more are needed, the worlds have changed: update the first seed."""
+LONG = pytest.mark.long
+COMMON = ("done", "letters", "expiries", "extensions", "delays", "full queues", "late settlements")
+RARE = ("trims of the state", "retried jobs", "purged or vanished")
+
+
+def facts_of(worlds, seeds):
+    facts = Counter()
+    for seed in seeds:
+        result = worlds.run(seed)
+        assert result.failure is None, f"replay: make replay WORLD={worlds.__name__.rpartition('.')[2]} SEED={seed}"
+        facts.update(result.facts)
+    return facts
+
+
+@pytest.mark.parametrize(
+    ("seeds", "shown"),
+    [
+        pytest.param(range(14), COMMON, id="from 0"),
+        pytest.param(range(14, 100), (*RARE, "resets", "cursors that went back"), id="from 14", marks=LONG),
+    ],
+)
+def test_each_job_is_done_or_one_dead_letter_and_has_one_worker_at_a_time(seeds, shown):
+    facts = facts_of(queues, seeds)
+    assert all(facts[what] for what in shown), facts
+
+
+@pytest.mark.parametrize(
+    "seeds", [pytest.param(range(1), id="from 0"), pytest.param(range(1, 5), id="from 1", marks=LONG)]
+)
+def test_the_same_holds_in_whole_clusters(seeds):
+    assert facts_of(queueing, seeds)["done"]
+
+
+@pytest.mark.parametrize("worlds", [queues, pytest.param(queueing, marks=LONG)], ids=["queues", "queueing"])
+def test_a_seed_is_the_same_world_each_time(worlds):
+    assert worlds.run(1).hash == worlds.run(1, worlds.from_json(worlds.to_json(worlds.plan_of(1)))).hash
+
+
+@pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_deliberate_bug_is_caught(mutant):
+    seed = mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + NEAR))
+    assert seed is not None
+    assert queues.run(seed).failure is None
