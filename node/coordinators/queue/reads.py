@@ -144,15 +144,15 @@ class ReadPlanner:
         is_early = coordinator.has_spare_cache and queue.ahead_bytes < QUEUE_AHEAD_BYTES
         turns: list[QueuePartition] = []
         for partition in self._backlog:
-            if self._backlog_reads + len(turns) >= most:
+            if self._backlog_reads >= most:
                 break
             if (is_early or self._is_awaited(partition)) and (not queue.is_full or self._lacks(partition)):
                 turns.append(partition)
+                if (read := self._of_backlog(partition)) is not None:  # else the next one has its turn
+                    reads.append(self._begin(read))
         for partition in turns:
             del self._backlog[partition]
             queue.to_plan[partition] = None  # it may need the other kind of read too
-            if (read := self._of_backlog(partition)) is not None:
-                reads.append(self._begin(read))
         return reads
 
     def _plan(self, partition: QueuePartition) -> QueueRead | None:

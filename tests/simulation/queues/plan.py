@@ -24,7 +24,7 @@ FAULTS = {
     "recreate_topic": 0.1,
     "recreate_letters": 0.1,
     "recreate_queue": 0.05,
-    "retry": 0.6,
+    "retry": 1.2,
     "purge": 0.15,
     "trim": 0.2,
     "compact": 0.2,
