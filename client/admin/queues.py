@@ -333,7 +333,7 @@ async def list_leases(caller: AdminCaller, name: str, worker: str | None, limit:
     most = limits.MAX_OPEN_JOBS if limit is None else limit
     _check_number("limit", most, 1, MAX_OFFSET)
     leases: list[JobLease] = []
-    request = pb.ListLeasesRequest(queue=name, worker=worker)
+    request = pb.ListLeasesRequest(queue=name, worker=worker or "")
     while True:
         request.page_size = min(PAGE_SIZE, most - len(leases))
         answer = await caller.read(lambda c: c.queues.ListLeases, request, pb.ListLeasesResponse)

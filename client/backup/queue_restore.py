@@ -43,7 +43,7 @@ def _restoring(queue: str) -> Iterator[None]:
 
 
 def _refusal(queue: str, why: str) -> BackupError:
-    return BackupError(f"queue {queue!r} cannot be restored: {why}. Then run this again; or use --no-queues")
+    return BackupError(f"queue {queue!r} cannot be restored: {why}. Run this again afterwards, or use --no-queues")
 
 
 class QueueRestore:
@@ -91,7 +91,7 @@ class QueueRestore:
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise
-            raise _refusal(first, "the cluster's version has no queues, so upgrade it") from error
+            raise _refusal(first, "the cluster's version has no queues: upgrade it") from error
 
     def _topics_of(self, saved: QueueBackup) -> list[TopicToRestore]:
         return [target for target in self._found if target.topic.name in saved.topics]
