@@ -63,9 +63,9 @@ REQUESTS = {
     "DescribeAcls": asked(3, resource_type_filter=1, pattern_type_filter=1, operation=1, permission_type=1),
     "CreateAcls": asked(3, creations=[(2, "x", 3, "User:x", "*", 3, 3)]),
     "DeleteAcls": asked(3, filters=[(2, "none", 3, None, None, 1, 1)]),
-    "DescribeConfigs": asked(4, resources=[(2, NAME, None), (4, "1", None)]),
-    "AlterConfigs": asked(2, resources=[(2, NAME, []), (4, "1", [])], validate_only=True),
-    "IncrementalAlterConfigs": asked(1, resources=[(2, NAME, []), (4, "1", [])], validate_only=True),
+    "DescribeConfigs": asked(4, resources=[(2, NAME, None), (32, NAME, None), (4, "1", None)]),
+    "AlterConfigs": asked(2, resources=[(2, NAME, []), (32, NAME, []), (4, "1", [])], validate_only=True),
+    "IncrementalAlterConfigs": asked(1, resources=[(2, NAME, []), (32, NAME, []), (4, "1", [])], validate_only=True),
     "DescribeLogDirs": asked(4, topics=None),
     "CreatePartitions": asked(3, topics=[(NAME, 2, None)], timeout_ms=9000, validate_only=True),
     "DeleteGroups": asked(2, groups_names=[NAME]),
@@ -86,11 +86,22 @@ REQUESTS = {
     ),
     "ConsumerGroupDescribe": asked(0, group_ids=[NAME]),
     "DescribeTopicPartitions": asked(0, topics=[(NAME,)]),
+    "ShareGroupHeartbeat": asked(1, group_id=NAME, member_id="m", subscribed_topic_names=[NAME]),
+    "ShareGroupDescribe": asked(1, group_ids=[NAME]),
+    "ShareFetch": asked(2, group_id=NAME, member_id="m"),
+    "ShareAcknowledge": asked(2, group_id=NAME, member_id="m", share_session_epoch=1),
+    "DescribeShareGroupOffsets": asked(1, groups=[(NAME, [(NAME, [0])])]),
+    "AlterShareGroupOffsets": asked(0, group_id=NAME, topics=[(NAME, [(0, 0)])]),
+    "DeleteShareGroupOffsets": asked(0, group_id=NAME, topics=[(NAME,)]),
 }
 OTHERS = {"ListGroups", "FindCoordinator", "DescribeCluster", "ListTransactions"}
 """Tested below."""
 ELSEWHERE = {("Produce", TRANSACTIONAL_ID), ("ConsumerGroupDescribe", TOPIC), ("DescribeTransactions", TOPIC)}
 """These rights matter for transactional batches, for groups with members, and for transactions that have written."""
+ELSEWHERE |= {
+    (api, TOPIC) for api in ("ShareGroupDescribe", "ShareFetch", "ShareAcknowledge", "DeleteShareGroupOffsets")
+}
+"""And these for share groups that exist: see test_share_groups.py."""
 
 
 def test_each_api_has_a_rule_and_a_test() -> None:

@@ -38,7 +38,7 @@ from penstock.node.listeners.kafka.messages.describe_configs import (
 )
 from penstock.node.listeners.kafka.shares import settings as share_settings
 from penstock.node.listeners.kafka.shares.administration import alter_share_group, settings_of_group
-from penstock.node.listeners.kafka.shares.lookup import SHARE_DEFAULTS
+from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
 from penstock.node.listeners.kafka.topic_lookup import valid_topic_of
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.errors import PenstockError

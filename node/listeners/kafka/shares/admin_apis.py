@@ -21,8 +21,9 @@ from penstock.node.listeners.kafka.messages.share_group_describe import (
 )
 from penstock.node.listeners.kafka.metadata import NOT_ASKED
 from penstock.node.listeners.kafka.shares.administration import EMPTY, STABLE, UNUSED_S, when_unused
-from penstock.node.listeners.kafka.shares.lookup import CHANGE_TIMEOUT_S, SHARE_DEFAULTS, members_of
+from penstock.node.listeners.kafka.shares.lookup import CHANGE_TIMEOUT_S, members_of
 from penstock.node.listeners.kafka.shares.membership import ShareGroup, ShareMember
+from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
 from penstock.node.listeners.kafka.topic_lookup import topic_of
 from penstock.node.process.clock import loop_s
 from penstock.node.process.scheduling import LoopWorkBudget

@@ -9,8 +9,8 @@ from functools import partial
 
 from penstock.node.coordinators.queue.queue import IDLE_MS
 from penstock.node.listeners.kafka.api import MAX_CONTROLLER_S, RequestContext
-from penstock.node.listeners.kafka.shares.lookup import CHANGE_TIMEOUT_S, SHARE_DEFAULTS, members_of
-from penstock.node.listeners.kafka.shares.settings import changed, values_of
+from penstock.node.listeners.kafka.shares.lookup import CHANGE_TIMEOUT_S, members_of
+from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS, changed, values_of
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.queues.settings import ms_of
 from penstock.protocol.errors import PenstockError

@@ -30,8 +30,16 @@ from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
 from penstock.node.listeners.kafka.api import RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, expected
 from penstock.node.listeners.kafka.shares.acknowledgements import AcknowledgedRange, Refusal, actions_of, refusals_of
-from penstock.node.listeners.kafka.shares.lookup import SHARE_DEFAULTS, check_ids
-from penstock.node.listeners.kafka.shares.session import CLOSES, OPENS, SessionKey, SessionRequest, ShareSessions
+from penstock.node.listeners.kafka.shares.lookup import check_ids
+from penstock.node.listeners.kafka.shares.session import (
+    CLOSES,
+    MAX_SESSION_PARTITIONS,
+    OPENS,
+    SessionKey,
+    SessionRequest,
+    ShareSessions,
+)
+from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
 from penstock.node.listeners.kafka.throttling import LONGEST_WAIT_S, charge_fetched, meter_of, user_of
 from penstock.node.listeners.kafka.topic_lookup import code_for, topic_of
 from penstock.node.process.clock import loop_s, monotonic_ms
@@ -109,6 +117,9 @@ class ShareExchange:
         request = self._request
         self._context.permissions.check(GROUP, request.queue)
         check_ids(request.queue, request.member_id)
+        if len(request.named) > MAX_SESSION_PARTITIONS:
+            text = f"the request names {len(request.named)} partitions, the limit is {MAX_SESSION_PARTITIONS}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
         if request.is_fetch and request.epoch == OPENS and any(request.named.values()):
             raise PenstockError(Reason.INVALID_ARGUMENT, "a fetch that opens a share session can acknowledge nothing")
 

@@ -25,6 +25,8 @@ YIELD_MS = 10
 """For a client that asks one node at a time: it waits no longer here while other nodes have jobs."""
 _ASKS_IN_TURN = ("librdkafka", "confluent-kafka")
 """How the names of the libraries begin that do so in any mode."""
+_OPENS_ANEW = frozenset({ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH})
+"""After any other refusal, a client that asks again at once would get the same."""
 _NO_LEADER = LeaderHint(-1, -1)
 
 Data = TypeVar("Data")
@@ -38,7 +40,7 @@ async def share_fetch(request: fetching.ShareFetchRequest, context: RequestConte
         exchange = ShareExchange(own, context)
     except (SessionError, PenstockError) as error:
         code, text = _whole_refusal(error)
-        if code not in {ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH}:
+        if code not in _OPENS_ANEW:
             await asyncio.sleep(PAUSE_S)
         return fetching.ShareFetchResponse(0, code, text)
     await exchange.run(_demand(request, context))

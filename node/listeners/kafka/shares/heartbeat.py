@@ -11,13 +11,7 @@ from penstock.node.listeners.kafka.messages.share_group_heartbeat import (
     ShareGroupHeartbeatResponse,
     TopicPartitions,
 )
-from penstock.node.listeners.kafka.shares.lookup import (
-    CHANGE_TIMEOUT_S,
-    SHARE_DEFAULTS,
-    check_ids,
-    share_groups,
-    term_of,
-)
+from penstock.node.listeners.kafka.shares.lookup import CHANGE_TIMEOUT_S, check_ids, share_groups, term_of
 from penstock.node.listeners.kafka.shares.membership import (
     JOINS,
     LEAVES,
@@ -26,10 +20,11 @@ from penstock.node.listeners.kafka.shares.membership import (
     ShareMember,
     check_topics,
 )
+from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_HOST, MAX_MEMBER_ID
-from penstock.protocol.reasons import Reason
+from penstock.protocol.reasons import Outcome, Reason
 
 INTERVAL_MS = 5_000
 """Kafka's default."""
@@ -77,7 +72,12 @@ async def _serve(name: str, beat: ShareHeartbeat, context: RequestContext) -> Sh
     term_of(context, name)  # only the coordinator creates the queue
     queue = await context.services.queues.changes.ensure(name, SHARE_DEFAULTS, CHANGE_TIMEOUT_S)
     group, member = share_groups(context).hear(name, term_of(context, name), beat, monotonic_ms())
-    assignment = await _begin(name, queue.queue_id, member, context)
+    try:
+        assignment = await _begin(name, queue.queue_id, member, context)
+    except PenstockError as error:
+        if error.outcome is Outcome.DEFINITE:  # its client ends, and must not keep the group from being changed
+            share_groups(context).leave(name, group.term, beat, monotonic_ms())
+        raise
     group.assign(member, assignment)
     member.queue_id = queue.queue_id
     told = None

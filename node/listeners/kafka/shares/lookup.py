@@ -6,11 +6,8 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_ID
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.queues import QueueSettings, name_problem
-from penstock.v1.queue_service_pb2 import QUEUE_START_LATEST
+from penstock.raft.metadata.queues import name_problem
 
-SHARE_DEFAULTS = QueueSettings(start=QUEUE_START_LATEST)
-"""Of a queue that one of Kafka's clients creates."""
 CHANGE_TIMEOUT_S = 10.0
 _GROUPS = StateKey[ShareGroups]()
 

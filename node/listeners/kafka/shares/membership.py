@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from penstock.node.listeners.kafka.groups.reconciliation import StaleConnectionFence
-from penstock.node.listeners.kafka.late_requests import may_be_late
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_QUEUE_TOPICS, MAX_TOPIC_NAME
 from penstock.protocol.reasons import Reason
@@ -100,7 +99,7 @@ class ShareGroups:
         group = self.find(name, term, now_ms) or ShareGroup(term)
         member = group.members.get(beat.member_id) or self._new_member(name, group, beat)
         if not member.order.admits(beat.connection_id):
-            raise may_be_late()
+            raise PenstockError(Reason.COORDINATOR_LOADING, "the member has gone on with a later connection")
         if beat.epoch > member.epoch:
             raise PenstockError(Reason.STALE_GENERATION, f"the member has epoch {member.epoch}, not {beat.epoch}")
         if beat.topics is not None:

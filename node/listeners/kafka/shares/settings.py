@@ -4,12 +4,13 @@ import re
 from collections.abc import Iterable
 
 from penstock.node.listeners.kafka.admin.topic_settings import ConfigType
-from penstock.node.listeners.kafka.shares.lookup import SHARE_DEFAULTS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.queues import QueueSettings, settings_problem
 from penstock.v1.queue_service_pb2 import QUEUE_START_BY_DURATION, QUEUE_START_EARLIEST, QUEUE_START_LATEST
 
+SHARE_DEFAULTS = QueueSettings(start=QUEUE_START_LATEST)
+"""Of a queue that one of Kafka's clients creates."""
 LEASE, DELIVERIES = "share.record.lock.duration.ms", "share.delivery.count.limit"
 START, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"

@@ -50,6 +50,15 @@ from penstock.node.listeners.kafka.messages.offset_for_leader_epoch import (
     OffsetForLeaderTopic,
 )
 from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.listeners.kafka.messages.share_acknowledge import (
+    AcknowledgePartition,
+    AcknowledgeTopic,
+    ShareAcknowledgeRequest,
+)
+from penstock.node.listeners.kafka.messages.share_fetch import FetchPartition as SharedPartition
+from penstock.node.listeners.kafka.messages.share_fetch import FetchTopic as SharedTopic
+from penstock.node.listeners.kafka.messages.share_fetch import ShareFetchRequest
+from penstock.node.listeners.kafka.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
 from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
@@ -82,6 +91,8 @@ REQUESTS = {
     "Heartbeat": HeartbeatRequest("g", 5, "m"),
     "LeaveGroup": LeaveGroupRequest("g", "m", [MemberIdentity("m")]),
     "ConsumerGroupHeartbeat": ConsumerGroupHeartbeatRequest("g", "m", 5),
+    "ShareGroupHeartbeat": ShareGroupHeartbeatRequest("g", "m", 5),
+    "ShareFetch": ShareFetchRequest("g", "m", topics=[SharedTopic(TOPIC_ID, [SharedPartition(0)])]),
     "OffsetCommit": OffsetCommitRequest(
         "g", 5, "m", topics=[OffsetCommitRequestTopic("t", TOPIC_ID, partitions=[OFFSET])]
     ),
@@ -115,6 +126,7 @@ class Refusing:
             topic_named=lambda name: IMAGE.topics[IMAGE.topic_ids[name]],
             topic_of=IMAGE.topics.__getitem__,
             leader_of=self._refuse,
+            known=self._refuse,
             late_schemas=SimpleNamespace(answer=lambda error: error),
             owners=NO_OWNERS,
         )
@@ -198,6 +210,20 @@ async def test_clients_know_each_code_that_they_can_get(api: str) -> None:
                 assert found or ErrorCode.NONE in known.goes_on or reason in {Reason.DIVERGED, Reason.UNKNOWN_GROUP}
 
 
+async def test_no_acknowledgement_gets_a_code_after_which_clients_send_it_again() -> None:
+    """A release that comes twice would end the next delivery."""
+    opening = REQUESTS["ShareFetch"]._replace(topics=())
+    request = ShareAcknowledgeRequest(
+        "g", "m", 1, topics=[AcknowledgeTopic(TOPIC_ID, [AcknowledgePartition(0, [(0, 0, [2])])])]
+    )
+    for reason in Reason:
+        node = Refusing(reason, 2, "ShareAcknowledge")
+        await APIS[78].handle(opening, node.context)
+        (code,) = set(codes(await APIS[79].handle(request, node.context))) - {ErrorCode.NONE}
+        known = EXPECTED_CODES["ShareAcknowledge"]
+        assert code in (known.codes if reason.outcome is Outcome.DEFINITE or reason in LIMITS else known.goes_on)
+
+
 def codes_named_by(handler):
     """The error codes in a handler, and in all that it uses of its own module but other handlers."""
     module = ast.parse(inspect.getsource(inspect.getmodule(handler)))
@@ -219,6 +245,8 @@ def test_a_handlers_own_refusals_are_in_the_table() -> None:
             allowed = {ErrorCode.NONE, *EXPECTED_CODES[api.name].codes}
             if api.name in ("AddOffsetsToTxn", "AddPartitionsToTxn"):  # they share a helper that has these for KIP-890
                 allowed |= {ErrorCode.PRODUCER_FENCED, ErrorCode.TRANSACTION_ABORTABLE}
+            if api.name == "ShareFetch":  # its row is that of a partition, and these are for the whole request
+                allowed |= {ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH}
             assert codes_named_by(api.handle) <= allowed, api.name
 
 
@@ -239,7 +267,7 @@ def test_a_name_that_no_topic_can_have_is_told_from_a_missing_topic(name: str, c
 
 
 def test_the_table_has_all_that_producers_and_consumers_send() -> None:
-    assert EXPECTED_CODES.keys() == REQUESTS.keys() | {"Metadata"}
+    assert EXPECTED_CODES.keys() == REQUESTS.keys() | {"Metadata", "ShareAcknowledge"}
 
 
 @pytest.mark.parametrize(
