@@ -26,6 +26,7 @@ class Call(NamedTuple):
 _GROUPS = "kafka-consumer-groups.sh $SERVER"
 _OFFSETS = "kafka-get-offsets.sh $SERVER --topic orders --time"
 _CONFIGS = "kafka-configs.sh $SERVER"
+_SHARES = "kafka-share-groups.sh $SERVER"
 _COMPATIBILITY = " ".join(
     f"--{name}-supported true"
     for name in ("offsets-for-times", "cluster-id", "create-topics", "describe-acls", "describe-configs")
@@ -151,7 +152,47 @@ CALLS = (
     Call("metadata-quorum", "kafka-metadata-quorum.sh $SERVER describe --status", "LeaderId"),
     Call("client-metrics", "kafka-client-metrics.sh $SERVER --list"),
     Call("delegation-tokens", "kafka-delegation-tokens.sh $SERVER --describe --command-config /dev/null"),
-    Call("share-groups", "kafka-share-groups.sh $SERVER --list"),
+    Call(
+        "configs.alter-share-group",
+        f"{_CONFIGS} --alter --entity-type groups --entity-name work "
+        "--add-config share.auto.offset.reset=earliest,share.record.lock.duration.ms=15000",
+        "^Completed",
+    ),
+    Call(
+        "configs.describe-share-group",
+        f"{_CONFIGS} --describe --entity-type groups --entity-name work",
+        "share.auto.offset.reset=earliest",
+    ),
+    Call("configs.describe-groups", f"{_CONFIGS} --describe --entity-type groups", "share.record.lock.duration.ms=15000"),
+    Call(
+        "console-share-consumer",
+        "kafka-console-share-consumer.sh $SERVER --topic orders --group work --max-messages 2 "
+        "--formatter-property print.delivery=true",
+        r"^Delivery:1\s",
+    ),
+    Call(
+        "share-consumer-perf-test",
+        "kafka-share-consumer-perf-test.sh $SERVER --topic orders --group work --num-records 2000",
+        r", [23]\d\d\d, ",
+    ),
+    Call("groups.list-share", "kafka-groups.sh $SERVER --list --share", r"^work\s+Share\s+share"),
+    Call("share-groups.list", f"{_SHARES} --list --state", r"^work\s+Empty"),
+    Call("share-groups.describe-state", f"{_SHARES} --describe --group work --state", r"^work\s.*\sEmpty\s+0"),
+    Call(
+        "share-groups.reset",
+        f"{_SHARES} --reset-offsets --group work --topic orders --to-earliest --execute",
+        r"^work\s+orders\s+1\s+5\s*$",
+    ),
+    Call("share-groups.describe", f"{_SHARES} --describe --group work", r"^work\s+orders\s+1\s+5\s+[1-9]\d+\s*$"),
+    Call(
+        "share-groups.describe-members",
+        "kafka-console-share-consumer.sh $SERVER --topic orders --group work >/dev/null & "
+        f"for _ in 1 2 3 4 5; do {_SHARES} --describe --group work --members | grep orders: && break; done; "
+        "kill $!; wait",
+        r"^work\s.*console-share-consumer\s.*orders:0,1,2",
+    ),
+    Call("share-groups.delete-offsets", f"{_SHARES} --delete-offsets --group work --topic orders", r"^orders\s+Successful"),
+    Call("share-groups.delete", f"{_SHARES} --delete --group work", "was successful"),
     Call(
         "streams-application-reset",
         "kafka-streams-application-reset.sh $SERVER --application-id app --input-topics orders",

@@ -182,13 +182,13 @@ async def test_the_first_heartbeat_creates_the_queue_which_begins_at_the_end(kaf
     async with share_of(kafka, 2, create=False) as share, Admin(kafka.bootstrap) as admin:
         coordinator = share.coordinator()
         joined = share.beat(coordinator)
-        assert joined.assignment.topic_partitions == [(share.topic_id, (0,))]
+        assert joined.assignment.topic_partitions == [(share.topic_id, [0])]
         await share.queue.send(b"new")
         assert share.member().take(1) == {2: 1}
         assert share.beat(coordinator, joined.member_epoch).assignment is None
         await admin.add_partitions(share.queue.topic, 2)
         grown = until(lambda: share.beat(coordinator, joined.member_epoch), lambda answer: answer.assignment)
-        assert grown.assignment.topic_partitions == [(share.topic_id, (0, 1))]
+        assert grown.assignment.topic_partitions == [(share.topic_id, [0, 1])]
         (group,) = coordinator.call("ShareGroupDescribe", group_ids=[share.queue.name]).groups
         assert [(one.member_id, one.member_epoch) for one in group.members] == [("m", grown.member_epoch)]
         assert share.listed() == share.listed(types_filter=["Share"]) == [("share", "Stable", "share")]
