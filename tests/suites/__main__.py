@@ -26,6 +26,7 @@ from tests.suites import (
     kafka_tools,
     running,
     sarama,
+    share_consumers,
 )
 from tests.suites.applications import debezium, flink, mirror_maker, quix
 from tests.suites.churn import suite as churn
@@ -41,6 +42,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "confluent-kafka": confluent_kafka_suite.run,
     "kafka-go": kafka_go.run,
     "sarama": sarama.run,
+    "share-consumers": share_consumers.run,
     "churn": churn.run,
     "debezium": debezium.run,
     "flink": flink.run,

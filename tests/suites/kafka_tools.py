@@ -163,7 +163,9 @@ CALLS = (
         f"{_CONFIGS} --describe --entity-type groups --entity-name work",
         "share.auto.offset.reset=earliest",
     ),
-    Call("configs.describe-groups", f"{_CONFIGS} --describe --entity-type groups", "share.record.lock.duration.ms=15000"),
+    Call(
+        "configs.describe-groups", f"{_CONFIGS} --describe --entity-type groups", "share.record.lock.duration.ms=15000"
+    ),
     Call(
         "console-share-consumer",
         "kafka-console-share-consumer.sh $SERVER --topic orders --group work --max-messages 2 "
@@ -191,7 +193,11 @@ CALLS = (
         "kill $!; wait",
         r"^work\s.*console-share-consumer\s.*orders:0,1,2",
     ),
-    Call("share-groups.delete-offsets", f"{_SHARES} --delete-offsets --group work --topic orders", r"^orders\s+Successful"),
+    Call(
+        "share-groups.delete-offsets",
+        f"{_SHARES} --delete-offsets --group work --topic orders",
+        r"^orders\s+Successful",
+    ),
     Call("share-groups.delete", f"{_SHARES} --delete --group work", "was successful"),
     Call(
         "streams-application-reset",

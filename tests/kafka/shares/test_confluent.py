@@ -68,3 +68,14 @@ async def test_it_accepts_releases_and_rejects(kafka):
         assert await asyncio.to_thread(work) == {b"good": 1, b"later": 3, b"bad": 1}
         assert [letter.value for letter in await queue.letters(2)] == [b"bad", b"later"]
         await queue.until(done=1, given_up=2, open=0, expired=0)
+
+
+async def test_it_puts_back_what_it_has_when_it_closes(kafka):
+    def work():
+        with share_consumer(kafka, queue, **{"share.acknowledgement.mode": "explicit"}) as consumer:
+            next(filter(None, polled(consumer)))
+
+    async with raw_queue(kafka, lease=seconds(600)) as queue:
+        await queue.send(b"unfinished")
+        await asyncio.to_thread(work)
+        assert [job.deliveries for job in await queue.take_exactly(1)] == [2]

@@ -1,5 +1,6 @@
 """The requests of share groups one by one, at three nodes."""
 
+import asyncio
 import contextlib
 import time
 
@@ -137,6 +138,19 @@ async def test_each_type_of_acknowledgement(kafka):
         assert {lease.worker for lease in leases} == {"app-m"}
 
 
+async def test_a_fetch_whose_client_has_gone_on_takes_nothing(kafka):
+    async with share_of(kafka) as share:
+        former = share.member()
+        waiting = asyncio.create_task(asyncio.to_thread(former.fetch, max_wait_ms=50_000))
+        member, is_open = share.member(), ErrorCode.INVALID_SHARE_SESSION_EPOCH
+        await asyncio.to_thread(until, lambda: member.acknowledge(share_session_epoch=9) == is_open)
+        member.epoch = 0
+        assert acquired(member.fetch()) == {}
+        await share.queue.send(b"job")
+        assert member.take(1) == {0: 1}
+        assert acquired(await waiting) == {}
+
+
 async def test_bad_requests_are_refused_and_the_session_goes_on(kafka):
     async with share_of(kafka, 1) as share:
         member = share.member()
@@ -215,6 +229,13 @@ async def test_heartbeats_that_are_refused(kafka):
         readers.call("OffsetCommit", 9, group_id="readers", topics=[(share.queue.topic, bytes(16), [(0, 0, -1, "")])])
         answer = share.beat(readers, group_id="readers")
         assert (answer.error_code, "is a consumer group" in answer.error_message) == (69, True)
+
+
+async def test_a_consumer_cannot_join_a_queue(kafka):
+    async with share_of(kafka) as share:
+        asked = {"group_id": share.queue.name, "member_id": "m", "subscribed_topic_names": [share.queue.topic]}
+        answer = share.coordinator().call("ConsumerGroupHeartbeat", topic_partitions=[], **asked)
+        assert (answer.error_code, "is a queue" in answer.error_message) == (ErrorCode.INVALID_REQUEST, True), answer
 
 
 async def test_settings_create_and_change_the_queue(kafka):

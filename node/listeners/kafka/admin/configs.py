@@ -38,7 +38,6 @@ from penstock.node.listeners.kafka.messages.describe_configs import (
 )
 from penstock.node.listeners.kafka.shares import settings as share_settings
 from penstock.node.listeners.kafka.shares.administration import alter_share_group, settings_of_group
-from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
 from penstock.node.listeners.kafka.topic_lookup import valid_topic_of
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.protocol.errors import PenstockError
@@ -103,13 +102,11 @@ def shown_of_node(config: NodeConfig) -> list[ConfigEntry]:
 
 
 def _shown_of_group(values: dict[str, str]) -> list[ConfigEntry]:
-    ordinary, types = share_settings.values_of(SHARE_DEFAULTS), share_settings.TYPES
-    return [
-        ConfigEntry(
-            name, value, DEFAULT if ordinary.get(name) == value else OF_GROUP, types.get(name, ConfigType.STRING)
-        )
-        for name, value in values.items()
-    ]
+    ordinary, found = share_settings.values_of(share_settings.SHARE_DEFAULTS), []
+    for name, value in values.items():
+        kind = ConfigType.INT if name in share_settings.NUMBERS else ConfigType.STRING
+        found.append(ConfigEntry(name, value, DEFAULT if ordinary.get(name) == value else OF_GROUP, kind))
+    return found
 
 
 def _listener(protocol: str, endpoint: Endpoint | None) -> str:

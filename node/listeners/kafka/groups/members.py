@@ -19,13 +19,13 @@ from penstock.node.coordinators.group.membership.subscription import Subscribabl
 from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
 from penstock.node.guard.access.call_rules import GROUP
 from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, RequestContext, StateKey
+from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
 from penstock.node.listeners.kafka.groups.reconciliation import (
     ClassicMember,
     ConsumerMember,
     ConsumerSubscription,
     MemberAssignmentView,
     MemberJoinRequest,
-    StaleConnectionFence,
     attach,
     begin_join,
     generation_of,

@@ -84,21 +84,6 @@ def was_told(number: int, view: MemberAssignmentView) -> bool:
 # Only requests count by which a member joins, leaves or says what it reads. Each client sends all of these by the
 # same connection, while heartbeats of the classic protocol may come by another one (franz-go).
 
-
-class StaleConnectionFence:
-    """A fence against requests from a member's older connections. Connections have rising numbers."""
-
-    def __init__(self) -> None:
-        self._present = 0
-
-    def admits(self, connection_id: int) -> bool:
-        """Take a request. Return False if the member has a newer connection: then the request is void."""
-        if connection_id < self._present:
-            return False
-        self._present = connection_id
-        return True
-
-
 # ---- the classic protocol: JoinGroup, SyncGroup, Heartbeat
 #
 # The server assigns, so there is no leader and no barrier. Each member joins again only when its own partitions

@@ -105,7 +105,7 @@ class ShareExchange:
             self._check()
         if request.is_fetch:
             connection.state[_HAS_FETCHED] = True
-        origin = connection.id, request.is_fetch, bool(connection.state.get(_HAS_FETCHED))
+        origin = connection.id, request.is_fetch, connection.state.get(_HAS_FETCHED) is True
         changes = request.named if request.is_fetch else (), request.forgotten
         own = SessionRequest(self._key, request.epoch, self._call.queue_id, *origin, *changes)
         self._session = self._sessions.enter(own, monotonic_ms())

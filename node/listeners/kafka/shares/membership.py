@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
-from penstock.node.listeners.kafka.groups.reconciliation import StaleConnectionFence
+from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_QUEUE_TOPICS, MAX_TOPIC_NAME
 from penstock.protocol.reasons import Reason

@@ -15,8 +15,8 @@ from typing import NamedTuple, TypeAlias
 
 from penstock.node.coordinators.queue.messages import AGAIN, EXTEND, Job, Settlement, TopicPartition
 from penstock.node.guard.access.identity import ANONYMOUS_USER
+from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
 from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.reconciliation import StaleConnectionFence
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_WORKER_NAME
 
 OPENS, CLOSES = 0, -1

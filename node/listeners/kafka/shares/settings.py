@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterable
 
-from penstock.node.listeners.kafka.admin.topic_settings import ConfigType
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.queues import QueueSettings, settings_problem
@@ -15,7 +14,7 @@ LEASE, DELIVERIES = "share.record.lock.duration.ms", "share.delivery.count.limit
 START, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 """KIP-1191."""
-TYPES = {LEASE: ConfigType.INT, DELIVERIES: ConfigType.INT}
+NUMBERS = frozenset({LEASE, DELIVERIES})
 """The others are strings."""
 COMMITTED = "read_committed"
 _KEPT = ("share.", "errors.deadletterqueue.")
@@ -59,7 +58,7 @@ def changed(settings: QueueSettings, steps: Iterable[tuple[str, str | None]]) ->
 
 
 def _with(settings: QueueSettings, name: str, value: str | None) -> QueueSettings:
-    if value is not None and name in TYPES:
+    if value is not None and name in NUMBERS:
         if not _NUMBER.fullmatch(value):
             raise _invalid(name, f"{value[:100]!r} is not a number")
         return settings._replace(lease_ms=int(value)) if name == LEASE else settings._replace(max_deliveries=int(value))

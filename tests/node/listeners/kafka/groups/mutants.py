@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
+from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
 from penstock.node.listeners.kafka.groups import reconciliation
 from penstock.node.listeners.kafka.groups.reconciliation import (
     ClassicMember,
@@ -13,7 +14,6 @@ from penstock.node.listeners.kafka.groups.reconciliation import (
     HeartbeatResult,
     MemberAssignmentView,
     MemberHeartbeat,
-    StaleConnectionFence,
 )
 
 

@@ -1,4 +1,7 @@
-"""The share consumers of Java, franz-go and confluent-kafka, unchanged, on three nodes, also while one is killed."""
+"""The share consumers of Java, franz-go and confluent-kafka, unchanged, on three nodes, also while one is killed.
+
+`make suites SUITES=share-consumers` runs these tests.
+"""
 
 import asyncio
 import contextlib
@@ -10,7 +13,7 @@ import pytest
 from tests.cluster.queueing import raw_queue, seconds
 from tests.kafka.clients import programs
 
-pytestmark = [pytest.mark.long, programs.FETCHES]
+pytestmark = programs.FETCHES
 PARTITIONS = 6
 LEASE_S = 5
 ALL_MODES = [f"{one},{other}" for one in ("implicit", "explicit") for other in ("batch_optimized", "record_limit")]
@@ -75,6 +78,16 @@ async def test_a_job_that_is_renewed_outlasts_its_lease(kafka, commands, tmp_pat
             await queue.until(done=1, expired=0)
             await workers.close()
             assert workers.deliveries() == {("slow", 1): 1}
+
+
+async def test_java_puts_back_what_it_has_when_it_closes(kafka, commands, tmp_path):
+    async with raw_queue(kafka, lease=seconds(600)) as queue:
+        with contextlib.ExitStack() as stack:
+            workers = Workers(stack, commands["java"], queue, tmp_path, ALL_MODES[2:3])
+            await queue.send(b"slow")
+            await asyncio.to_thread(programs.until, workers.deliveries)
+            await workers.close()
+            await queue.until(put_back=1, leased=0)
 
 
 async def test_all_clients_in_one_queue_survive_its_coordinator(kafka, commands, tmp_path):
