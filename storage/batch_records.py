@@ -16,6 +16,8 @@ from penstock.protocol.payload import kafka_records, record_batch_of
 from penstock.storage.types import APPEND_TIME, LogBatch
 from penstock.v1 import common_pb2, record_pb2
 
+_SIGN = 1 << 63
+
 
 class KafkaRecordContent(NamedTuple):
     """A record of a Kafka batch, without offset and time."""
@@ -80,6 +82,8 @@ class BatchRecords:
         time_ms = (
             batch.append_time_ms if batch.timestamp_type == APPEND_TIME else batch.header.base_timestamp_ms + delta_ms
         )
+        if not -_SIGN <= time_ms < _SIGN:  # readers that compute in 64 bits see it wrap around
+            time_ms = (time_ms + _SIGN) % (2 * _SIGN) - _SIGN
         return batch.base_offset + delta, time_ms
 
 
@@ -134,11 +138,12 @@ def sealed(batch: LogBatch, base: int, survivors: list[RetainedRecord], header: 
 
     From now on their timestamps are in the records, whatever the timestamp type was.
     """
-    base_time = survivors[0].time_ms if survivors else NO_TIMESTAMP
+    times = [survivor.time_ms for survivor in survivors] or [NO_TIMESTAMP]
+    base_time = times[0] if max(times) - min(times) < _SIGN else 0  # each delta must fit into 64 bits
     header = header._replace(
         record_count=len(survivors),
         base_timestamp_ms=base_time,
-        max_timestamp_ms=max((survivor.time_ms for survivor in survivors), default=NO_TIMESTAMP),
+        max_timestamp_ms=max(times),
         compression=header.compression if survivors else record_pb2.COMPRESSION_NONE,
     )
     if is_kafka(batch.payload) if not survivors else isinstance(survivors[0].record, KafkaRecordContent):

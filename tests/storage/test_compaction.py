@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 import pytest
 
-from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, parse, read
+from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, parse, read, seal
 from penstock.protocol.kafka_batch import fields_of_kafka, is_kafka
 from penstock.protocol.kafka_records import headers_of
 from penstock.protocol.markers import marker
@@ -121,6 +121,26 @@ def content(stored: Iterable[StoredBatchRow]) -> dict[int, tuple[bytes | None, b
 def test_the_latest_of_each_key_stays_at_its_offset_and_time() -> None:
     left, _ = compacted(rows(log([(b"a", b"1"), (b"b", b"1")], [(b"a", b"2"), (b"c", b"1")], [(b"b", b"2")])))
     assert content(left) == {2: (b"a", b"2", 102), 3: (b"c", b"1", 103), 4: (b"b", b"2", 104)}
+
+
+@pytest.mark.parametrize("times", [(100, -(2**63)), (-(2**63), 2**63 - 1), (2**63 - 1, -5)])
+def test_times_that_are_too_far_apart_for_a_delta_stay_as_they_are(times) -> None:
+    batches = log([(b"a", b"old")])
+    for offset, (key, time_ms) in enumerate(zip((b"a", b"b"), times, strict=True), 1):
+        message = build([NewRecord(key, b"1", time_ms)])
+        batch = LogBatch(offset, offset, 0, 5_000, header_of(message), message.SerializeToString())
+        batches.append(as_kafka(batch) if FORM["made"] == "Kafka" else batch)
+    left, _ = compacted(rows(batches))
+    assert content(left) == {1: (b"a", b"1", times[0]), 2: (b"b", b"1", times[1])}
+
+
+def test_a_time_beyond_64_bits_wraps_around_as_it_does_for_most_readers() -> None:
+    records = [{"key": b"a", "value": b"old"}, {"offset_delta": 1, "timestamp_delta_ms": 2, "key": b"a", "value": b"1"}]
+    header = header_of(build([NewRecord(b"a", b"", 2**63 - 1)] * 2))
+    message = seal(record_pb2.RecordSet(records=records).SerializeToString(), header)
+    batch = LogBatch(0, 1, 0, 5_000, header_of(message), message.SerializeToString())
+    left, _ = compacted(rows([as_kafka(batch) if FORM["made"] == "Kafka" else batch]))
+    assert content(left) == {1: (b"a", b"1", 1 - 2**63)}
 
 
 def test_records_without_a_key_stay() -> None:

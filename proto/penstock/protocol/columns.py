@@ -41,4 +41,7 @@ def columns_of(data: bytes, count: int, base_timestamp_ms: int, first: int = 0) 
         runs.append((begin, base_timestamp_ms + delta))
         begin += len(list(run))
     following = (first, base_timestamp_ms)
-    return Columns(keys, values, runs) if encode_record_set(values, keys, {}, runs, following) == data else None
+    try:
+        return Columns(keys, values, runs) if encode_record_set(values, keys, {}, runs, following) == data else None
+    except OverflowError:  # a time does not fit into 64 bits
+        return None
