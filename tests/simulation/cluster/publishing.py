@@ -114,6 +114,9 @@ class PublishingClient(ClientProcess):
                 break
             node = self.rng.randrange(len(self._stubs))
             await asyncio.sleep(0.2 * self.rng.random())
+            for part in parts:
+                if part.outcome is Outcome.FAILED:  # this process may end before the next attempt is answered
+                    part.outcome = Outcome.OPEN
         for part in parts:
             part.ended = self.now
             self.trace(part.values, part.outcome.value, part.offsets)
