@@ -37,6 +37,11 @@ def between(name: str, value: float, low: float, high: float) -> None:
         raise invalid(f"{name} is {value}, not between {low} and {high}")
 
 
+def shortened(text: str, size: int) -> str:
+    """Return the beginning of the text, at most `size` bytes of UTF-8. Lone surrogates are escaped."""
+    return text.encode(errors="backslashreplace")[:size].decode(errors="ignore")
+
+
 def commit_point(at: int | CommitPoint) -> CommitPoint:
     """Make a CommitPoint from an offset or a CommitPoint. Raises InvalidRequestError for impossible values."""
     point = at if isinstance(at, CommitPoint) else CommitPoint(at)

@@ -16,6 +16,7 @@ from penstock.client.consumer.options import POLL_RECORDS, PartitionOrMany, part
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import Policy
+from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.records import CommitPoint, CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
@@ -283,24 +284,24 @@ class Consumer(ConsumerBase[V, K]):
     def done(self, *jobs: JobOrMany) -> None:
         """Settle jobs as done. Also takes collections: `done(await consumer.poll())`.
 
-        Settlements are gathered and sent within milliseconds, and `commit` waits until they are durable. Only the first
-        one of a job counts.
+        Settlements are gathered and sent within 100 ms, and `commit` waits until they are durable. Only the first one
+        of a job counts.
         """
-        self._runtime.in_queue().done(jobs)
+        self._runtime.in_queue().settler(jobs, DONE)()
 
     def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "") -> None:
         """Put jobs back, for any worker to get after `delay_ms` (at most 366 days). See `done`.
 
         A job that has had the queue's last delivery is given up instead, with this `reason`.
         """
-        self._runtime.in_queue().again(jobs, delay_ms, reason)
+        self._runtime.in_queue().settler(jobs, AGAIN, delay_ms, reason)()
 
     def give_up(self, *jobs: JobOrMany, reason: str = "") -> None:
         """Send jobs to the queue's dead-letter topic, with the first 1,024 bytes of `reason`. See `done`.
 
         If the queue has no such topic, they are only counted and logged.
         """
-        self._runtime.in_queue().give_up(jobs, reason)
+        self._runtime.in_queue().settler(jobs, GIVE_UP, 0, reason)()
 
     async def extend(self, *jobs: JobOrMany) -> None:
         """Let the leases of jobs begin again. Return when that is durable. process() does it by itself.

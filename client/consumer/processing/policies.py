@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
+from penstock.client.checks import shortened
 from penstock.client.errors import InvalidRequestError
 from penstock.client.records import Headers, Record
 from penstock.protocol.errors import PortableError
@@ -187,11 +188,6 @@ def _name(error: BaseException) -> str:
 
 def _encode(text: str) -> bytes:
     return text.encode(errors="backslashreplace")  # a message may contain lone surrogates
-
-
-def shortened(text: str, size: int) -> str:
-    """Return the beginning of the text, at most `size` bytes."""
-    return _encode(text)[:size].decode(errors="ignore")
 
 
 def _last(text: str, size: int) -> str:

@@ -12,9 +12,9 @@ from penstock.client.consumer.processing.core import ProcessingCounters, Process
 from penstock.client.consumer.processing.failures import DeadLetterWriter, FailurePolicyExecutor, producer_beside
 from penstock.client.consumer.processing.options import Handler, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, end_of
+from penstock.client.consumer.processing.queue_run import Decode, JobProcessingLoop
 from penstock.client.consumer.processing.run import ProcessingLoop, RecordSource
 from penstock.client.consumer.queue.reader import QueueReader
-from penstock.client.consumer.queue.run import Decode, JobProcessingLoop
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
 from penstock.client.network.catalog import CachedTopicMetadata

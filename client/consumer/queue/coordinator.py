@@ -86,7 +86,7 @@ class QueueCoordinatorClient:
 
     async def _fit(self, needs: QueueNeeds) -> None:
         name, settings, backoff = self._config.queue, needs.settings(), Backoff(self._session.rng)
-        request, policy = pb.DescribeQueueRequest(queue=name), CallRetryPolicy(self._timeout_ms)
+        request, policy = pb.DescribeQueueRequest(queue=name), CallRetryPolicy(self._timeout_ms, FIND_ATTEMPT_MS)
         for _ in range(CREATE_ATTEMPTS):
             with contextlib.suppress(UnknownQueueError):
                 described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)

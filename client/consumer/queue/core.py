@@ -9,7 +9,7 @@ Invariants:
 
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from penstock.client.consumer.queue.jobs import Job, Lease, held_until_ms
 from penstock.protocol.limits import MAX_SETTLEMENTS, MAX_TAKEN_JOBS
@@ -18,6 +18,7 @@ from penstock.v1 import queue_service_pb2 as pb
 DONE, AGAIN, GIVE_UP = pb.SETTLEMENT_ACTION_DONE, pb.SETTLEMENT_ACTION_AGAIN, pb.SETTLEMENT_ACTION_GIVE_UP
 EXTEND, UNTOUCHED = pb.SETTLEMENT_ACTION_EXTEND, pb.SETTLEMENT_ACTION_UNTOUCHED
 OK, GONE, LOST = pb.SETTLEMENT_RESULT_OK, pb.SETTLEMENT_RESULT_GONE, pb.SETTLEMENT_RESULT_LOST
+Action: TypeAlias = pb.SettlementAction.ValueType
 NEVER_MS = 1 << 62
 AHEAD_MS = 100
 """Besides jobs for its free handlers, a worker takes those that it will start within this time."""
@@ -25,8 +26,8 @@ PACE_MS = 500
 """About so much time at work tells how fast a worker is."""
 UNSTARTED_MS = 500
 """Jobs go back when they have not been started for so long."""
-LINGER_MS = 10
-"""How long a settlement waits for a Take that carries it."""
+LINGER_MS = AHEAD_MS
+"""How long a settlement waits for a Take that carries it. A busy worker makes the next one within this time."""
 CALL_SETTLEMENTS = MAX_SETTLEMENTS // 5
 """In one call. With the longest reasons they have about 2 MiB."""
 
@@ -36,7 +37,7 @@ class Settlement(NamedTuple):
 
     number: int
     lease: Lease
-    action: pb.SettlementAction
+    action: Action
     delay_ms: int
     reason: str
 
@@ -158,9 +159,7 @@ class WorkerCore:
 
     # -- settling
 
-    def settle(
-        self, lease: Lease, action: pb.SettlementAction, now_ms: int, delay_ms: int = 0, reason: str = ""
-    ) -> None:
+    def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
         """Settle a job, unless it is. `lease` may be a copy of the worker's own."""
         if lease.is_settled:
             return

@@ -60,7 +60,7 @@ class Job(Record[V, K]):
     lease: Lease
     """The consumer's own notes on this delivery."""
 
-    def _replace(self, /, **fields: Any) -> Self:  # type: ignore[misc]  # mypy forbids it, and Python does not
+    def _replace(self, /, **fields: Any) -> Self:
         copy = super()._replace(**fields)
         vars(copy).update(vars(self))
         return copy

@@ -1,13 +1,12 @@
-"""The settings of a queue's worker, what they and a failure policy need of the queue, and whether it has that. Pure."""
+"""The settings of a queue's worker, what it needs of the queue, and whether it has that. Pure."""
 
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
 
-from penstock.client.checks import between, invalid
+from penstock.client.checks import between, invalid, shortened
 from penstock.client.consumer.group.options import MAX_POLL_INTERVAL_MS, GroupConfig, subscribed
-from penstock.client.consumer.processing.policies import DeadLetter, Policy, Retry, end_of
 from penstock.client.errors import InvalidRequestError
 from penstock.protocol import limits
 from penstock.protocol.reasons import Reason
@@ -34,13 +33,13 @@ class QueueConfig:
 
     def __post_init__(self) -> None:
         """Refuse what cannot work."""
-        if not isinstance(self.queue, str) or not 0 < len(self.queue) <= limits.MAX_QUEUE_NAME:
+        if not _is_name(self.queue, limits.MAX_QUEUE_NAME):
             text = f"queue is {self.queue!r}, not 1 to {limits.MAX_QUEUE_NAME} characters"
             raise InvalidRequestError(Reason.INVALID_QUEUE_NAME, text)
         if not self.topics:
             raise invalid("a queue's worker needs topics to take jobs from: give topics=[...]")
         name = self.client_id
-        if name is not None and not (isinstance(name, str) and 0 < len(name) <= limits.MAX_WORKER_NAME):
+        if name is not None and not _is_name(name, limits.MAX_WORKER_NAME):
             raise invalid(f"client_id is {name!r}, not 1 to {limits.MAX_WORKER_NAME} characters")
         between("max_poll_interval_ms", self.max_poll_interval_ms, 100, MAX_POLL_INTERVAL_MS)
         if self.lease_ms is not None:
@@ -49,6 +48,15 @@ class QueueConfig:
             raise invalid(f"ordered is {self.ordered!r}, not True, False or None")
         if self.start is not None and self.start not in STARTS:
             raise invalid("a queue's start is 'earliest' or 'latest': `penstock queue reset` moves it to a time")
+
+    @property
+    def needs(self) -> "QueueNeeds":
+        """What these settings need of the queue."""
+        return QueueNeeds(self.ordered, self.start)
+
+
+def _is_name(name: object, most: int) -> bool:
+    return isinstance(name, str) and 0 < len(name) <= most and shortened(name, 4 * most) == name
 
 
 def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, Any], QueueConfig | None]:
@@ -99,23 +107,6 @@ class QueueNeeds(NamedTuple):
         words += ["--ordered"] if self.ordered else []
         words += ["--start", "latest"] if self.start == "latest" else []
         return shlex.join(words)
-
-
-def needs_of(config: QueueConfig, policy: Policy | None = None) -> QueueNeeds:
-    """Return what a worker with this failure policy needs. Raises InvalidRequestError if no queue can offer it."""
-    needs = QueueNeeds(config.ordered, config.start)
-    if isinstance(policy, Retry):
-        between("for a queue, attempts", policy.attempts, 1, limits.MAX_DELIVERIES)
-        between("for a queue, max_backoff_ms", policy.max_backoff_ms, 0, limits.MAX_JOB_DELAY_MS)
-        needs = needs._replace(deliveries=policy.attempts)
-    end = None if policy is None else end_of(policy)
-    if isinstance(end, DeadLetter):
-        if end.producer is not None:
-            raise invalid("the cluster writes the dead letters of a queue: leave out the producer of DeadLetter")
-        if not end.topic or end.topic in config.topics:
-            raise invalid(f"the dead-letter topic is {end.topic!r}: name a topic from which the queue takes no jobs")
-        needs = needs._replace(dead_letter_topic=end.topic)
-    return needs
 
 
 def check_fits(config: QueueConfig, needs: QueueNeeds, queue: pb.QueueSummary) -> None:

@@ -13,14 +13,12 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
-from penstock.client.checks import between, invalid, not_open
+from penstock.client.checks import between, invalid, not_open, shortened
 from penstock.client.consumer.options import POLL_RECORDS, ConsumerConfig
-from penstock.client.consumer.processing.policies import shortened
-from penstock.client.consumer.queue import core as actions
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient, may_pass
-from penstock.client.consumer.queue.core import NEVER_MS, Settlement, WorkerCore
+from penstock.client.consumer.queue.core import DONE, GONE, NEVER_MS, Action, Settlement, WorkerCore
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
-from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds, needs_of
+from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.errors import LeaseLostError, OutcomeUnknownError, UndecodableRecordError, WrongTypeError
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
@@ -93,7 +91,7 @@ class QueueReader:
         self._owner = session.unique()
         """Is in each lease. It changes with the cluster."""
         self._worker = config.client_id or f"{socket.gethostname()[:64]}-{self._owner[:8]}"
-        self._needs = needs_of(config)
+        self._needs = config.needs
         self._fitted: QueueNeeds | None = None
         """What the queue was last found to have."""
         self._has_begun = False
@@ -152,7 +150,7 @@ class QueueReader:
     def drive(self, handlers: JobHandlers | None, needs: QueueNeeds | None = None) -> None:
         """Take jobs for these handlers, if the queue has what they need. None: end that."""
         self._handlers, self._error, self._lost = handlers, None, None
-        self._needs = needs or needs_of(self.config)
+        self._needs = needs or self.config.needs
         if self._needs != self._fitted:  # no handler gets a job of a queue that is not checked
             self.core.return_unstarted(self.now_ms())
         self.plan()
@@ -237,7 +235,7 @@ class QueueReader:
                 raise
             core.start(now_ms)
             if decoded is None:
-                core.settle(job.lease, actions.DONE, now_ms)
+                core.settle(job.lease, DONE, now_ms)
             else:
                 jobs.append(decoded)
         self.plan()
@@ -245,29 +243,22 @@ class QueueReader:
 
     # -- settling by hand
 
-    def done(self, jobs: Iterable[JobOrMany]) -> None:
-        """See Consumer.done."""
-        self._settle_all(jobs, actions.DONE, 0, "")
-
-    def again(self, jobs: Iterable[JobOrMany], delay_ms: int, reason: str) -> None:
-        """See Consumer.again."""
+    def settler(
+        self, jobs: Iterable[JobOrMany], action: Action, delay_ms: int = 0, reason: str = ""
+    ) -> Callable[[], None]:
+        """Check the settlements of an application, in any thread. Return what makes them, on the event loop."""
         between("delay_ms", delay_ms, 0, limits.MAX_JOB_DELAY_MS)
-        self._settle_all(jobs, actions.AGAIN, int(delay_ms), reason)
-
-    def give_up(self, jobs: Iterable[JobOrMany], reason: str) -> None:
-        """See Consumer.give_up."""
-        self._settle_all(jobs, actions.GIVE_UP, 0, reason)
-
-    def _settle_all(self, jobs: Iterable[JobOrMany], action: pb.SettlementAction, delay_ms: int, reason: str) -> None:
         if not isinstance(reason, str):
             raise WrongTypeError(Reason.INVALID_ARGUMENT, f"reason is a {type(reason).__name__}, not a str")
-        reason, now_ms = reason and shortened(reason, limits.MAX_REASON_BYTES), self.now_ms()
-        for lease in self._leases_of(jobs):
+        reason = reason and shortened(reason, limits.MAX_REASON_BYTES)
+        return partial(self._settle_all, self._leases_of(jobs), action, int(delay_ms), reason)
+
+    def _settle_all(self, leases: Iterable[Lease], action: Action, delay_ms: int, reason: str) -> None:
+        now_ms = self.now_ms()
+        for lease in leases:
             self.settle(lease, action, now_ms, delay_ms, reason)
 
-    def settle(
-        self, lease: Lease, action: pb.SettlementAction, now_ms: int, delay_ms: int = 0, reason: str = ""
-    ) -> None:
+    def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
         """Settle a job in the background, unless it is settled. If its lease is lost, the next commit says so."""
         if not lease.is_lost:
             self.core.settle(lease, action, now_ms, delay_ms, reason)
@@ -297,8 +288,7 @@ class QueueReader:
         """Return those of all jobs, or raise an error for the first that is none of this consumer."""
         leases = []
         for one in given:
-            is_many = isinstance(one, Iterable) and not isinstance(one, Record | str | bytes)
-            for job in one if is_many else (one,):
+            for job in _each(one):
                 lease = getattr(job, "lease", None) if isinstance(job, Job) else None
                 if lease is None:
                     text = f"a {type(job).__name__} is no job of a queue: pass what this consumer has given out"
@@ -461,7 +451,7 @@ class QueueReader:
         self._backoff.reset()
         results = list(results)
         self._on_lost(self.core.on_results(sent, results, sent_ms, self.now_ms()))
-        if actions.GONE in results and self._needs != QueueNeeds():
+        if GONE in results and self._needs != QueueNeeds():
             self._fitted = None  # the queue may have been deleted, and made again with the defaults by a Take
 
     def _on_over(self, leases: Sequence[Lease]) -> None:
@@ -515,6 +505,10 @@ class QueueReader:
         watchers, self._watchers = self._watchers, []
         for watcher in watchers:
             _wake(watcher)
+
+
+def _each(given: object) -> Iterable[object]:
+    return given if isinstance(given, Iterable) and not isinstance(given, Record | str | bytes) else (given,)
 
 
 def _wake(watcher: "asyncio.Future[None]") -> None:

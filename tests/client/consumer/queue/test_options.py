@@ -20,8 +20,9 @@ from penstock.client import (
     blocking,
     not_before,
 )
+from penstock.client.consumer.processing.queue_run import needs_of
 from penstock.client.consumer.queue.jobs import Lease
-from penstock.client.consumer.queue.options import QueueConfig, check_fits, needs_of
+from penstock.client.consumer.queue.options import QueueConfig, check_fits
 from penstock.v1 import queue_service_pb2 as pb
 from tests.refusing import REFUSING
 
@@ -139,7 +140,7 @@ async def test_a_cluster_that_was_never_reached_is_an_error():
 
 def test_the_settings_with_which_a_queue_is_created():
     plain = QueueConfig("it's", ("mails",), ordered=False, start="earliest")
-    assert [needs_of(plain, policy).settings() for policy in (None, Stop(), Retry(attempts=5))] == [None] * 3
+    assert [needs_of(plain, policy).settings() for policy in (Stop(), Retry(attempts=5))] == [None] * 2
     needs = needs_of(QueueConfig("it's", ("mails",), ordered=True, start="latest"), Retry(9, then=DeadLetter("dead")))
     expected = pb.QueueSettings(max_deliveries=9, dead_letter_topic="dead", ordered=True, start=pb.QUEUE_START_LATEST)
     assert needs.settings() == expected
@@ -150,9 +151,9 @@ def test_the_settings_with_which_a_queue_is_created():
 def test_a_start_matters_only_in_topics_that_are_new_to_the_queue():
     config = QueueConfig("mailing", ("mails", "news"), start="latest")
     settings = pb.QueueSettings(start=pb.QUEUE_START_EARLIEST, max_deliveries=5)
-    check_fits(config, needs_of(config), pb.QueueSummary(settings=settings, topics=["mails", "news"]))
+    check_fits(config, config.needs, pb.QueueSummary(settings=settings, topics=["mails", "news"]))
     with pytest.raises(InvalidRequestError, match="would not begin in topic 'news' at the latest record"):
-        check_fits(config, needs_of(config), pb.QueueSummary(settings=settings, topics=["mails"]))
+        check_fits(config, config.needs, pb.QueueSummary(settings=settings, topics=["mails"]))
 
 
 def test_the_header_of_a_delay():

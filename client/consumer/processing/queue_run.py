@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
-from penstock.client.checks import invalid
+from penstock.client.checks import between, invalid
 from penstock.client.consumer.processing.calls import HandlerInvoker
 from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
 from penstock.client.consumer.processing.failures import failure_of, report_skipped, stopped_at
@@ -20,17 +20,21 @@ from penstock.client.consumer.processing.options import ProcessConfig
 from penstock.client.consumer.processing.policies import (
     DeadLetter,
     HandlerError,
+    Policy,
+    Retry,
     RetryDecision,
     Skip,
     decide,
+    end_of,
     reason_of,
 )
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.jobs import Job, Lease
-from penstock.client.consumer.queue.options import needs_of
+from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.records import Record
 from penstock.client.tasks import cancelled_afterwards, end_tasks
+from penstock.protocol import limits
 from penstock.protocol.errors import PenstockError
 
 Decode: TypeAlias = Callable[[Record], Awaitable[Record | None]]
@@ -38,6 +42,23 @@ TURN_MS = 2
 """How long handlers that never wait may run one after the other. A call needs several turns of the event loop."""
 TOO_LONG = "its handler took longer than max_poll_interval_ms"
 _LOG = logging.getLogger("penstock.client")
+
+
+def needs_of(config: QueueConfig, policy: Policy) -> QueueNeeds:
+    """Return what a worker with this failure policy needs. Raises InvalidRequestError if no queue can offer it."""
+    needs = config.needs
+    if isinstance(policy, Retry):
+        between("for a queue, attempts", policy.attempts, 1, limits.MAX_DELIVERIES)
+        between("for a queue, max_backoff_ms", policy.max_backoff_ms, 0, limits.MAX_JOB_DELAY_MS)
+        needs = needs._replace(deliveries=policy.attempts)
+    end = end_of(policy)
+    if isinstance(end, DeadLetter):
+        if end.producer is not None:
+            raise invalid("the cluster writes the dead letters of a queue: leave out the producer of DeadLetter")
+        if not end.topic or end.topic in config.topics:
+            raise invalid(f"the dead-letter topic is {end.topic!r}: name a topic from which the queue takes no jobs")
+        needs = needs._replace(dead_letter_topic=end.topic)
+    return needs
 
 
 class _Handling:
