@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from penstock.client import Admin, UnknownQueueError
+from penstock.testing import LocalBroker
 from tests.client.test_docs import DOCS, examples
 from tests.cluster.queueing import PATIENCE_S
 
@@ -18,19 +19,26 @@ EXAMPLES = examples("queues.md")
 SENDS, DELAYS = (example for example in EXAMPLES if "Producer(" in example)
 WORKERS = [example for example in EXAMPLES if "Producer(" not in example]
 
+MAKE_TOPICS, MAKE_QUEUE = re.findall(
+    r"^```shell\n(.*?)^```", (DOCS / "queues.md").read_text(), re.MULTILINE | re.DOTALL
+)
 
-@pytest.fixture(scope="module")
-def bootstrap(start_cluster):
-    """A node with the page's topics, three jobs and a delayed one."""
-    address = start_cluster(nodes=1).bootstrap
-    commands = re.search(r"^```shell\n(.*?)^```", (DOCS / "queues.md").read_text(), re.MULTILINE | re.DOTALL)[1]
+
+def run(commands, bootstrap):
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     subprocess.run(
-        ["bash", "-euc", commands], env=os.environ | {"PATH": path, "PENSTOCK_BOOTSTRAP": address}, check=True
+        ["bash", "-euc", commands], env=os.environ | {"PATH": path, "PENSTOCK_BOOTSTRAP": bootstrap}, check=True
     )
-    for example in (DELAYS, SENDS):
-        asyncio.run(main_of(example, address)())
-    return address
+
+
+@pytest.fixture(scope="module")
+def bootstrap():
+    """A node for clients of both kinds, with the page's topics, three jobs and a delayed one."""
+    with LocalBroker() as broker:
+        run(MAKE_TOPICS, broker.bootstrap)
+        for example in (DELAYS, SENDS):
+            asyncio.run(main_of(example, broker.bootstrap)())
+        yield broker.bootstrap
 
 
 def main_of(example, bootstrap):
@@ -54,7 +62,9 @@ async def until_done(admin, name, is_running):
 @pytest.mark.parametrize("number", range(len(WORKERS)))
 async def test_a_worker_does_the_jobs_that_are_due(number, bootstrap, capfd):
     example = WORKERS[number]
-    name = re.search(r'queue="([\w-]+)"', example)[1]
+    name = re.search(r'(?:queue=|"group.id": )"([\w-]+)"', example)[1]
+    if "ShareConsumer" in example:
+        await asyncio.to_thread(run, MAKE_QUEUE, bootstrap)
     async with Admin(bootstrap) as admin:
         if "async def main" in example:
             running = asyncio.create_task(main_of(example, bootstrap)())
@@ -69,7 +79,7 @@ async def test_a_worker_does_the_jobs_that_are_due(number, bootstrap, capfd):
                 await until_done(admin, name, lambda: process.returncode is None)
             finally:
                 process.send_signal(signal.SIGTERM)
-                assert await process.wait() == 0
+                assert await process.wait() == (0 if "SIGTERM" in example else -signal.SIGTERM)
         await admin.delete_queue(name, force=True)
     assert sorted(re.findall(r"sending b'(.*?)'", capfd.readouterr().out)) == [
         f"welcome, {who}" for who in ("ada", "bob", "eve")
