@@ -200,6 +200,19 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
         w, group.ResetOffsetsRequest, earliest=consumer.EarliestOffset()
     ),
     "GroupService/DeleteGroup": lambda w: committed(w, group.DeleteGroupRequest),
+    "QueueService/Take": lambda w: queue.TakeRequest(queue=w.has_queue(), topics=[w.topic]),
+    "QueueService/Settle": lambda w: queue.SettleRequest(
+        queue=w.group, settlements=[queue.Settlement(receipt=w.has_lease(), action=queue.SETTLEMENT_ACTION_DONE)]
+    ),
+    "QueueService/FindQueueCoordinator": lambda w: queue.FindQueueCoordinatorRequest(queue=w.has_queue()),
+    "QueueService/CreateQueue": lambda w: queue.CreateQueueRequest(queue=w.group, topics=[w.topic]),
+    "QueueService/AlterQueue": lambda w: queue.AlterQueueRequest(queue=w.has_queue(), settings={"max_open": 7}),
+    "QueueService/ResetQueue": lambda w: queue.ResetQueueRequest(queue=w.has_queue(), topics=[w.topic], earliest={}),
+    "QueueService/ResetQueue of all": lambda w: queue.ResetQueueRequest(queue=w.has_queue(), earliest={}),
+    "QueueService/ReadQueueState": lambda w: queue.ReadQueueStateRequest(queue=w.has_queue()),
+    "QueueService/RestoreQueueState": lambda w: queue.RestoreQueueStateRequest(
+        queue=w.has_queue(), state={"partitions": [{"topic": w.topic, "cursor": 1, "jobs": [{"offset": 0}]}]}
+    ),
     "QueueService/ListQueues": lambda w: w.has_queue() and queue.ListQueuesRequest(page_size=1000),
     "QueueService/DescribeQueue": lambda w: queue.DescribeQueueRequest(queue=w.has_queue()),
     "QueueService/ListLeases": lambda w: queue.ListLeasesRequest(queue=w.has_queue()),

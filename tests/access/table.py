@@ -79,6 +79,15 @@ GroupService/ListGroupHistory             | DESCRIBE group, DESCRIBE topic | ref
 GroupService/ResetOffsets                 | READ group, READ topic    | refused | refused | denied  | changes
 GroupService/ResetOffsets of all          | READ group, READ topic    | refused | refused | denied  | changes
 GroupService/DeleteGroup                  | DELETE group              | refused | refused | denied  | changes
+QueueService/Take                         | READ group, READ topic    | refused | refused | denied  | changes
+QueueService/Settle                       | READ group, READ topic    | refused | refused | denied  | changes
+QueueService/FindQueueCoordinator         | DESCRIBE group            | refused | refused | denied  | answers
+QueueService/CreateQueue                  | ALTER_CONFIGS group, READ topic | refused | refused | denied | changes
+QueueService/AlterQueue                   | ALTER_CONFIGS group       | refused | refused | denied  | changes
+QueueService/ResetQueue                   | DELETE group, READ topic  | refused | refused | denied  | shows
+QueueService/ResetQueue of all            | DELETE group, READ topic  | refused | refused | denied  | shows
+QueueService/ReadQueueState               | DESCRIBE cluster          | refused | refused | denied  | shows
+QueueService/RestoreQueueState            | ALTER cluster             | refused | refused | denied  | changes
 QueueService/ListQueues                   | DESCRIBE group            | refused | refused | nothing | shows
 QueueService/DescribeQueue                | DESCRIBE group            | refused | refused | denied  | shows
 QueueService/ListLeases                   | DESCRIBE group            | refused | refused | denied  | answers

@@ -109,13 +109,18 @@ class World:
         self._await_jobs(lambda counts: counts.waiting)
         return self.group
 
+    def has_lease(self, **settings: Any) -> bytes:
+        """A worker holds the queue's job. Return its receipt."""
+        take = queue_service_pb2.TakeRequest(queue=self.has_queue(**settings), topics=[self.topic])
+        (job,) = self._root.call(self._queues.Take, take).jobs
+        return job.receipt
+
     def has_dead_letter(self) -> str:
         """The queue has given its job up."""
         root, letters = self._root, f"dead-{self.mark}"
         root.call(root.topics.CreateTopic, topic_service_pb2.CreateTopicRequest(name=letters))
-        take = queue_service_pb2.TakeRequest(queue=self.has_queue(dead_letter_topic=letters), topics=[self.topic])
-        (job,) = root.call(self._queues.Take, take).jobs
-        given_up = queue_service_pb2.Settlement(receipt=job.receipt, action=queue_service_pb2.SETTLEMENT_ACTION_GIVE_UP)
+        receipt = self.has_lease(dead_letter_topic=letters)
+        given_up = queue_service_pb2.Settlement(receipt=receipt, action=queue_service_pb2.SETTLEMENT_ACTION_GIVE_UP)
         root.call(self._queues.Settle, queue_service_pb2.SettleRequest(queue=self.group, settlements=[given_up]))
         self._await_jobs(lambda counts: not counts.open)
         return self.group
