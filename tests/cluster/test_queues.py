@@ -230,6 +230,7 @@ async def test_what_is_refused(calm_cluster):
             (Reason.INVALID_QUEUE_NAME, queue.take(queue="")),
             (Reason.UNKNOWN_TOPIC, queue.call("Take", topics=["no-such"])),
             (Reason.INVALID_ARGUMENT, queue.call("Take")),
+            (Reason.INVALID_ARGUMENT, queue.call("Take", topics=["__queues"])),
             (Reason.INVALID_ARGUMENT, queue.take(1001)),
             (Reason.INVALID_ARGUMENT, queue.take(wait=61)),
             (Reason.INVALID_ARGUMENT, queue.take(lease=seconds(0.5))),
@@ -265,3 +266,13 @@ async def test_leases_and_settlements_outlive_their_coordinator(start_cluster):
         assert sorted(values([*jobs[:10], *jobs[12:], *rest])) == sorted(numbers(30))
         assert await queue.settle(jobs) == [GONE] * 10 + [LOST] * 2 + [OK] * 8
         assert [one.counts.done for one in (await queue.call("ListQueues")).queues] == [18]
+
+
+async def test_a_new_queue_is_not_full_and_a_waiting_worker_gets_a_large_job(calm_cluster):
+    async with raw_queue(calm_cluster, create=False) as queue:
+        await queue.call("CreateQueue")
+        assert not (await queue.call("DescribeQueue")).summary.full
+        assert not await queue.take()
+        waiting = asyncio.create_task(queue.take(wait=50))
+        await queue.send(bytes(3_000_000))
+        assert [len(job.value) for job in await waiting] == [3_000_000]

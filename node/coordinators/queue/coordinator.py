@@ -81,6 +81,7 @@ class QueueCoordinator(BaseCoordinator):
         self.dependencies = dependencies
         self._neighbours = neighbours
         self.core = QueueCoordinatorCore(leader_epoch)
+        self.core.context.open_limit = dependencies.open_jobs  # a queue may be looked at before any step
         self._writing: Step | None = None
         self.refusal: PenstockError | None = None
         """Why the batch of `_writing` was refused. It is tried again at each tick."""
@@ -276,7 +277,9 @@ class QueueCoordinator(BaseCoordinator):
         if self.state is not CoordinatorState.ACTIVE or self._writing is None:
             return
         if not isinstance(outcome, PenstockError):
-            self.refusal = None
+            if self.refusal is not None:
+                self.refusal = None
+                self.core.restart_leases()
             self._guarded(partial(self._perform, self._writing))
         elif outcome.reason in LOG_LOST:
             self._on_log_lost(outcome)

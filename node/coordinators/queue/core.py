@@ -78,6 +78,8 @@ class _Input(NamedTuple):
     run: Callable[[], None]
     reply: Reply | None = None
     """Who must be told if it is never run."""
+    arrived_ms: int | None = None
+    """Of a worker's call."""
 
 
 class QueueCoordinatorCore:
@@ -129,7 +131,7 @@ class QueueCoordinatorCore:
     def submit(self, call: WorkerCall) -> None:
         """Take a worker's call. Raises OVERLOADED."""
         self._check_room()
-        self._inputs.append(_Input(partial(self._receive, call), call.reply))
+        self._inputs.append(_Input(partial(self._receive, call), call.reply, call.arrived_ms))
 
     def operate(self, name: str, queue_id: int, operation: Callable[[Queue], object], reply: Reply) -> None:
         """Let the next step do something to a queue. `operation` raises PenstockError before any effect."""
@@ -190,14 +192,16 @@ class QueueCoordinatorCore:
     def step(self, given: StepInput) -> Step:
         """Decide what has arrived or is due, as far as one step has room."""
         context = self._begin(given)
-        for entry in context.leases.take_due(given.now_ms, STEP_CHANGES):
+        while self._inputs and context.changes < STEP_CHANGES:
+            self._inputs.popleft().run()
+        # A settlement that has arrived in time counts, however long it has waited for its step.
+        heard_ms = next((one.arrived_ms for one in self._inputs if one.arrived_ms is not None), given.now_ms)
+        for entry in context.leases.take_due(heard_ms, STEP_CHANGES):
             self._touch(entry.partition.queue.info.queue_id)
             entry.partition.expire(entry)
         for entry in context.delays.take_due(context.trusted_ms, STEP_CHANGES):
             self._touch(entry.partition.queue.info.queue_id)
             entry.partition.wake(entry)
-        while self._inputs and context.changes < STEP_CHANGES:
-            self._inputs.popleft().run()
         if self._is_tick_due:
             self._tick()
         log_start_offset = self._restate(given.log_end_offset)
@@ -336,6 +340,14 @@ class QueueCoordinatorCore:
         context.started = []
 
     # ---- when no step can be made
+
+    def restart_leases(self) -> None:
+        """Let all leases begin anew with the next commit, because their workers could neither settle nor extend."""
+        for queue in self.queues.values():
+            for entry in (entry for partition in queue.all_partitions() for entry in partition.leased.values()):
+                self.context.leases.remove(entry, entry.timer_ms)
+                entry.timer_ms = 0
+                self.context.started.append(entry)
 
     def refuse_callers(self, error: PenstockError, unknown: PenstockError) -> list[tuple[Reply, object]]:
         """End all calls that are not answered by the step under way, and return their answers.

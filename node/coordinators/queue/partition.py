@@ -49,6 +49,8 @@ STEP_CHANGES = 5_000
 """A step begins no further work when it has changed so many entries, so that the event loop is not busy for long."""
 CACHED_BYTES = 200
 """What a content takes in memory besides its size."""
+LISTED_OFFSETS = 100
+"""A key with more has a deque: a list is smaller, but moves all its items when the first one goes."""
 PARCEL_RECORDS = 100
 PARCEL_BYTES = 256 * 1024
 MAX_DYING = 10_000
@@ -143,6 +145,7 @@ class CoordinatorContext:
         self.cached_bytes = 0
         self.open_limit = 0
         self.open_jobs = 0
+        self.partitions = 0
         self.changes = 0
         """Of entries, in this step."""
         self.started: list[Entry] = []
@@ -227,7 +230,7 @@ class QueuePartition:
         self._ready: list[int] = []
         self._lacking: list[int] = []
         """Heaps of offsets. The contents of the second must be read again."""
-        self._keys: dict[int, list[int]] = {}
+        self._keys: dict[int, list[int] | deque[int]] = {}
         """The open offsets of each key, ascending."""
         self._leased_keys: set[int] = set()
         self._stale: list[int] = []
@@ -315,8 +318,17 @@ class QueuePartition:
         self.queue.open_jobs += 1
         self._coordinator.open_jobs += 1
         if entry.key_hash:
-            insort(self._keys.setdefault(entry.key_hash, []), entry.offset)
+            self._add_to_key(entry)
         self._note(entry.offset)
+
+    def _add_to_key(self, entry: Entry) -> None:
+        offsets = self._keys.setdefault(entry.key_hash, [])
+        if offsets and entry.offset < offsets[-1]:
+            insort(offsets, entry.offset)
+        else:
+            offsets.append(entry.offset)
+        if len(offsets) > LISTED_OFFSETS and isinstance(offsets, list):
+            self._keys[entry.key_hash] = deque(offsets)
 
     def _enter(self, entry: Entry) -> None:
         """Count an entry in its state, and set its timer."""
@@ -404,6 +416,11 @@ class QueuePartition:
         return max(self.floor, self.log_start_offset)
 
     @property
+    def has_ready(self) -> bool:
+        """Whether open records may be given."""
+        return bool(self._ready)
+
+    @property
     def at_hand(self) -> int:
         """At most so many jobs can be given without a read."""
         return len(self._ready) + (0 if self.queue.is_full else len(self.ahead))
@@ -433,8 +450,8 @@ class QueuePartition:
         """Offer an entry whose lease has ended, or the earlier one of its key that a retry has opened meanwhile."""
         self._offer(self.entries[self._keys[entry.key_hash][0]] if entry.key_hash else entry)
 
-    def give_ready(self, delivery: Delivery) -> None:
-        """Lease open records to a call."""
+    def give_ready(self, delivery: Delivery) -> bool:
+        """Lease open records to a call. Return whether more may be left."""
         ready, most = self._ready, self.queue.info.settings.max_deliveries
         while ready and delivery.jobs_left > 0 and self._coordinator.changes < 2 * STEP_CHANGES:
             entry = self.entries.get(ready[0])
@@ -450,14 +467,15 @@ class QueuePartition:
             else:
                 is_alone = entry.has_expired and entry.deliveries + 1 == most  # it may be what kills workers
                 if delivery.jobs and (is_alone or entry.size > delivery.bytes_left):
-                    return
+                    break
                 self._leave(entry)
                 self._lease(entry, content, delivery)
                 if is_alone:
                     delivery.jobs_left = 0
+        return bool(ready)
 
-    def give_next(self, delivery: Delivery) -> None:
-        """Move the cursor over records that were read, and lease those to a call that may be given."""
+    def give_next(self, delivery: Delivery) -> bool:
+        """Move the cursor over what was read, and lease what may be given. Return whether it can go on."""
         ahead, queue, coordinator = self.ahead, self.queue, self._coordinator
         is_ordered = queue.info.settings.ordered
         while ahead and delivery.jobs_left > 0 and not queue.is_full and coordinator.changes < 2 * STEP_CHANGES:
@@ -483,6 +501,7 @@ class QueuePartition:
                 self._lease(entry, content, delivery)
         self._pass_gap()
         queue.to_plan[self] = None
+        return bool(ahead) and not queue.is_full
 
     def _lease(self, entry: Entry, content: JobContent, delivery: Delivery) -> None:
         entry.lease, entry.due_ms = delivery.lease, 0

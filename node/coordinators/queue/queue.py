@@ -1,5 +1,6 @@
 """One queue: its topics, the calls that wait for jobs, and its parcels of dead letters. Pure."""
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
@@ -181,6 +182,8 @@ class Queue:
                 raise PenstockError(Reason.QUEUE_LIMIT, f"{text}, the limit is {most}: use several queues")
 
     def _check_source(self, topic: TopicInfo) -> None:
+        if topic.internal:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {topic.name!r} is internal, so it has no jobs")
         if topic.name == self.info.settings.dead_letter_topic:
             text = f"queue {self.info.name!r} cannot take jobs from its own dead-letter topic {topic.name!r}"
             raise PenstockError(Reason.INVALID_ARGUMENT, f"{text}: use another queue, or `penstock queue retry`")
@@ -384,19 +387,14 @@ class Queue:
         partitions = [partition for partition in offering if partition in selection.members]
         known = sum(partition.at_hand + partition.unread for partition in partitions)
         share = -(-known // len(selection.waiting))
-        while partitions and selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
+        repeats, turns = deque(one for one in partitions if one.has_ready), deque(partitions)
+        while selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
             call = next(iter(selection.waiting))
             request = call.request
             lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
-            delivery = Delivery(lease, min(request.max_jobs, share), request.max_bytes)
-            for partition in partitions:
-                partition.give_ready(delivery)
-            for partition in partitions:
-                if delivery.jobs_left > 0:
-                    partition.give_next(delivery)
-            first = partitions.pop(0)
-            partitions.append(first)
-            offering[first] = offering.pop(first)
+            delivery = Delivery(lease, max(1, min(request.max_jobs, share)), request.max_bytes)
+            self._give_by_turns(repeats, QueuePartition.give_ready, delivery)
+            self._give_by_turns(turns, QueuePartition.give_next, delivery)
             if not delivery.jobs:
                 break
             self._answer(call, delivery.jobs, lease)
@@ -407,6 +405,24 @@ class Queue:
                 self.context.to_plan[partition] = None
                 if not partition.ahead:
                     del offering[partition]
+
+    def _give_by_turns(
+        self, turns: deque[QueuePartition], give: Callable[[QueuePartition, Delivery], bool], delivery: Delivery
+    ) -> None:
+        """Fill a delivery from the first partitions. One that has given goes last; one that has no more leaves."""
+        offering = self.context.offering
+        while turns and delivery.jobs_left > 0:
+            partition, before = turns[0], len(delivery.jobs)
+            has_more = give(partition, delivery)
+            if len(delivery.jobs) > before:
+                offering[partition] = offering.pop(partition)
+                turns.rotate(-1)
+            if has_more:
+                return
+            if len(delivery.jobs) > before:
+                turns.pop()
+            else:
+                turns.popleft()
 
     def end_waits(self) -> None:
         """Answer the calls that wait for reads which have brought nothing, or that would find jobs at other nodes."""

@@ -7,7 +7,7 @@ from penstock.internal.v1 import queues_pb2 as pb
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.coordinators.queue.contents import BatchSplitter, JobContent, without_content
 from penstock.node.coordinators.queue.partition import NO_EPOCH
-from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResult
+from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.partitions.batch_formats import AT_ONCE_BYTES
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.transcoding import PIECE_RECORDS
@@ -16,6 +16,8 @@ KEPT_RECORDS = 20_000
 KEPT_BYTES = 8 * 1024 * 1024
 """A read ends with the record that exceeds one of these, also within a batch."""
 RECORDS_BYTES = 256 * 1024
+UNBOUNDED_READS = 12
+"""Reads of a node at a time that return at least one batch, however large it is."""
 
 
 class QueueReader:
@@ -25,6 +27,7 @@ class QueueReader:
         self._ask = ask
         self._large = asyncio.Lock()
         """Held while a large batch is decompressed and split, which may take 128 MiB."""
+        self._unbounded = asyncio.Semaphore(UNBOUNDED_READS)
 
     async def read(self, read: QueueRead) -> ReadResult:
         """Make a read that the core has planned."""
@@ -37,7 +40,8 @@ class QueueReader:
             wait_ms=read.wait_ms,
             known_start=read.known_start,
             known_end=read.known_end,
-            peek=read.kind is ReadKind.WATCH,
+            peek=read.peeks,
+            is_strict=not read.is_backlog,
         )
         return await self._read(request)
 
@@ -47,11 +51,19 @@ class QueueReader:
         return await self._read(request)
 
     async def _read(self, request: pb.QueueReadRequest) -> ReadResult:
+        if request.is_strict:
+            return await self._read_now(request)
+        async with self._unbounded:
+            return await self._read_now(request)
+
+    async def _read_now(self, request: pb.QueueReadRequest) -> ReadResult:
         response = await self._ask(request)
         first, kept = max(request.offset, response.log_start_offset), _KeptContents()
         next_offset, last_epoch = -1, NO_EPOCH
         for batch in response.batches:
-            is_whole = not batch.batch or await self._split(batch, first, kept)
+            is_whole = not batch.batch or await self._split(batch, first, kept, is_strict=request.is_strict)
+            if is_whole is None:
+                break
             next_offset = batch.last_offset + 1 if is_whole else kept.contents[-1].offset + 1
             last_epoch = batch.leader_epoch
             if kept.is_full:
@@ -60,13 +72,18 @@ class QueueReader:
         ends = response.log_start_offset, response.last_stable_offset
         return ReadResult(*ends, kept.contents, next_offset, last_epoch, peeked_ms)
 
-    async def _split(self, batch: StoredBatch, first: int, kept: "_KeptContents") -> bool:
-        """Keep the records of a batch. Return whether these were all. What is unreadable stands at its last offset."""
+    async def _split(self, batch: StoredBatch, first: int, kept: "_KeptContents", *, is_strict: bool) -> bool | None:
+        """Keep the records of a batch. Return whether these were all. None: it expands too much for a strict read.
+
+        What is unreadable stands at the batch's last offset.
+        """
         try:
             splitter = BatchSplitter(batch)
             try:
                 data = splitter.decompress(AT_ONCE_BYTES)
             except InvalidBatchError:
+                if is_strict:
+                    return None
                 async with self._large:
                     return await kept.take(splitter, await asyncio.to_thread(splitter.decompress), first)
             return await kept.take(splitter, data, first)

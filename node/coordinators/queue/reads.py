@@ -10,7 +10,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from penstock.node.coordinators.queue.contents import JobContent
-from penstock.node.coordinators.queue.partition import NO_EPOCH, QueueContext, QueuePartition
+from penstock.node.coordinators.queue.partition import CACHED_BYTES, NO_EPOCH, QueueContext, QueuePartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -28,6 +28,8 @@ TAIL_WAIT_MS = 10_000
 WATCH_WAIT_MS = 30_000
 WATCH_PAUSE_MS = 1_000
 """Least time between news of a partition and the next watch."""
+WATCH_SPACING_MS = 10
+"""The same, for each partition of the coordinator's queues. So it makes at most 100 watches a second."""
 
 
 class ReadKind(Enum):
@@ -51,6 +53,8 @@ class QueueRead(NamedTuple):
     known_start: int = 0
     known_end: int = -1
     is_backlog: bool = False
+    """Otherwise it returns no batch that is larger than `max_bytes`, or that expands much."""
+    peeks: bool = False
 
 
 class ReadResult(NamedTuple):
@@ -88,9 +92,11 @@ class ReadPlanner:
     def add(self, partition: QueuePartition) -> None:
         """The queue has another partition."""
         self._unwatched[partition] = 0
+        self._queue.coordinator.partitions += 1
 
     def remove(self, partition: QueuePartition) -> None:
         """The queue no longer has a partition."""
+        self._queue.coordinator.partitions -= 1
         for partitions in (self.active, self.unknown, self.stocked, self._backlog, self._failed, self._unwatched):
             partitions.pop(partition, None)
         for kind in ReadKind:
@@ -123,9 +129,9 @@ class ReadPlanner:
             if self._is_reading(partition, ReadKind.AHEAD):
                 continue
             del self._unwatched[partition]
-            is_unseen = partition.unread and not partition.ahead and partition.next_append_time_ms is None
-            wait_ms = 0 if is_unseen or partition.error else WATCH_WAIT_MS
-            watches.append(self._begin(self._following(partition, ReadKind.WATCH, 0, wait_ms)))
+            peeks = not partition.ahead and partition.next_append_time_ms is None
+            wait_ms = 0 if (peeks and partition.unread) or partition.error else WATCH_WAIT_MS
+            watches.append(self._begin(self._following(partition, ReadKind.WATCH, 0, wait_ms)._replace(peeks=peeks)))
         return watches
 
     @property
@@ -172,7 +178,7 @@ class ReadPlanner:
             self._backlog[partition] = None
             return None
         size = TAIL_BYTES if self._has_room() else 0
-        return self._begin(self._following(partition, ReadKind.AHEAD, size, TAIL_WAIT_MS))
+        return self._begin(self._following(partition, ReadKind.AHEAD, size, 0 if partition.error else TAIL_WAIT_MS))
 
     def _has_room(self) -> bool:
         coordinator = self._queue.coordinator
@@ -219,7 +225,8 @@ class ReadPlanner:
             return
         del self._under_way[partition, read.kind]
         if read.kind is ReadKind.WATCH or partition in self._unwatched:
-            self._unwatched[partition] = queue.coordinator.now_ms + WATCH_PAUSE_MS
+            pause_ms = max(WATCH_PAUSE_MS, WATCH_SPACING_MS * queue.coordinator.partitions)
+            self._unwatched[partition] = queue.coordinator.now_ms + pause_ms
         queue.to_plan[partition] = None
         if read.generation != partition.generation:
             return
@@ -235,17 +242,33 @@ class ReadPlanner:
     def _take(self, read: QueueRead, result: ReadResult) -> None:
         partition = read.partition
         if read.kind is ReadKind.WATCH:
-            if read.offset <= partition.read_offset == max(read.offset, result.log_start_offset):
+            if read.peeks and read.offset <= partition.read_offset == max(read.offset, result.log_start_offset):
                 partition.next_append_time_ms = result.peeked_append_time_ms
             return
         if read.is_backlog and result.next_offset < 0:  # an empty read proves nothing
             self._failed[partition] = None
-        elif read.kind is ReadKind.AGAIN:
+            return
+        result = self._fitting(read, result)
+        if read.kind is ReadKind.AGAIN:
             partition.take_again(result.contents, read.offset, result.next_offset)
         else:
             self.unknown.pop(partition, None)
-            if read.is_backlog or self._has_room():
-                partition.take_ahead(result.contents, result.next_offset, result.last_epoch)
+            partition.take_ahead(result.contents, result.next_offset, result.last_epoch)
+
+    def _fitting(self, read: QueueRead, result: ReadResult) -> ReadResult:
+        """Cut a result to the room in the cache. A call that waits gets a little in any case, so that none starves."""
+        coordinator = self._queue.coordinator
+        room = coordinator.cache_limit - coordinator.cached_bytes
+        is_needed = read.is_backlog and (coordinator.has_spare_cache or self._is_awaited(read.partition))
+        if is_needed:
+            room = max(room, TAIL_BYTES)
+        for count, content in enumerate(result.contents):
+            room -= content.size + CACHED_BYTES
+            if room < 0 and (count or not is_needed):
+                kept = result.contents[:count]
+                last = (kept[-1].offset + 1, kept[-1].leader_epoch) if kept else (-1, NO_EPOCH)
+                return result._replace(contents=kept, next_offset=last[0], last_epoch=last[1])
+        return result
 
     def _on_error(self, partition: QueuePartition, error: PenstockError) -> None:
         if error.reason is Reason.DIVERGED:

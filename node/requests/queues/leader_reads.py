@@ -61,6 +61,8 @@ class LeaderReads:
                 response.peeked_append_time_ms = batches[0].append_time_ms
         elif request.max_bytes:
             for batch in batches:
+                if request.is_strict and len(batch.payload) > request.max_bytes:
+                    break
                 response.batches.add(
                     base_offset=batch.base_offset,
                     last_offset=batch.last_offset,

@@ -30,7 +30,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER, TopicInfo
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.v1 import queue_service_pb2 as pb
-from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
+from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, OPERATION_READ, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
 
 DEFAULT_TIMEOUT_S = 30.0
 """For calls without a deadline, and the most for any, besides the wait of Take."""
@@ -73,7 +73,7 @@ class QueueService:
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the client listener."""
         service = pb.DESCRIPTOR.services_by_name["QueueService"]
-        passed_on = (methods.RESET, methods.READ_STATE, methods.RESTORE_STATE)
+        passed_on = (methods.READ_STATE, methods.RESTORE_STATE)
         behaviors = {method.name: partial(self._pass_on, method) for method in passed_on}
         handlers: dict[str, Any] = {
             name: grpc.unary_unary_rpc_method_handler(
@@ -241,6 +241,14 @@ class QueueService:
     async def RetryJobs(self, request: pb.RetryJobsRequest, context: Context) -> pb.RetryJobsResponse:  # noqa: N802
         """Open the jobs of dead letters again."""
         return await self._router.call(methods.RETRY, request, _timeout_s(context))
+
+    async def ResetQueue(self, request: pb.ResetQueueRequest, context: Context) -> pb.ResetQueueResponse:  # noqa: N802
+        """Start anew. A request that names no topics means all, so it needs the rights on all."""
+        permissions = PERMISSIONS.get()
+        if not (request.topics or request.offsets or permissions.is_open):
+            for partition in (await self._router.describe(request.queue, _timeout_s(context))).partitions:
+                permissions.check(OPERATION_READ, RESOURCE_TYPE_TOPIC, partition.topic, partition.topic_id.hex())
+        return await self._router.call(methods.RESET, request, _timeout_s(context))
 
     async def _pass_on(self, method: QueueMethod[Any, Any], request: Any, context: Context) -> Any:
         return await self._router.call(method, request, _timeout_s(context))

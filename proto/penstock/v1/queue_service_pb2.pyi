@@ -867,7 +867,7 @@ class QueuePartition(_message.Message):
     start_offset: _builtins.int
     """all below are settled; absent: not known yet"""
     end_offset: _builtins.int
-    """of the committed records, at most a second ago; absent: not known yet"""
+    """of the committed records, a moment ago; absent: not known yet"""
     @_builtins.property
     def counts(self) -> Global___QueueCounts: ...
     @_builtins.property

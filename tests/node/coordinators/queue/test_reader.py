@@ -1,6 +1,7 @@
 """From stored batches of both forms to jobs: whatever a producer has put into them."""
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,6 +9,7 @@ from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.queue import contents, reader
 from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin, letter_of, place_of
 from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.reads import QueueRead, ReadKind
 from penstock.protocol.batch import NO_TIMESTAMP, NOT_STAMPED, BatchHeader, seal
 from penstock.protocol.compression import compress
 from penstock.protocol.kafka_batch import seal_kafka
@@ -180,3 +182,17 @@ async def test_a_letter_of_a_letter_names_its_last_place():
         letter = letter_of(LetterOrigin("mailing", "mails", source, 2), DyingJob(offset, 1, "why", content))
         content = content._replace(value=letter.value, headers=[(one.key, one.value) for one in letter.headers])
         assert (content.value, place_of(content)) == (b"sound", (source, 2, offset))
+
+
+@FORMS
+async def test_a_read_at_the_end_of_a_log_leaves_what_expands_much_to_a_read_of_the_backlog(form):
+    response = pb.QueueReadResponse(last_stable_offset=2)
+    response.batches.add(base_offset=0, last_offset=0, batch=SOUND)
+    response.batches.add(base_offset=1, last_offset=1, batch=sealed(encoded(numbered(1, bytes(10**6)), form), 1, form))
+
+    async def ask(_):
+        return response
+
+    at_the_end = QueueRead(SimpleNamespace(topic_id=b"", index=0), 0, ReadKind.AHEAD, 0, -1, 64 * 1024)
+    assert (await QueueReader(ask).read(at_the_end)).next_offset == 1
+    assert (await QueueReader(ask).read(at_the_end._replace(is_backlog=True))).next_offset == 2
