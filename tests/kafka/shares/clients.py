@@ -12,6 +12,7 @@ import pytest
 
 from tests.cluster.queueing import raw_queue, seconds
 from tests.kafka.clients import programs
+from tests.kafka.clients.java import Java
 
 pytestmark = programs.FETCHES
 PARTITIONS = 6
@@ -90,7 +91,7 @@ async def test_java_puts_back_what_it_has_when_it_closes(kafka, commands, tmp_pa
             await queue.until(put_back=1, leased=0)
 
 
-async def test_all_clients_in_one_queue_survive_its_coordinator(kafka, commands, tmp_path):
+async def test_all_clients_in_one_queue_survive_the_loss_of_each_node(kafka, commands, tmp_path):
     def has_taken(program, values):
         return any(value in values for value, _ in program.deliveries())
 
@@ -107,18 +108,36 @@ async def test_all_clients_in_one_queue_survive_its_coordinator(kafka, commands,
             workers = [Workers(stack, command, queue, tmp_path / name, ALL_MODES) for name, command in commands.items()]
             sent = []
             await until_each_has_worked()
-            lost = await queue.coordinator()
-            queue.node = next(node for node in queue.stubs if node != lost)
-            await asyncio.gather(
-                send(queue, burst := [f"burst-{n}" for n in range(3000)]), asyncio.to_thread(kafka.kill, lost)
-            )
-            sent += burst
-            await until_each_has_worked()
-            await asyncio.to_thread(kafka.start, [lost])
-            await until_each_has_worked()
+            for lost in kafka.node_ids:
+                burst = [f"burst-{len(sent) + number}" for number in range(3000)]
+                await asyncio.gather(send(queue, burst), asyncio.to_thread(kafka.kill, lost))
+                sent += burst
+                await until_each_has_worked()
+                await asyncio.to_thread(kafka.start, [lost])
+                await asyncio.to_thread(kafka.wait_serving)
             await queue.until(done=len(sent), open=0, given_up=0)
             for program in workers:
                 await program.close()
             deliveries = sum((program.deliveries() for program in workers), Counter())
             assert {value for value, _ in deliveries} == set(sent)
             assert set(deliveries.values()) == {1}
+
+
+async def test_kafkas_tools_go_on_without_the_queues_coordinator(kafka, tmp_path):
+    java, log = Java(tmp_path), tmp_path / "consumed"
+    async with raw_queue(kafka, PARTITIONS, lease=seconds(LEASE_S), max_deliveries=100) as queue:
+        options = ["--bootstrap-server", kafka.bootstrap, "--group", queue.name]
+        consumer = [str(tmp_path / "bin" / "kafka-console-share-consumer.sh"), *options, "--topic", queue.topic]
+        values = [f"job-{number}" for number in range(120)]
+        with programs.running(consumer, log):
+            await send(queue, values[:60])
+            await queue.until(done=60)
+            lost = await queue.coordinator()
+            queue.node = next(node for node in queue.stubs if node != lost)
+            await asyncio.to_thread(kafka.kill, lost)
+            await send(queue, values[60:])
+            await queue.until(done=120)
+            shown = await asyncio.to_thread(java.shell, f"kafka-share-groups.sh {' '.join(options)} --describe")
+        await asyncio.to_thread(kafka.start, [lost])
+        assert set(log.read_text().split()) >= set(values)
+        assert [line.split()[-2:] for line in shown.splitlines() if line.startswith(queue.name)] == [["20", "0"]] * 6

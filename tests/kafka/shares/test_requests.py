@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import signal
 import time
 
 import pytest
@@ -149,6 +150,28 @@ async def test_a_fetch_whose_client_has_gone_on_takes_nothing(kafka):
         await share.queue.send(b"job")
         assert member.take(1) == {0: 1}
         assert acquired(await waiting) == {}
+
+
+async def test_a_client_that_leaves_during_a_fetch_has_acknowledged_and_uses_up_no_delivery(kafka):
+    for _ in range(50):
+        async with share_of(kafka, 2) as share:
+            coordinator = await share.queue.coordinator()
+            if coordinator == share.leader:
+                continue
+            member = share.member()
+            assert member.take(1) == {0: 1}
+            kafka.signal(coordinator, signal.SIGSTOP)
+            try:
+                member.client._socket.settimeout(0.2)
+                with pytest.raises(TimeoutError), member.client:
+                    member.fetch((0, 0, [ACCEPT]))
+                share.connect().call("ApiVersions")  # by its answer, the node has seen the other connection end
+            finally:
+                kafka.signal(coordinator, signal.SIGCONT)
+            await share.queue.until(done=1)
+            assert share.member("other").take(1) == {1: 1}
+            return
+    pytest.fail("each queue was coordinated by the leader of its partition")
 
 
 async def test_bad_requests_are_refused_and_the_session_goes_on(kafka):
