@@ -277,6 +277,13 @@ async def fetch_bytes(context: RequestContext, most: int) -> int | None:
     return meter.at_once(CONSUMED, most)
 
 
+async def pause_for_requests(context: RequestContext) -> None:
+    """Let a request of PAUSE_THEMSELVES wait that has settled nothing, or asking in vain would escape the quota."""
+    quotas = context.services.quotas
+    if quotas.table() and (pause_s := meter_of(quotas, context.connection, context.client_id).pause_s(REQUESTS)):
+        await asyncio.sleep(min(pause_s, LONGEST_WAIT_S))
+
+
 def begin(request: ThrottledRequest, context: RequestContext) -> Awaitable[Any]:
     """Call the handler of a request, and note how long it works."""
     meter = meter_of(context.services.quotas, context.connection, request.client_id)

@@ -40,7 +40,7 @@ from penstock.node.listeners.kafka.shares.session import (
     ShareSessions,
 )
 from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
-from penstock.node.listeners.kafka.throttling import LONGEST_WAIT_S, charge_fetched, meter_of, user_of
+from penstock.node.listeners.kafka.throttling import charge_fetched, meter_of, pause_for_requests, user_of
 from penstock.node.listeners.kafka.topic_lookup import code_for, topic_of
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.protocol.errors import PenstockError
@@ -135,8 +135,8 @@ class ShareExchange:
             await self._settle(self._call if pause_s else take, settlements, releases)
         if demand.max_jobs and not self.jobs and self._request.epoch != CLOSES:
             await self._wait_for_jobs(take, pause_s, self._began_s + wait_s)
-        elif pause_s and not self.jobs and not self._has_settled:  # or asking in vain would escape the quota
-            await asyncio.sleep(min(self._pause_s(REQUESTS), LONGEST_WAIT_S))
+        elif not self.jobs and not self._has_settled:
+            await pause_for_requests(self._context)
 
     # ---- acknowledgements
 
@@ -210,9 +210,6 @@ class ShareExchange:
             return 0.0, max_bytes
         meter = meter_of(self._services.quotas, self._context.connection, self._context.client_id)
         return max(meter.pause_s(CONSUMED), meter.pause_s(REQUESTS)), max(1, meter.at_once(CONSUMED, max_bytes))
-
-    def _pause_s(self, key: str) -> float:
-        return meter_of(self._services.quotas, self._context.connection, self._context.client_id).pause_s(key)
 
     async def _wait_for_jobs(self, take: WorkerRequest, pause_s: float, deadline_s: float) -> None:
         """A pause is no longer than the client's own wait, because its next acknowledgements wait behind it."""

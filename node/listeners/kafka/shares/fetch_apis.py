@@ -13,6 +13,7 @@ from penstock.node.listeners.kafka.shares.acknowledgements import NO_REFUSAL, Ac
 from penstock.node.listeners.kafka.shares.batches import acquired_ranges, record_batches
 from penstock.node.listeners.kafka.shares.exchange import PAUSE_S, Demand, ShareExchange, ShareRequest
 from penstock.node.listeners.kafka.shares.session import SessionError
+from penstock.node.listeners.kafka.throttling import pause_for_requests
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, endpoints, leader_after
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TAKE_WAIT_MS, MAX_TAKEN_JOBS
@@ -42,6 +43,7 @@ async def share_fetch(request: fetching.ShareFetchRequest, context: RequestConte
         code, text = _whole_refusal(error)
         if code not in _OPENS_ANEW:
             await asyncio.sleep(PAUSE_S)
+        await pause_for_requests(context)
         return fetching.ShareFetchResponse(0, code, text)
     await exchange.run(_demand(request, context))
     return _fetched(own, exchange, context.services.image)
@@ -55,6 +57,7 @@ async def share_acknowledge(
     try:
         exchange = ShareExchange(own, context)
     except (SessionError, PenstockError) as error:
+        await pause_for_requests(context)
         return acknowledging.ShareAcknowledgeResponse(0, *_whole_refusal(error))
     await exchange.run(Demand())
     refusals, nobody = exchange.acknowledge_refusals, acknowledging.LeaderIdAndEpoch(*_NO_LEADER)
