@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import grpc
+from google.protobuf.duration_pb2 import Duration
 
 from penstock.v1 import queue_service_pb2 as queues
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
@@ -28,7 +29,7 @@ def work(job: queues.Job, held_until: float) -> queues.Settlement:
         pack(job.value_text)
     except ValueError as error:  # after its last delivery, the queue gives it up
         again = queues.SETTLEMENT_ACTION_AGAIN
-        return queues.Settlement(receipt=job.receipt, action=again, delay={"seconds": 10}, reason=str(error))
+        return queues.Settlement(receipt=job.receipt, action=again, delay=Duration(seconds=10), reason=str(error))
     return queues.Settlement(receipt=job.receipt, action=queues.SETTLEMENT_ACTION_DONE)
 
 
