@@ -18,6 +18,7 @@ ARGUMENTS: dict[str, Any] = {
     "partitions": 1,
     "records": [NewRecord(b"v")],
     "group_id": "billing",
+    "queue": "mailing",
     "transactional_id": "billing-1",
     "node_id": 1,
     "machine": "big-1",
