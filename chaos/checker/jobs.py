@@ -21,7 +21,7 @@ def _drained(facts: Facts) -> Iterator[tuple[Queue, Drain]]:
 
 def _records(facts: Facts, queue: Queue, drain: Drain) -> dict[Job, int]:
     """Return the values of a queue's jobs: what was acknowledged, or was in the log when the queue was drained."""
-    writes, found = facts.writes, {}
+    writes, found = facts.writes, dict[Job, int]()
     for spot, end in drain.ends.items():
         log = facts.logs[spot]
         found |= {Job(spot, offset): log.values[offset] for offset in range(min(end, len(log))) if log.seen[offset]}
@@ -38,8 +38,9 @@ def _may_end_by(action: str, deliveries: Sequence[Delivery]) -> bool:
 
 
 def _operations(queue: Queue, job: Job) -> list[Operation]:
-    deliveries = queue.deliveries.get(job, ())
-    found = [part.operation for delivery in deliveries for part in (delivery, *delivery.settlements)]
+    found: list[Operation] = []
+    for delivery in queue.deliveries.get(job, ()):
+        found += [delivery.operation, *(one.operation for one in delivery.settlements)]
     return [*found, queue.letters_read] if job in queue.letters and queue.letters_read else found
 
 

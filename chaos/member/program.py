@@ -81,7 +81,7 @@ class _Watched(Consumer):
 
     witness: Witness
 
-    async def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record]:  # noqa: ASYNC109  as Consumer's
+    async def poll(self, max_records: int | None = None, timeout: float = 1.0) -> list[Record]:  # noqa: ASYNC109  as Consumer's
         """See Consumer."""
         self.witness.begin_poll()
         return await super().poll(max_records, timeout)

@@ -47,11 +47,12 @@ class QueueCalls:
             raise
         if number is not None:
             self._voice.settled(number, [_RESULT_NAMES[result] for result in response.results])
-        if isinstance(response, pb.TakeResponse) and response.jobs:
-            self._took(began, response)
+        self._took(began, response)
         return response
 
-    def _took(self, began: float, response: pb.TakeResponse) -> None:
+    def _took(self, began: float, response: pb.TakeResponse | pb.SettleResponse) -> None:
+        if not isinstance(response, pb.TakeResponse) or not response.jobs:
+            return
         jobs = [(job.topic, job.partition, job.offset, value_of(job.value), job.deliveries) for job in response.jobs]
         lease_s, waited_s = response.lease.ToMilliseconds() / 1000, response.waited.ToMilliseconds() / 1000
         taken = self._voice.took(began, jobs, lease_s=lease_s, waited_s=waited_s)
