@@ -30,6 +30,8 @@ MAX_CALLS = 200_000
 ChannelTo: TypeAlias = Callable[[int], Awaitable[grpc.aio.Channel | None]]
 MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
+LateAnswer: TypeAlias = Callable[[bytes], None]
+"""Takes a response that has crossed the cancellation of its call."""
 
 
 class _ClientStream:
@@ -41,26 +43,36 @@ class _ClientStream:
         self._unanswered: dict[int, asyncio.Future[bytes]] = {}
         """Has the unsent ones too."""
         self._cancelled: list[int] = []
+        self._late: dict[int, LateAnswer] = {}
+        """Kept until the answer, which a cancelled call gets too: an error, if the cancellation was in time."""
         self._last_number = 0
         self._changed = Wakeup()
         self.is_broken = False
         self._task = asyncio.get_running_loop().create_task(self._run(channel_to))
 
-    async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
+    async def call(self, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None) -> bytes:
         self._last_number += 1
         number, loop = self._last_number, asyncio.get_running_loop()
         future: asyncio.Future[bytes] = loop.create_future()
         self._unanswered[number] = future
         self._unsent[number] = method, request, timeout_s
+        if on_late is not None:
+            self._late[number] = on_late
         self._changed.set()
         timer = loop.call_later(timeout_s, self._fail, number, "did not answer in time")
         try:
             return await future
+        except asyncio.CancelledError:
+            if on_late is not None and future.done() and not future.cancelled() and future.exception() is None:
+                on_late(future.result())
+            raise
         finally:
             timer.cancel()
             if self._unanswered.pop(number, None) is not None and self._unsent.pop(number, None) is None:
                 self._cancelled.append(number)
                 self._changed.set()
+            else:
+                self._late.pop(number, None)
 
     def _fail(self, number: int, text: str) -> None:
         future = self._unanswered.get(number)
@@ -94,18 +106,22 @@ class _ClientStream:
         try:
             while (response := await call.read()) is not grpc.aio.EOF:
                 for answer in response.answers:
-                    future = self._unanswered.pop(answer.number, None)
-                    if future is None or future.done():
-                        continue
-                    if answer.HasField("error"):
-                        future.set_exception(from_status(answer.error))
-                    else:
-                        future.set_result(answer.response)
+                    self._take(answer)
         finally:
             self.is_broken = True
             call.cancel()
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
+
+    def _take(self, answer: pb.MultiplexedAnswer) -> None:
+        future, on_late = self._unanswered.pop(answer.number, None), self._late.pop(answer.number, None)
+        if future is None or future.done():
+            if on_late is not None and not answer.HasField("error"):
+                on_late(answer.response)
+        elif answer.HasField("error"):
+            future.set_exception(from_status(answer.error))
+        else:
+            future.set_result(answer.response)
 
     async def _write(self, call: Any) -> None:
         while True:
@@ -130,14 +146,16 @@ class MultiplexClient:
         self._streams: dict[int, _ClientStream] = {}
         self._is_closed = False
 
-    async def call(self, node_id: int, method: str, request: bytes, timeout_s: float) -> bytes:
+    async def call(
+        self, node_id: int, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None = None
+    ) -> bytes:
         """Make one attempt. Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if it was not sent."""
         if self._is_closed:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping; try another one")
         stream = self._streams.get(node_id)
         if stream is None or stream.is_broken:
             stream = self._streams[node_id] = _ClientStream(node_id, self._channel_to)
-        return await stream.call(method, request, max(0.001, timeout_s))
+        return await stream.call(method, request, max(0.001, timeout_s), on_late)
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """End the calls to nodes that were fenced. A silent one would keep them until the keepalive notices it."""
@@ -189,6 +207,8 @@ class _ServerStream:
                 for number in request.cancelled:
                     if (task := self._tasks.pop(number, None)) is not None:
                         task.cancel()
+                        self._answers.append((number, PenstockError(Reason.OUTCOME_UNKNOWN, "it was cancelled")))
+                        self._changed.set()
         finally:
             tasks = [writer, *self._tasks.values()]
             for task in tasks:

@@ -110,6 +110,7 @@ class QueueSubsystem:
         """The node stops."""
         self.coordinators.close()
         self._peers.close()
+        self.router.close()
 
     async def _await_metadata(self, version: int) -> None:
         await self.router.await_metadata(version)

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.internal_log.log import LOG_LOST, READ_BYTES, UNCOMMITTED, append_request, known_end
-from penstock.node.coordinators.queue.core import QueueCoordinatorCore, Step, StepInput
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore, StallAllowance, Step, StepInput
 from penstock.node.coordinators.queue.letters import letter_of
 from penstock.node.coordinators.queue.messages import WorkerRequest, WorkerResponse
 from penstock.node.coordinators.queue.partition import Entry
@@ -91,6 +91,7 @@ class QueueCoordinator(BaseCoordinator):
         self._timer_ms: int | None = None
         self._log_start_offset = 0
         self._closed_by: PenstockError | None = None
+        self._stalls = StallAllowance(monotonic_ms())
         self._complaints = RateLimitedLogger(LOG)
         self._spawn(self._load())
 
@@ -103,6 +104,7 @@ class QueueCoordinator(BaseCoordinator):
         for _ in self.core.load(table, self.dependencies.image()):
             await asyncio.sleep(0)
         self.core.on_committed(monotonic_ms())
+        self._stalls = StallAllowance(monotonic_ms())
         self.state = CoordinatorState.ACTIVE
         self.tick(monotonic_ms())
 
@@ -147,7 +149,6 @@ class QueueCoordinator(BaseCoordinator):
 
     def tick(self, now_ms: int) -> None:
         """See BaseCoordinator."""
-        del now_ms
         if self.state is not CoordinatorState.ACTIVE:
             return
         if self._log_start_offset > self.partition.log_start_offset:
@@ -157,6 +158,8 @@ class QueueCoordinator(BaseCoordinator):
         if self.core.queues:
             self.core.tick()
             self._plan_step()
+        else:
+            self._stalls.observe(now_ms)
 
     # ---- calls
 
@@ -254,6 +257,7 @@ class QueueCoordinator(BaseCoordinator):
                 self.partition.log_end_offset,
                 dependencies.cache_bytes - sum(other.cached_bytes for other in others),
                 dependencies.open_jobs - sum(other.open_jobs for other in others),
+                self._stalls.observe(monotonic_ms()),
             )
         )
         if step.record is None:

@@ -14,10 +14,8 @@ from penstock.node.coordinators.queue.deadlines import Deadlines
 from penstock.node.coordinators.queue.messages import (
     GONE,
     NUMBER,
-    UNTOUCHED,
-    Settlement,
-    WorkerRequest,
     WorkerResponse,
+    putting_back,
     unknown_queue,
 )
 from penstock.node.coordinators.queue.partition import STEP_CHANGES, CoordinatorContext, Entry, QueuePartition
@@ -31,6 +29,8 @@ from penstock.raft.metadata.queues import QueueInfo
 
 LEASE_GRACE_MS = 100
 """A lease ends so much later than its worker is told, for clocks whose speeds differ and answers that are under way."""
+STALL_MS, MAX_STALL_MS = 400, 5_000
+"""A time without a step that counts as a stall, two ticks; and the most that is allowed for."""
 WAITING_INPUTS = 20_000
 """Calls that wait for a step; further ones are refused."""
 RESTATE_BYTES = 4 * 1024 * 1024
@@ -54,6 +54,29 @@ class StepInput(NamedTuple):
     cache_limit: int
     """Bytes for this coordinator: the node's limit, less what its others have. The same for open jobs."""
     open_limit: int
+    lease_lag_ms: int = 0
+    """Leases end so much later. See StallAllowance."""
+
+
+class StallAllowance:
+    """The time for which leases are spared after the coordinator could not answer: its commit or its process stood.
+
+    A settlement that was sent in time may be unread then, or wait at its worker behind one that was not answered. So
+    for as long again, leases end later by twice the stall. However slow each step is, they do end.
+    """
+
+    def __init__(self, now_ms: int) -> None:
+        self._seen_ms = now_ms
+        self._stall_ms = self._until_ms = 0
+
+    def observe(self, now_ms: int) -> int:
+        """Called at each step, and at each tick without one. Return the lag of leases."""
+        gap_ms, self._seen_ms = min(now_ms - self._seen_ms, MAX_STALL_MS), now_ms
+        if now_ms >= self._until_ms:
+            self._stall_ms = 0
+        if gap_ms >= max(STALL_MS, self._stall_ms):
+            self._stall_ms, self._until_ms = gap_ms, now_ms + gap_ms
+        return 2 * self._stall_ms
 
 
 class Step(NamedTuple):
@@ -99,6 +122,7 @@ class QueueCoordinatorCore:
         self._is_tick_due = False
         self._steps = 0
         self._committed_steps = 0
+        self._lease_lag_ms = 0
         self._log_bytes = 0
         self._restating: Iterator[None] | None = None
         self._restated_from = 0
@@ -151,8 +175,7 @@ class QueueCoordinatorCore:
 
     def on_undelivered(self, call: WorkerCall, response: WorkerResponse) -> None:
         """The caller had left when its answer was ready, so nobody has these jobs."""
-        back = [Settlement(job.topic_id, job.partition, job.offset, response.lease, UNTOUCHED) for job in response.jobs]
-        request = WorkerRequest(call.request.queue, call.request.queue_id, "", back)
+        request = putting_back(call.request, response)
         self._inputs.append(_Input(partial(self._receive, WorkerCall(request, call.arrived_ms, lambda _: True))))
 
     def on_read(self, read: QueueRead, result: ReadResult | PenstockError) -> None:
@@ -182,7 +205,8 @@ class QueueCoordinatorCore:
     def next_step_ms(self) -> int | None:
         """Return the monotonic time at which a timer is due, as far as the last step could tell."""
         context = self.context
-        times = [context.leases.first_ms(), self._waits.first_ms()]
+        ends_ms = context.leases.first_ms()
+        times = [None if ends_ms is None else ends_ms + self._lease_lag_ms, self._waits.first_ms()]
         if context.trusted_ms and (due_ms := context.delays.first_ms()) is not None:
             times.append(context.now_ms + due_ms - context.trusted_ms)
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
@@ -196,7 +220,7 @@ class QueueCoordinatorCore:
             self._inputs.popleft().run()
         # A settlement that has arrived in time counts, however long it has waited for its step.
         heard_ms = next((one.arrived_ms for one in self._inputs if one.arrived_ms is not None), given.now_ms)
-        for entry in context.leases.take_due(heard_ms, STEP_CHANGES):
+        for entry in context.leases.take_due(min(heard_ms, given.now_ms - given.lease_lag_ms), STEP_CHANGES):
             self._touch(entry.partition.queue.info.queue_id)
             entry.partition.expire(entry)
         for entry in context.delays.take_due(context.trusted_ms, STEP_CHANGES):
@@ -212,7 +236,7 @@ class QueueCoordinatorCore:
         context.now_ms, context.wall_ms = given.now_ms, given.wall_ms
         context.trusted_ms = given.wall_ms if given.is_clock_trusted else 0
         context.cache_limit, context.open_limit, context.changes = given.cache_limit, given.open_limit, 0
-        self._steps += 1
+        self._steps, self._lease_lag_ms = self._steps + 1, given.lease_lag_ms
         former, image = context.image, given.image
         context.image = image
         if image.queues is not former.queues or image.topics is not former.topics:

@@ -92,6 +92,12 @@ class WorkerResponse(NamedTuple):
     """An earlier attempt was not answered, so GONE and LOST may be its work."""
 
 
+def putting_back(request: WorkerRequest, response: WorkerResponse) -> WorkerRequest:
+    """Return the request that puts back the jobs of an answer which has reached nobody."""
+    back = [Settlement(job.topic_id, job.partition, job.offset, response.lease, UNTOUCHED) for job in response.jobs]
+    return WorkerRequest(request.queue, request.queue_id, "", back)
+
+
 def unknown_queue(name: str) -> PenstockError:
     """Make the error for a queue that does not exist."""
     return PenstockError(Reason.UNKNOWN_QUEUE, f"no queue is named {name!r}", {"queue": name})

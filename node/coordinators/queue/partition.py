@@ -465,7 +465,7 @@ class QueuePartition:
             elif content.problem or entry.deliveries >= most:  # rule 53: the limit may have been lowered
                 self.give_up(entry, content.problem or "it has had its last delivery")
             else:
-                is_alone = entry.has_expired and entry.deliveries + 1 == most  # it may be what kills workers
+                is_alone = 0 < entry.deliveries == most - 1  # it may be what kills workers
                 if delivery.jobs and (is_alone or entry.size > delivery.bytes_left):
                     break
                 self._leave(entry)

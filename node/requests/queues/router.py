@@ -5,6 +5,7 @@ handlers.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -12,7 +13,7 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import queues_pb2 as pb
-from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexedHandler
+from penstock.node.cluster.multiplexer import LateAnswer, MultiplexClient, MultiplexedHandler
 from penstock.node.coordinators.queue import administration
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
@@ -23,6 +24,7 @@ from penstock.node.coordinators.queue.messages import (
     decode_response,
     encode_request,
     encode_response,
+    putting_back,
     unknown_queue,
 )
 from penstock.node.process.clock import loop_s
@@ -95,6 +97,7 @@ class QueueRouter:
         self._view = view
         self._coordinators = coordinators
         self._peers = peers
+        self._putting_back: set[asyncio.Task[None]] = set()
 
     def info(self, name: str) -> QueueInfo:
         """Return a queue from this node's metadata. Raises UNKNOWN_QUEUE, NOT_SERVING."""
@@ -133,12 +136,30 @@ class QueueRouter:
             if node_id is None:
                 response = await self._coordinators.find(own.queue).work(own, left_s)
             else:
-                response = decode_response(await self._forward(node_id, WORK, encode_request(own), left_s))
+                answer = await self._forward(node_id, WORK, encode_request(own), left_s, partial(self._put_back, own))
+                response = decode_response(answer)
             if passed_ms or is_repeated:
                 return response._replace(waited_ms=response.waited_ms + passed_ms, is_repeated=is_repeated)
             return response
 
         return await self._persist(once, timeout_s, MOVING_S + request.wait_ms / 1000, repeatable=True)
+
+    def _put_back(self, request: WorkerRequest, answer: bytes) -> None:
+        """The caller had left when its jobs arrived, so nobody has them. If this fails, their leases run out."""
+        response = decode_response(answer)
+        if response.jobs:
+            task = asyncio.get_running_loop().create_task(self._settle_quietly(putting_back(request, response)))
+            self._putting_back.add(task)
+            task.add_done_callback(self._putting_back.discard)
+
+    async def _settle_quietly(self, request: WorkerRequest) -> None:
+        with contextlib.suppress(PenstockError):
+            await self.work(request, MOVING_S)
+
+    def close(self) -> None:
+        """The node stops."""
+        for task in self._putting_back:
+            task.cancel()
 
     async def call(self, method: QueueMethod[Request, Response], request: Request, timeout_s: float) -> Response:
         """Let the coordinator answer an operator. Raises UNKNOWN_QUEUE."""
@@ -198,9 +219,11 @@ class QueueRouter:
         node_id = self.coordinator_of(name)
         return None if node_id in {self._node_id, NO_LEADER} else node_id
 
-    async def _forward(self, node_id: int, method: str, request: bytes, timeout_s: float) -> bytes:
+    async def _forward(
+        self, node_id: int, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None = None
+    ) -> bytes:
         call = pb.QueueCall(metadata_version=self._view.image.version, request=request)
-        return await self._peers.call(node_id, method, call.SerializeToString(), timeout_s)
+        return await self._peers.call(node_id, method, call.SerializeToString(), timeout_s, on_late)
 
     async def _persist(
         self, once: Callable[[float, bool], Awaitable[Result]], timeout_s: float, patience_s: float, *, repeatable: bool

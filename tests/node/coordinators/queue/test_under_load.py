@@ -2,7 +2,7 @@
 
 from penstock.node.coordinators.queue import core, reads
 from penstock.node.coordinators.queue.contents import JobContent
-from penstock.node.coordinators.queue.messages import DONE, OK, WorkerRequest
+from penstock.node.coordinators.queue.messages import AGAIN, DONE, OK, WorkerRequest
 from penstock.node.coordinators.queue.reads import ReadKind
 from tests.node.coordinators.queue.stand import QUEUE, QUEUE_ID, Stand, offsets_of, settlements
 
@@ -56,3 +56,25 @@ def test_a_coordinator_with_many_partitions_watches_each_less_often():
         watches += [read for read in stand.step().reads if read.kind is ReadKind.WATCH]
         stand.run()
     assert len(watches) == 2
+
+
+def test_leases_are_spared_after_a_stall_but_end_however_slow_each_step_is():
+    stalls = core.StallAllowance(0)
+    assert [stalls.observe(now_ms) for now_ms in (200, 1_200, 1_400, 1_700, 2_000, 2_200)] == [0, *[2_000] * 4, 0]
+    assert {stalls.observe(now_ms) for now_ms in range(60_000, 600_000, 60_000)} == {10_000}
+
+
+def test_a_lag_of_leases_moves_their_end_and_its_timer():
+    stand = Stand(1)
+    taken, began_ms = stand.take(), stand.now_ms
+    times = began_ms + LEASE_MS + 900, 1, stand.is_clock_trusted
+    late = core.StepInput(stand.image, *times, 0, 1 << 27, 100, lease_lag_ms=1_000)
+    stand.core.step(late)
+    assert stand.core.next_step_ms() == began_ms + LEASE_MS + core.LEASE_GRACE_MS + 1_000
+    assert stand.settle(taken) == [OK]
+
+
+def test_the_last_delivery_is_given_alone_also_after_a_release():
+    stand = Stand(3, max_deliveries=2)
+    stand.settle(stand.take(), AGAIN)
+    assert [offsets_of(stand.take()) for _ in range(3)] == [[0], [1], [2]]

@@ -1,0 +1,78 @@
+"""Calls between nodes on one stream, over a real gRPC connection."""
+
+import asyncio
+import contextlib
+
+import grpc
+import pytest
+
+from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer_to_server
+from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexService
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+
+
+@contextlib.asynccontextmanager
+async def connected(handler):
+    server = grpc.aio.server()
+    add_MultiplexServiceServicer_to_server(MultiplexService({"Call": handler}), server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel, asyncio.timeout(60):
+        await channel.channel_ready()
+
+        async def channel_to(_):
+            return channel
+
+        client = MultiplexClient(channel_to)
+        try:
+            yield client, server
+        finally:
+            client.close()
+            await server.stop(None)
+
+
+async def test_more_calls_wait_than_a_connection_has_streams():
+    barrier = asyncio.Barrier(3_000)
+
+    async def echo(request, _):
+        await barrier.wait()
+        return request
+
+    requests = [b"%d" % number for number in range(barrier.parties)]
+    async with connected(echo) as (client, _):
+        assert await asyncio.gather(*(client.call(1, "Call", request, 60) for request in requests)) == requests
+
+
+async def test_a_caller_that_leaves_cancels_its_call_and_a_broken_stream_ends_the_others():
+    began, ended = asyncio.Queue(), asyncio.Queue()
+
+    async def wait(request, _):
+        began.put_nowait(request)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.put_nowait(request)
+
+    async with connected(wait) as (client, server):
+        leaving, staying = (asyncio.create_task(client.call(1, "Call", name, 60)) for name in (b"leaves", b"stays"))
+        await began.get(), await began.get()
+        leaving.cancel()
+        assert await ended.get() == b"leaves"
+        await server.stop(None)
+        with pytest.raises(PenstockError) as raised:
+            await staying
+        assert raised.value.reason is Reason.OUTCOME_UNKNOWN
+
+
+async def test_an_answer_that_crosses_the_cancellation_is_reported():
+    late = asyncio.Queue()
+
+    async def cross(request, _):
+        caller.cancel()
+        return request
+
+    async with connected(cross) as (client, _):
+        caller = asyncio.create_task(client.call(1, "Call", b"jobs", 60, late.put_nowait))
+        assert await late.get() == b"jobs"
+        assert caller.cancelled()
