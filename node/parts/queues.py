@@ -81,7 +81,7 @@ class QueueSubsystem:
             image=lambda: view.image,
             await_metadata=self._await_metadata,
             wall=parts.wall,
-            reader=QueueReader(self._reads.ask),
+            reader=QueueReader(self._reads.ask, lambda *place: parts.locator.known(*place)[1].leader),
             find_offsets=partial(parts.leaders.find, isolation=COMMITTED),
             check_letters=self._check_letters,
             publish=partial(parts.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S),

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.internal_log.log import LOG_LOST, READ_BYTES, UNCOMMITTED, append_request, known_end
-from penstock.node.coordinators.queue.core import QueueCoordinatorCore, StallAllowance, Step, StepInput
+from penstock.node.coordinators.queue.core import MAX_STALL_MS, QueueCoordinatorCore, StallAllowance, Step, StepInput
 from penstock.node.coordinators.queue.letters import letter_of
 from penstock.node.coordinators.queue.messages import WorkerRequest, WorkerResponse
 from penstock.node.coordinators.queue.partition import Entry
@@ -281,9 +281,9 @@ class QueueCoordinator(BaseCoordinator):
         if self.state is not CoordinatorState.ACTIVE or self._writing is None:
             return
         if not isinstance(outcome, PenstockError):
-            if self.refusal is not None:
-                self.refusal = None
+            if self.refusal is not None and monotonic_ms() - self.core.context.now_ms > MAX_STALL_MS:
                 self.core.restart_leases()
+            self.refusal = None
             self._guarded(partial(self._perform, self._writing))
         elif outcome.reason in LOG_LOST:
             self._on_log_lost(outcome)

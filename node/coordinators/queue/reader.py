@@ -1,6 +1,7 @@
 """Reads the records of a partition for a queue: asks its leader, and splits the batches. Loop thread only."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 from penstock.internal.v1 import queues_pb2 as pb
@@ -15,19 +16,26 @@ from penstock.protocol.transcoding import PIECE_RECORDS
 KEPT_RECORDS = 20_000
 KEPT_BYTES = 8 * 1024 * 1024
 """A read ends with the record that exceeds one of these, also within a batch."""
+STRICT_BYTES = 256 * 1024
+"""Instead of KEPT_BYTES, for reads at the end of a log: each partition may have one."""
 RECORDS_BYTES = 256 * 1024
-UNBOUNDED_READS = 12
-"""Reads of a node at a time that return at least one batch, however large it is."""
+UNBOUNDED_READS = 4
+"""Reads at a time that return at least one batch, however large it is. For each leader: a silent one keeps its own."""
 
 
 class QueueReader:
     """The reader of all queues of a node. `ask` asks a partition's leader once. Methods raise PenstockError."""
 
-    def __init__(self, ask: Callable[[pb.QueueReadRequest], Awaitable[pb.QueueReadResponse]]) -> None:
+    def __init__(
+        self,
+        ask: Callable[[pb.QueueReadRequest], Awaitable[pb.QueueReadResponse]],
+        leader_of: Callable[[bytes, int], int] = lambda _topic_id, _partition: 0,
+    ) -> None:
         self._ask = ask
+        self._leader_of = leader_of
         self._large = asyncio.Lock()
         """Held while a large batch is decompressed and split, which may take 128 MiB."""
-        self._unbounded = asyncio.Semaphore(UNBOUNDED_READS)
+        self._unbounded: dict[int, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(UNBOUNDED_READS))
 
     async def read(self, read: QueueRead) -> ReadResult:
         """Make a read that the core has planned."""
@@ -53,12 +61,13 @@ class QueueReader:
     async def _read(self, request: pb.QueueReadRequest) -> ReadResult:
         if request.is_strict:
             return await self._read_now(request)
-        async with self._unbounded:
+        async with self._unbounded[self._leader_of(request.topic_id, request.partition)]:
             return await self._read_now(request)
 
     async def _read_now(self, request: pb.QueueReadRequest) -> ReadResult:
         response = await self._ask(request)
-        first, kept = max(request.offset, response.log_start_offset), _KeptContents()
+        first = max(request.offset, response.log_start_offset)
+        kept = _KeptContents(STRICT_BYTES if request.is_strict else KEPT_BYTES)
         next_offset, last_epoch = -1, NO_EPOCH
         for batch in response.batches:
             is_whole = not batch.batch or await self._split(batch, first, kept, is_strict=request.is_strict)
@@ -97,20 +106,21 @@ class QueueReader:
 class _KeptContents:
     """The records of one read, up to its limits."""
 
-    def __init__(self) -> None:
+    def __init__(self, most_bytes: int) -> None:
+        self._most_bytes = most_bytes
         self.contents: list[JobContent] = []
         self._bytes = 0
         self._in_a_row = 0
 
     @property
     def is_full(self) -> bool:
-        return len(self.contents) >= KEPT_RECORDS or self._bytes >= KEPT_BYTES
+        return len(self.contents) >= KEPT_RECORDS or self._bytes >= self._most_bytes
 
     async def take(self, splitter: BatchSplitter, data: bytes, first: int) -> bool:
         """Return False if records are left."""
         for piece in splitter.pieces(data, first):
             size = sum(content.size for content in piece)
-            if self._bytes + size < KEPT_BYTES and len(self.contents) < KEPT_RECORDS:
+            if self._bytes + size < self._most_bytes and len(self.contents) < KEPT_RECORDS:
                 self.contents += piece
                 self._bytes += size
             elif not self._take_some(piece):

@@ -22,6 +22,8 @@ AHEAD_BYTES = 512 * 1024
 """A partition is read no further while the records ahead of its cursor take so much memory."""
 QUEUE_AHEAD_BYTES = 8 * 1024 * 1024
 """Above this, a queue reads only for calls that wait."""
+SPARED_BYTES = 1024 * 1024
+"""A queue with waiting calls keeps so much also when the cache is full, or it would split a batch again and again."""
 READY_JOBS = 2_000
 """Nothing is read again while so many are at hand."""
 TAIL_WAIT_MS = 10_000
@@ -261,7 +263,7 @@ class ReadPlanner:
         room = coordinator.cache_limit - coordinator.cached_bytes
         is_needed = read.is_backlog and (coordinator.has_spare_cache or self._is_awaited(read.partition))
         if is_needed:
-            room = max(room, TAIL_BYTES)
+            room = max(room, TAIL_BYTES, SPARED_BYTES - self._queue.ahead_bytes)
         for count, content in enumerate(result.contents):
             room -= content.size + CACHED_BYTES
             if room < 0 and (count or not is_needed):

@@ -226,7 +226,7 @@ async def test_the_first_heartbeat_creates_the_queue_which_begins_at_the_end(kaf
         await admin.add_partitions(share.queue.topic, 2)
         grown = until(lambda: share.beat(coordinator, joined.member_epoch), lambda answer: answer.assignment)
         assert grown.assignment.topic_partitions == [(share.topic_id, [0, 1])]
-        (group,) = coordinator.call("ShareGroupDescribe", group_ids=[share.queue.name]).groups
+        (group,) = coordinator.call("ShareGroupDescribe", group_ids=[share.queue.name] * 2).groups
         assert [(one.member_id, one.member_epoch) for one in group.members] == [("m", grown.member_epoch)]
         assert share.listed() == share.listed(types_filter=["Share"]) == [("share", "Stable", "share")]
         assert share.listed(types_filter=["consumer"]) == share.listed(states_filter=["Empty"]) == []

@@ -59,7 +59,7 @@ async def share_group_describe(
 ) -> ShareGroupDescribeResponse:
     """Describe the members of share groups."""
     groups, pace = [], LoopWorkBudget()
-    for at, name in enumerate(request.group_ids):
+    for at, name in enumerate(dict.fromkeys(request.group_ids)):  # a repeated name must not multiply the answer
         try:
             _check_count(at)
             groups.append(_described(name, context, with_operations=request.include_authorized_operations))
@@ -101,7 +101,7 @@ async def describe_offsets(
 ) -> describing.DescribeShareGroupOffsetsResponse:
     """Return the lowest open offset of partitions, and how many jobs are not settled. Any node answers."""
     groups = []
-    for at, (name, asked) in enumerate(request.groups):
+    for at, (name, asked) in enumerate(dict(request.groups).items()):
         try:
             _check_count(at)
             groups.append(describing.DescribeShareGroupOffsetsResponseGroup(name, await _offsets(name, asked, context)))

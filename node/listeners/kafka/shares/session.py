@@ -1,6 +1,6 @@
 """Share sessions: from which partitions a member fetches at this node, and what it was sent. Pure.
 
-A session belongs to a queue, a member and a user, not to a connection: franz-go fetches on one and acknowledges on
+A session belongs to a queue, a member and a user, not to a connection: a client may fetch on one and acknowledge on
 another. Invariants:
 
 - Only a session that is closed releases jobs. After a broken connection the program may still work on them.

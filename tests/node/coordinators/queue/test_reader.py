@@ -1,5 +1,6 @@
 """From stored batches of both forms to jobs: whatever a producer has put into them."""
 
+import asyncio
 import random
 from types import SimpleNamespace
 
@@ -196,3 +197,28 @@ async def test_a_read_at_the_end_of_a_log_leaves_what_expands_much_to_a_read_of_
     at_the_end = QueueRead(SimpleNamespace(topic_id=b"", index=0), 0, ReadKind.AHEAD, 0, -1, 64 * 1024)
     assert (await QueueReader(ask).read(at_the_end)).next_offset == 1
     assert (await QueueReader(ask).read(at_the_end._replace(is_backlog=True))).next_offset == 2
+
+
+async def test_a_read_at_the_end_of_a_log_is_small_also_if_many_batches_expand():
+    payload = sealed(encoded(numbered(1, bytes(100_000)), "ours"), 1, "ours")
+
+    async def ask(_):
+        return pb.QueueReadResponse(
+            batches=[{"base_offset": at, "last_offset": at, "batch": payload} for at in range(50)]
+        )
+
+    at_the_end = QueueRead(SimpleNamespace(topic_id=b"", index=0), 0, ReadKind.AHEAD, 0, -1, 64 * 1024)
+    assert (await QueueReader(ask).read(at_the_end)).next_offset == 3
+
+
+async def test_a_silent_leader_holds_up_no_reads_at_others():
+    async def ask(request):
+        if request.partition == 0:
+            await asyncio.Event().wait()
+        return pb.QueueReadResponse(last_stable_offset=7)
+
+    own = QueueReader(ask, lambda _, partition: partition)
+    silent = [asyncio.create_task(own.records(b"", 0, 0)) for _ in range(50)]
+    assert (await asyncio.wait_for(asyncio.create_task(own.records(b"", 1, 0)), 30)).end_offset == 7
+    for task in silent:
+        task.cancel()

@@ -40,7 +40,7 @@ def test_a_read_is_cut_to_the_cache_and_no_job_is_skipped():
     while len(offsets) < 100:
         taken = stand.take(2)
         offsets += offsets_of(taken)
-        assert stand.core.context.cached_bytes <= 200_000 + reads.TAIL_BYTES
+        assert stand.core.context.cached_bytes <= 200_000 + reads.SPARED_BYTES
         stand.settle(taken)
     assert offsets == list(range(100))
 
