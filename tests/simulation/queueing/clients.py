@@ -31,14 +31,19 @@ class QueueClient(ClientProcess):
     def __init__(self, site, world):
         super().__init__(site)
         self.world = world
-        self._stubs = ()
+        self._stubs, self._answering = (), None
 
     def connect(self):
-        dial = self.dependencies().dial
+        dial, self._answering = self.dependencies().dial, None
         self._stubs = [QueueServiceStub(dial(address, None, ())) for address in self.site.bootstrap.split(",")]
 
     async def call(self, method, request, timeout_s=3.0):
-        return await answer_of(getattr(self.rng.choice(self._stubs), method)(request, timeout=timeout_s))
+        """Call any node. When the faults are over, the one that has answered last: another may stay down."""
+        stub = self._answering if self.world.is_calm and self._answering else self.rng.choice(self._stubs)
+        self._answering = None
+        answer = await answer_of(getattr(stub, method)(request, timeout=timeout_s))
+        self._answering = stub
+        return answer
 
 
 class WorkerClient(QueueClient):

@@ -255,7 +255,7 @@ MUTANTS = [
         "56",
         "a release of the delivery that has expired ends the next one",
         (QueuePartition, "settle", "(not number or entry.has_expired)", "not number"),
-        first_seed=159,
+        first_seed=223,
     ),
     _mutant(
         "no limit",

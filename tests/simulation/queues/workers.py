@@ -72,7 +72,7 @@ class Worker:
 
     async def _take(self):
         rng, image, habits = self._rng, self._audit.image, self._habits
-        names = habits.topics if rng.random() < 0.7 else (rng.choice(habits.topics),)
+        names = habits.topics if rng.random() < 0.7 or self._mood.is_calm else (rng.choice(habits.topics),)
         topics = [image.topics[image.topic_ids[name]] for name in names if name in image.topic_ids]
         if not topics or habits.queue not in image.queues:
             return 0
@@ -86,6 +86,7 @@ class Worker:
         if habits.is_member:
             places = [(topic.topic_id, one.partition) for topic in topics for one in topic.partitions]
             own = tuple(sorted(rng.sample(places, rng.randint(1, len(places)))))
+            own = tuple(places) if self._mood.is_calm and rng.random() < 0.9 else own
             request = request._replace(topic_ids=(), partitions=own, yield_ms=rng.choice((None, 50)))
         said = [one for one in self._gathered if one[0].queue_id == request.queue_id]
         self._gathered = []
