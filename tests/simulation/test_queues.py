@@ -7,8 +7,8 @@ import pytest
 from tests.simulation import queueing, queues
 from tests.simulation.queues import mutants
 
-NEAR = 300
-"""Seeds to try from a mutant's first one on. If more are needed, the worlds have changed: update the first seed."""
+RARE_SEED = 30
+"""A mutant that is first found beyond this seed may need hundreds of worlds after a change of the code."""
 LONG = pytest.mark.long
 COMMON = ("done", "letters", "expiries", "extensions", "delays", "full queues", "late settlements")
 RARE = ("trims of the state", "retried jobs", "purged or vanished")
@@ -47,8 +47,11 @@ def test_a_seed_is_the_same_world_each_time(worlds):
     assert worlds.run(1).hash == worlds.run(1, worlds.from_json(worlds.to_json(worlds.plan_of(1)))).hash
 
 
-@pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize(
+    "mutant",
+    [pytest.param(one, id=one.name, marks=LONG if one.first_seed > RARE_SEED else ()) for one in mutants.MUTANTS],
+)
 def test_a_deliberate_bug_is_caught(mutant):
-    seed = mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + NEAR))
+    seed = mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget))
     assert seed is not None
     assert queues.run(seed).failure is None

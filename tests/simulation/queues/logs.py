@@ -33,6 +33,7 @@ class DataLog:
         """Where the transaction that is open begins."""
         self._aborted = set()
         self._epoch_starts = [0]
+        self._leaderless_until = 0.0
         self._watchers = {}
         self.request_ids = set()
 
@@ -93,6 +94,7 @@ class DataLog:
             self._epoch_starts = [min(start, self.end) for start in self._epoch_starts]
             self._world.audit.on_cut(*self._place, self.end)
         self._epoch_starts.append(self.end)
+        self._leaderless_until = self._world.scheduler.now + 0.3 * self._world.rng.random()
         self._notify()
 
     def _notify(self):
@@ -106,6 +108,8 @@ class DataLog:
         return lambda: self._watchers.pop(callback)
 
     def latest(self, _, isolation):
+        if self._world.scheduler.now < self._leaderless_until:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "a leader is being elected")
         return SimpleNamespace(offset=self.stable_end if isolation == ISOLATION_READ_COMMITTED else self.end)
 
     def check_position(self, request):

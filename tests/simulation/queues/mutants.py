@@ -95,6 +95,7 @@ MUTANTS = [
         "47",
         "an extension is confirmed before it is committed",
         _answered_at_once(_only(EXTEND)),
+        first_seed=2,
     ),
     _mutant(
         "a settlement at once",
@@ -107,21 +108,21 @@ MUTANTS = [
         "47",
         "a repeated DONE hears GONE while its original is not committed",
         (QueueCoordinatorCore, "submit", _gone_at_once),
-        first_seed=1,
+        first_seed=3,
     ),
     _mutant(
         "leases forgotten at loading",
         "48",
         "a new coordinator takes leased records for waiting ones",
         _loaded_without(lease=None),
-        first_seed=1,
+        first_seed=3,
     ),
     _mutant(
         "expiry not written",
         "48",
         "the end of a lease is only in memory, so the next coordinator revives it",
         (QueuePartition, "expire", _expire_in_memory),
-        first_seed=8,
+        first_seed=2,
     ),
     _mutant(
         "purge drops leased entries",
@@ -141,7 +142,6 @@ MUTANTS = [
         "49",
         "a settlement of an earlier delivery counts for the present one",
         (QueuePartition, "settle", "lease.number == number if number", "True if number"),
-        first_seed=1,
     ),
     _mutant(
         "numbers without the epoch",
@@ -155,7 +155,7 @@ MUTANTS = [
         "49",
         "a lease of a later coordinator is said to be lost",
         (QueueCoordinatorCore, "_receive", "settlement.lease >= later", "False"),
-        first_seed=14,
+        first_seed=1,
     ),
     _mutant(
         "cursor without entries",
@@ -166,9 +166,9 @@ MUTANTS = [
     _mutant(
         "a cut log is not checked again",
         "50",
-        "after an unclean election the cursor goes to the log's end, not to where the log diverges",
-        (QueuePartition, "diverge", "self.cursor_epoch if last_epoch is None", "NO_EPOCH if last_epoch is None"),
-        first_seed=116,
+        "a cursor that goes back loses its leader epoch, so a deeper cut of the log is not noticed",
+        (QueuePartition, "diverge", "self.cursor_epoch if last_epoch is None else last_epoch", "NO_EPOCH"),
+        first_seed=44,
     ),
     _mutant(
         "putting back frees the key",
@@ -181,21 +181,20 @@ MUTANTS = [
         "51",
         "a retried record is given while a later one of its key is leased",
         (QueuePartition, "_may_give", " and hashed not in self._leased_keys", ""),
-        first_seed=20,
+        first_seed=142,
     ),
     _mutant(
         "wakes early",
         "52",
         "delays end too soon",
         (QueueCoordinatorCore, "step", "take_due(context.trusted_ms,", "take_due(context.trusted_ms + 400,"),
-        first_seed=3,
     ),
     _mutant(
         "any clock",
         "52",
         "delays end by a clock that is not trusted",
         (QueueCoordinatorCore, "_begin", "given.is_clock_trusted", "True"),
-        first_seed=12,
+        first_seed=35,
     ),
     _mutant(
         "counts forgotten",
@@ -223,14 +222,14 @@ MUTANTS = [
         "54",
         "a parcel that is sent again has another number",
         (Queue, "_refuse", "self.dead_letter_error = error", "parcel.source.repack(parcel)"),
-        first_seed=2,
+        first_seed=14,
     ),
     _mutant(
         "gone early",
         "54",
         "the records of a parcel go although its letters were not confirmed",
         (Queue, "on_parcel", "error is not None", "False"),
-        first_seed=2,
+        first_seed=4,
     ),
     _mutant(
         "trimmed early",
@@ -255,7 +254,7 @@ MUTANTS = [
         "56",
         "a release of the delivery that has expired ends the next one",
         (QueuePartition, "settle", "(not number or entry.has_expired)", "not number"),
-        first_seed=223,
+        first_seed=176,
     ),
     _mutant(
         "no limit",
@@ -287,6 +286,6 @@ MUTANTS = [
             "if info is None or info.queue_id != queue_id:",
             "if not (queue_id := info and info.queue_id):",
         ),
-        first_seed=18,
+        first_seed=126,
     ),
 ]

@@ -109,7 +109,8 @@ class Worker:
                 await asyncio.sleep(held.lease_s * rng.choice((0.3, 0.8, 1.2)))
                 if await self._settle(held, self._settlement(held, EXTEND, 0)) != OK:
                     break
-            await asyncio.sleep(held.lease_s * rng.random() * rng.choice((0.01, 0.01, 0.1, 0.9, 2.0)))
+            leases = (0.01, 0.1, 2.0, 2.0) if self._habits.is_member else (0.01, 0.01, 0.1, 0.9, 2.0)
+            await asyncio.sleep(held.lease_s * rng.random() * rng.choice(leases))
             is_poison = not crc32(held.job.value or b"") % 12
             action = AGAIN if is_poison else rng.choices(tuple(ACTIONS), tuple(ACTIONS.values()))[0]
             delay_ms = rng.choice((0, 0, 50, 900)) if action == AGAIN and not self._habits.is_member else 0

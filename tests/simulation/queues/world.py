@@ -301,7 +301,10 @@ class World:
         self.logs[self._any_place(rng)].elect()
 
     def _unclean(self, rng):
-        self.logs[self._any_place(rng)].elect(rng.choice((1, 2, 5)))
+        log = self.logs[self._any_place(rng)]
+        log.elect(rng.choice((1, 3, 100)))
+        if rng.random() < 0.7:
+            log.append([self._record(rng)])
 
     # ---- faults
 
