@@ -148,6 +148,7 @@ SEARCHES = (
     "simulation/test_copying.py::test_a_deliberate_bug_is_caught",
     "simulation/test_frail_and_addresses.py::test_a_deliberate_bug_is_caught",
     "simulation/test_publishing.py::test_a_deliberate_bug_is_found",
+    "simulation/test_queues.py::test_a_deliberate_bug_is_caught",
     "simulation/test_runner.py",
     "simulation/test_transactions.py::test_every_mutant_is_caught",
 )
@@ -198,6 +199,7 @@ COMPUTING = (
     "simulation/test_publishing.py",
     "simulation/test_python_twins.py",
     "simulation/test_members.py",
+    "simulation/test_queues.py",
     "simulation/test_regressions.py",
     "simulation/test_transactions.py",
     "simulation/test_voters.py",

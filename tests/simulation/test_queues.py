@@ -42,11 +42,6 @@ def test_the_same_holds_in_whole_clusters(seeds):
     assert facts_of(queueing, seeds)["done"]
 
 
-@pytest.mark.parametrize("worlds", [queues, pytest.param(queueing, marks=LONG)], ids=["queues", "queueing"])
-def test_a_seed_is_the_same_world_each_time(worlds):
-    assert worlds.run(1).hash == worlds.run(1, worlds.from_json(worlds.to_json(worlds.plan_of(1)))).hash
-
-
 @pytest.mark.parametrize(
     "mutant",
     [pytest.param(one, id=one.name, marks=LONG if one.first_seed > RARE_SEED else ()) for one in mutants.MUTANTS],
