@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from penstock.client.backup.backup_format import BackupManifest, QueueBackup
 from penstock.client.backup.restore_plan import TopicToRestore
 from penstock.v1.queue_service_pb2 import QueueOffset, QueuePartitionState, QueueStatePage
 
 PAGE_JOBS = 2_000
 """What RestoreQueueState takes at once. A partition counts as one here."""
+LOG_START = -1
 
 
 def saved_state(
@@ -29,6 +31,18 @@ def saved_state(
             else:
                 state.partitions.append(one)
     return state, tuple(sorted(others))
+
+
+def state_at_start(queue: QueueBackup, manifest: BackupManifest) -> QueueStatePage:
+    """Return a state in which all records of the queue's topics are jobs, whatever its setting `start` says."""
+    return QueueStatePage(
+        partitions=(
+            QueuePartitionState(topic=topic.name, partition=partition, cursor=LOG_START)
+            for topic in manifest.topics
+            if topic.name in queue.topics
+            for partition in range(len(topic.partitions))
+        )
+    )
 
 
 def restored_partitions(state: QueueStatePage, found: Sequence[TopicToRestore]) -> Iterator[QueuePartitionState]:

@@ -1,7 +1,8 @@
 """Restores the queues of the topics that a restore brings back.
 
-A queue that exists keeps its settings, and its state in all other topics. A queue that cannot get its state ends the
-restore, before any change if that can be seen: its workers would otherwise do all jobs of the topics again.
+A queue that exists keeps its settings, and its state in all other topics. With its dead-letter topic it gets back how
+far that was retried. A queue that cannot get its state ends the restore, before any change if that can be seen: its
+workers would otherwise do all jobs of the topics again.
 """
 
 import contextlib
@@ -74,8 +75,11 @@ class QueueRestore:
         self._found, self._present = found, present
         names = {target.topic.name for target in found}
         wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
-        existing = await self._existing(wanted[0].name) if wanted else set()
-        for saved in wanted:
+        of_letters = [
+            one for one in manifest.queues if one.settings["dead_letter_topic"] in names and one not in wanted
+        ]
+        existing = await self._existing(wanted) if wanted or of_letters else set()
+        for saved in [*wanted, *(one for one in of_letters if one.name in existing)]:
             with _restoring(saved.name):
                 if saved.name in existing:
                     self._plan_existing(saved, (await self._cluster.describe_queue(saved.name)).summary)
@@ -85,13 +89,15 @@ class QueueRestore:
             await self._read(planned.saved)  # damage shows now
         return [planned.saved.name for planned in self._planned]
 
-    async def _existing(self, first: str) -> set[str]:
+    async def _existing(self, wanted: Sequence[QueueBackup]) -> set[str]:
         try:
             return {queue.name for queue in await self._cluster.list_queues()}
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise
-            raise _refusal(first, "the cluster's version has no queues: upgrade it") from error
+            if not wanted:
+                return set()
+            raise _refusal(wanted[0].name, "the cluster's version has no queues: upgrade it") from error
 
     def _topics_of(self, saved: QueueBackup) -> list[TopicToRestore]:
         return [target for target in self._found if target.topic.name in saved.topics]
@@ -108,9 +114,11 @@ class QueueRestore:
         for topic, name in self._topics_of(saved):
             if topic.name in others:
                 self._notes.append(f"queue {saved.name!r} goes on with topic {topic.name}, and does not get {name}")
-        if topics and (queue.workers or (queue.counts and queue.counts.leased)):
+        letters = saved.settings["dead_letter_topic"], queue.settings.dead_letter_topic
+        gets_state = bool(topics) or any((target.topic.name, target.name) == letters for target in self._found)
+        if gets_state and (queue.workers or (queue.counts and queue.counts.leased)):
             raise _refusal(saved.name, "it has workers: stop them, and wait until their leases have ended")
-        if topics:
+        if gets_state:
             self._planned.append(_QueueToRestore(saved, topics, None, bool(others)))
         if (topics or not saved.topics) and asdict(queue.settings) != self._settings_of(saved):
             self._notes.append(f"queue {saved.name!r} exists, and keeps its settings, which differ from the backup's")

@@ -27,6 +27,7 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.queue_restore import QueueRestore
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository, incomplete
@@ -96,14 +97,14 @@ class BackupReader:
         return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
 
     async def queue_state(self, queue: QueueBackup) -> QueueStatePage:
-        """Return the cursors and open jobs of a queue. If they are lost and that may be, there are none."""
+        """Return the cursors and open jobs of a queue. If they are lost and that may be, all records are jobs."""
         try:
             return QueueStatePage.FromString(await self._repository.read(METADATA + queue.state))
         except DamagedObjectError as error:
             if not self._skips_damaged:
                 raise self._damaged(error, [f"which jobs of queue {queue.name!r} are done"]) from error
             self.lost_queues[queue.name] = None
-            return QueueStatePage()
+            return state_at_start(queue, self._manifest)
 
     async def batches(
         self, log: PartitionToRestore, segment: BackupSegment, log_end: int

@@ -18,7 +18,7 @@ from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.operating_queues import FEW_PARTITIONS, Jobs, Shell, tapped
+from tests.cluster.operating_queues import FEW_PARTITIONS, Jobs, Shell, tapped, until
 from tests.cluster.queueing import AGAIN, GIVE_UP, seconds
 from tests.nodes import formatted, running
 
@@ -144,6 +144,21 @@ def test_topics_under_other_names(shell, admin, jobs, saved):
     assert jobs.take_all(3) == [(1, 1), (2, 1), (3, 1)]
 
 
+@pytest.mark.parametrize("copy", ["deleted", "kept"])
+def test_letters_are_retried_in_the_real_topic_after_a_trial_restore(shell, admin, jobs, tmp_path, copy):
+    jobs.create(admin, 1)
+    shell("backup", "create", tmp_path)
+    admin.delete_topic(jobs.topic)
+    shell("backup", "restore", tmp_path, "--rename", f"{jobs.topic}=trial")
+    if copy == "deleted":
+        admin.delete_topic("trial")
+    shell("backup", "restore", tmp_path, "--topics", jobs.topic)
+    jobs.settle(jobs.take(1), GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    assert jobs.take_all(1) == [(0, 1)]
+
+
 def test_a_deleted_topic_comes_back_into_its_queue_when_the_workers_have_stopped(shell, admin, jobs, saved):
     admin.delete_topic(jobs.topic)
     admin.create_topic("other", 1)
@@ -171,6 +186,26 @@ def test_a_dead_letter_topic_that_is_not_restored(shell, admin, jobs, saved):
     jobs.until(dying=0, open=1)
     assert admin.retry_jobs(jobs.queue).retried == 1
     assert jobs.take_all(2) == [(2, 1), (3, 1)]
+
+
+def test_a_dead_letter_topic_alone_comes_back_with_what_was_retried(shell, admin, jobs, tmp_path):
+    jobs.create(admin, 2)
+    jobs.settle(jobs.take(1), GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    retried, other = sorted(jobs.take(2), key=lambda job: job.offset)
+    jobs.settle([retried])
+    jobs.settle([other], GIVE_UP)
+    jobs.until(given_up=2, dying=0)
+    shell("backup", "create", tmp_path)
+    admin.delete_topic(jobs.dead)
+    restore = ("backup", "restore", tmp_path, "--topics", jobs.dead)
+    jobs.call("Take", topics=[jobs.topic], wait=seconds(0))
+    assert "it has workers" in shell.refusal(*restore)
+    until(lambda: not admin.describe_queue(jobs.queue).workers)
+    assert shell(*restore)["queues"] == [jobs.queue]
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    assert jobs.take_all(1) == [(1, 1)]
 
 
 def test_an_interrupted_restore_goes_on(bootstrap, shell, admin, jobs, saved):
@@ -201,13 +236,17 @@ def test_groups_and_queues_that_have_taken_each_others_names(shell, admin, jobs,
     admin.delete_group(jobs.queue)
 
 
-def test_a_damaged_state_is_found_before_any_change(shell, admin, jobs, saved):
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+def test_a_damaged_state_is_found_before_any_change(shell, admin, jobs, saved, start):
+    admin.alter_queue(jobs.queue, start=start)
+    shell("backup", "create", saved)
     (queue,) = document_of(saved)["backup"]["queues"]
     (saved / "metadata" / queue["state"]).write_bytes(b"")
     wipe(admin)
     assert f"which jobs of queue {jobs.queue!r} are done" in shell.refusal("backup", "restore", saved)
     assert admin.list_topics() == []
     assert shell("backup", "restore", saved, "--skip-damaged", code=10)["lost_queues"] == [jobs.queue]
+    jobs.until(waiting=4)
     assert len(jobs.take_all(4)) == 4
 
 

@@ -221,7 +221,8 @@ def retry(piece: RetryPiece, queue: Queue) -> Retried:
     """Open the records of dead letters again. Stops at `most`, at `max_open`, and at a record that is still dying."""
     if piece.position not in {None, queue.retried.get(piece.place, 0)}:
         raise PenstockError(Reason.QUEUE_IN_USE, f"another retry of queue {queue.info.name!r} is under way")
-    sources = {met.source: queue.partitions.get(met.topic_id, []) for met in queue.topics.values()}
+    deleted_first = sorted(queue.topics.values(), key=lambda met: met.topic_id in queue.partitions)
+    sources = {met.source: queue.partitions.get(met.topic_id, []) for met in deleted_first}
     retried, skipped, position = 0, 0, piece.next_offset
     for letter in piece.letters:
         if letter.source not in sources:  # of another queue, or of a topic that was made again
@@ -343,6 +344,9 @@ def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue) 
 def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue) -> None:
     queue.meet(topic)
     if state.source:
+        for name, met in list(queue.topics.items()):  # an earlier copy must not answer for this topic's letters
+            if met.source == state.source and name != topic.name:
+                queue.name_topic(name, QueueTopic(met.topic_id, queue.own_source(met.topic_id)))
         queue.name_topic(topic.name, QueueTopic(topic.topic_id, state.source))
     partition = queue.partitions[topic.topic_id][state.partition]
     if not state.continued:

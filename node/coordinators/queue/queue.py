@@ -152,12 +152,12 @@ class Queue:
         leased = sum(len(partition.leased) for partition in self.all_partitions())
         workers = {*self.workers, *(call.request.worker for call in self.waiting_calls())}
         for count, what in (
-            (len(workers), f"workers: stop them, and wait {IDLE_MS // 1000} s"),
-            (leased, "leased jobs: wait until they are settled or their leases have ended"),
-            (self.context.dying if with_letters else 0, "dead letters that are not written yet"),
+            (len(workers), f"workers ({{}}): stop them, and wait {IDLE_MS // 1000} s"),
+            (leased, "leased jobs ({}): wait until they are settled or their leases have ended"),
+            (self.context.dying if with_letters else 0, "dead letters that are not written yet ({})"),
         ):
             if count:
-                raise PenstockError(Reason.QUEUE_IN_USE, f"queue {self.info.name!r} has {count} {what}")
+                raise PenstockError(Reason.QUEUE_IN_USE, f"queue {self.info.name!r} has {what.format(count)}")
 
     # ---- topics
 
@@ -189,10 +189,14 @@ class Queue:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"{text}: use another queue, or `penstock queue retry`")
 
     def _begin(self, topic: TopicInfo, cursors: Sequence[int]) -> None:
-        self.name_topic(topic.name, QueueTopic(topic.topic_id, self.info.queue_id.to_bytes(8) + topic.topic_id))
+        self.name_topic(topic.name, QueueTopic(topic.topic_id, self.own_source(topic.topic_id)))
         self.grow(topic)
         for partition in self.partitions[topic.topic_id]:
             partition.clear(cursors[partition.index] if partition.index < len(cursors) else LOG_START)
+
+    def own_source(self, topic_id: bytes) -> bytes:
+        """Return what dead letters call a topic, unless a restore says otherwise."""
+        return self.info.queue_id.to_bytes(8) + topic_id
 
     def name_topic(self, name: str, topic: QueueTopic) -> None:
         """Note which topic a name stands for."""
