@@ -20,6 +20,18 @@ async def let_grpc_catch_up() -> None:
         await asyncio.sleep(0)
 
 
+def call_on(loop: asyncio.AbstractEventLoop, act: Callable[[], None]) -> None:
+    """Call this in the loop's thread, before all that the caller does there later: at once, if the caller is there."""
+    try:
+        is_there = asyncio.get_running_loop() is loop
+    except RuntimeError:
+        is_there = False
+    if is_there:
+        act()
+    else:
+        loop.call_soon_threadsafe(act)
+
+
 async def end_tasks(tasks: Iterable["asyncio.Task[None]"]) -> None:
     """Cancel the tasks and wait until they have ended, even if the caller is cancelled meanwhile.
 

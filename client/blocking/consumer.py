@@ -25,7 +25,7 @@ from penstock.client.consumer.polling import RecordPoller
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, End, Policy, Retry
-from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP
+from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UndecodableRecordError
@@ -394,22 +394,15 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
 
     def done(self, *jobs: JobOrMany) -> None:
         """See penstock.client.Consumer.done. Any thread may call it."""
-        self._tell(self._runtime.in_queue().settler(jobs, DONE))
+        self._runtime.in_queue().settle_by_hand(jobs, DONE)
 
-    def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "") -> None:
+    def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "", untouched: bool = False) -> None:
         """See penstock.client.Consumer.again. Any thread may call it."""
-        self._tell(self._runtime.in_queue().settler(jobs, AGAIN, delay_ms, reason))
+        self._runtime.in_queue().settle_by_hand(jobs, UNTOUCHED if untouched else AGAIN, delay_ms, reason)
 
     def give_up(self, *jobs: JobOrMany, reason: str = "") -> None:
         """See penstock.client.Consumer.give_up. Any thread may call it."""
-        self._tell(self._runtime.in_queue().settler(jobs, GIVE_UP, 0, reason))
-
-    def _tell(self, act: Callable[[], None]) -> None:
-        """Do this on the background thread, before all that this thread asks for later. Does not wait."""
-        thread = self._thread
-        if thread is None:
-            raise self._not_open()
-        thread.call_soon(act)
+        self._runtime.in_queue().settle_by_hand(jobs, GIVE_UP, 0, reason)
 
     @property
     def group_member(self) -> GroupMembership | None:

@@ -16,7 +16,7 @@ from penstock.client.consumer.options import POLL_RECORDS, PartitionOrMany, part
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import STOP, Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import Policy
-from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP
+from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.records import CommitPoint, CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
@@ -285,23 +285,24 @@ class Consumer(ConsumerBase[V, K]):
         """Settle jobs as done. Also takes collections: `done(await consumer.poll())`.
 
         Settlements are gathered and sent within 100 ms, and `commit` waits until they are durable. Only the first one
-        of a job counts.
+        of a job counts. Handlers may call it, also from their threads.
         """
-        self._runtime.in_queue().settler(jobs, DONE)()
+        self._runtime.in_queue().settle_by_hand(jobs, DONE)
 
-    def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "") -> None:
+    def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "", untouched: bool = False) -> None:
         """Put jobs back, for any worker to get after `delay_ms` (at most 366 days). See `done`.
 
-        A job that has had the queue's last delivery is given up instead, with this `reason`.
+        A job that has had the queue's last delivery is given up instead, with this `reason`. `untouched` is for
+        jobs on which no work was done: they go back at once, and this delivery does not count.
         """
-        self._runtime.in_queue().settler(jobs, AGAIN, delay_ms, reason)()
+        self._runtime.in_queue().settle_by_hand(jobs, UNTOUCHED if untouched else AGAIN, delay_ms, reason)
 
     def give_up(self, *jobs: JobOrMany, reason: str = "") -> None:
         """Send jobs to the queue's dead-letter topic, with the first 1,024 bytes of `reason`. See `done`.
 
         If the queue has no such topic, they are only counted and logged.
         """
-        self._runtime.in_queue().settler(jobs, GIVE_UP, 0, reason)()
+        self._runtime.in_queue().settle_by_hand(jobs, GIVE_UP, 0, reason)
 
     async def extend(self, *jobs: JobOrMany) -> None:
         """Let the leases of jobs begin again. Return when that is durable. process() does it by itself.
@@ -365,7 +366,7 @@ class Consumer(ConsumerBase[V, K]):
     def stop(self) -> None:
         """End process() in order: handlers that were called finish, and what is done is committed.
 
-        Does not wait for that. Handlers may call it.
+        Does not wait for that. Handlers may call it, also from their threads.
         """
         self.processor.stop()
 

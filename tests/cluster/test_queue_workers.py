@@ -225,7 +225,8 @@ async def test_a_long_job_keeps_its_lease(calm_cluster):
         assert (statistics.processed, statistics.lost, (await queue.until()).counts.expired) == (1, 0, 0)
 
 
-async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(calm_cluster, caplog):
+@pytest.mark.parametrize("kind", ["coroutine", "lambda"])
+async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(calm_cluster, caplog, kind):
     async with raw_queue(calm_cluster, letters=False) as queue:
         await queue.send(b"hangs")
         events = []
@@ -239,7 +240,8 @@ async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(calm_cl
                     events.append("cancelled")
 
         async with worker(queue, lease_ms=2000, max_poll_interval_ms=100) as consumer:
-            statistics = await process_until(queue, consumer, handle, {"done": 1})
+            handler = handle if kind == "coroutine" else lambda job: handle(job)  # noqa: PLW0108 - it hides the coroutine
+            statistics = await process_until(queue, consumer, handler, {"done": 1})
         assert (events, statistics.lost, statistics.failed) == ([1, "cancelled", 2], 1, 0)
         assert "its handler took longer than max_poll_interval_ms" in caplog.text
 
@@ -356,7 +358,93 @@ async def test_schemas_and_records_that_do_not_fit(calm_cluster):
         assert [(letter.value, told(letter, "attempts")) for letter in await queue.letters(2)] == [(b"junk", "1")] * 2
 
 
+@pytest.mark.parametrize("face", [Consumer, blocking.Consumer], ids=["asyncio", "blocking"])
+@pytest.mark.parametrize("kind", ["plain", "coroutine"])
+async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind):
+    async with raw_queue(calm_cluster, letters=False) as queue:
+        await queue.send(*numbers(3))
+        consumer = worker(queue, face, request_timeout_ms=10_000)
+
+        def plain(job):
+            consumer.again(job, delay_ms=3_600_000)
+            if job.offset == 2:
+                consumer.stop()
+
+        async def coroutine(job):
+            plain(job)
+
+        handler = plain if kind == "plain" else coroutine
+
+        async def work():
+            async with consumer, asyncio.timeout(PATIENCE_S):
+                await consumer.process(handler, concurrency=1)
+
+        def work_blocking():
+            with consumer:
+                consumer.process(handler, concurrency=1)
+
+        # In debug mode, an event loop refuses calls from other threads.
+        await asyncio.to_thread(work_blocking if face is blocking.Consumer else lambda: asyncio.run(work(), debug=True))
+        counts = (await queue.until()).counts
+        assert (counts.done, counts.delayed) == (0, 3)
+
+
+async def test_last_deliveries_after_another_workers_end_run_one_at_a_time(calm_cluster):
+    async with raw_queue(calm_cluster, letters=False) as queue:
+        await queue.call("AlterQueue", settings={"max_deliveries": 2})
+        await queue.send(*numbers(4))
+        async with worker(queue) as ended:
+            await poll_exactly(ended, 4)
+        held = []
+
+        async def handle(job):
+            for _ in range(3):  # time enough for further Takes
+                leases = (await queue.call("ListLeases")).leases
+            held.append((job.deliveries, len(leases)))
+
+        async with worker(queue) as consumer:
+            await process_until(queue, consumer, handle, {"done": 4})
+        assert held == [(2, 1)] * 4
+
+
+async def test_last_deliveries_after_ordinary_failures_run_side_by_side(calm_cluster):
+    async with raw_queue(calm_cluster, letters=False) as queue:
+        await queue.call("AlterQueue", settings={"max_deliveries": 2})
+        await queue.send(*numbers(4))
+        together = asyncio.Barrier(4)
+
+        async def handle(job):
+            async with asyncio.timeout(PATIENCE_S):
+                await together.wait()
+            if job.deliveries == 1:
+                raise ConnectionError
+
+        async with worker(queue) as consumer:
+            await process_until(queue, consumer, handle, {"done": 4}, on_failure=Retry(attempts=2, backoff_ms=1))
+
+
 # ---- by hand
+
+
+async def test_a_bad_job_that_ends_each_worker_takes_no_others_along(calm_cluster):
+    async with raw_queue(calm_cluster, letters=False) as queue:
+        await queue.call("AlterQueue", settings={"max_deliveries": 2})
+        await queue.send(*numbers(5))
+        async with worker(queue) as consumer:
+            await poll_exactly(consumer, 5)
+        async with worker(queue) as consumer:
+            assert [job.offset for job in await consumer.poll(5, PATIENCE_S)] == [0]
+        await queue.until(given_up=1, waiting=4)
+
+
+async def test_a_job_that_goes_back_untouched_loses_no_delivery(calm_cluster):
+    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+        await queue.send(b"1")
+        job = await anext(consumer)
+        with pytest.raises(InvalidRequestError, match="untouched"):
+            consumer.again(job, untouched=True, delay_ms=5)
+        consumer.again(job, untouched=True)
+        assert (await anext(consumer)).deliveries == 1
 
 
 async def test_each_way_to_settle(calm_cluster):

@@ -20,6 +20,10 @@ class UnparsableError(Exception):
     """`parse` has raised `__cause__`."""
 
 
+class UnwantedError(Exception):
+    """The call was dropped before its work began."""
+
+
 def is_asynchronous(handler: Handler) -> bool:
     """Return whether this is a coroutine function, or an object whose `__call__` is one."""
     call = getattr(handler, "__call__", None)  # noqa: B004 - the method itself is needed
@@ -43,8 +47,12 @@ class HandlerInvoker:
         self.is_async = is_asynchronous(handler)
         self._pool = None if self.is_async else ThreadPoolExecutor(concurrency, "penstock-handler")
 
-    async def call(self, record: Record) -> None:
-        """Call the handler for this record. Raises its exceptions, and UnparsableError if `parse` has raised."""
+    async def call(self, record: Record, on_awaitable: Callable[[], bool] = lambda: True) -> None:
+        """Call the handler for this record. Raises its exceptions, and UnparsableError if `parse` has raised.
+
+        If a plain handler returns something to await, `on_awaitable` says whether that is still wanted. From then on
+        the call can be cancelled. If not, UnwantedError is raised.
+        """
         if self._decode is not None:
             try:
                 decoded = await self._decode(record)
@@ -59,6 +67,9 @@ class HandlerInvoker:
         context = contextvars.copy_context()
         result = await asyncio.wrap_future(self._pool.submit(context.run, self._both, record))
         if inspect.isawaitable(result):
+            if not on_awaitable() and inspect.iscoroutine(result):
+                result.close()
+                raise UnwantedError
             await result
 
     def close(self) -> None:
@@ -95,10 +106,10 @@ class TracingHandlerInvoker(HandlerInvoker):
         self._tracing = tracing
         self._group = group
 
-    async def call(self, record: Record) -> None:
+    async def call(self, record: Record, on_awaitable: Callable[[], bool] = lambda: True) -> None:
         """See HandlerInvoker."""
         with self._tracing.processing(record, self._group):
-            await super().call(record)
+            await super().call(record, on_awaitable)
 
 
 # Former names, which programs may still import.

@@ -1,5 +1,6 @@
 """Runs process() for a consumer, one run at a time, and ends it when the consumer closes."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, TypeAlias
@@ -21,6 +22,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.producer import Producer
 from penstock.client.records import CommitPoint, Record, TopicPartition
+from penstock.client.tasks import call_on
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.reasons import Reason
 
@@ -57,6 +59,7 @@ class RecordProcessor:
         self._source = source
         self._dependencies = dependencies
         self._run: ProcessingLoop | JobProcessingLoop | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._last = ProcessingCounters().snapshot(0, 0)
         self._topic_ids: dict[str, bytes] = {}
 
@@ -87,7 +90,7 @@ class RecordProcessor:
         else:
             make_calls = partial(self._calls, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
-        self._run = run
+        self._loop, self._run = asyncio.get_running_loop(), run
         try:
             if letters is not None:
                 await self._dependencies.check_topic(letters.topic)
@@ -111,6 +114,10 @@ class RecordProcessor:
 
     def stop(self) -> None:
         """See Consumer.stop."""
+        if self._run is not None and self._loop is not None:
+            call_on(self._loop, self._stop)
+
+    def _stop(self) -> None:
         if self._run is not None:
             self._run.stop()
 

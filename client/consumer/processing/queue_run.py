@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
 from penstock.client.checks import between, invalid
-from penstock.client.consumer.processing.calls import HandlerInvoker
+from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError
 from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
 from penstock.client.consumer.processing.failures import failure_of, report_skipped, stopped_at
 from penstock.client.consumer.processing.options import ProcessConfig
@@ -64,17 +64,30 @@ def needs_of(config: QueueConfig, policy: Policy) -> QueueNeeds:
 class _Handling:
     """A job whose handler is running."""
 
-    __slots__ = ("is_counted_lost", "is_interrupted", "task")
+    __slots__ = ("is_counted_lost", "is_on_loop", "is_unwanted", "task")
 
-    def __init__(self, task: "asyncio.Task[None]") -> None:
+    def __init__(self, task: "asyncio.Task[None]", *, is_on_loop: bool) -> None:
         self.task = task
-        self.is_interrupted = False
-        """This run has cancelled the handler."""
+        self.is_on_loop = is_on_loop
+        """It is a coroutine, and can be cancelled. A thread cannot."""
+        self.is_unwanted = False
         self.is_counted_lost = False
 
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether this run has cancelled the handler."""
+        return self.is_unwanted and self.is_on_loop
 
-class _LeaseOverError(Exception):
-    """The lease has ended while the job's schema was fetched."""
+    def interrupt(self) -> None:
+        """Cancel the handler if that can be done."""
+        if self.is_on_loop and not self.is_unwanted:
+            self.task.cancel()
+        self.is_unwanted = True
+
+    def on_awaitable(self) -> bool:
+        """A plain handler has returned a coroutine, as a lambda may. Return whether to run it."""
+        self.is_on_loop = not self.is_unwanted
+        return self.is_on_loop
 
 
 class JobProcessingLoop:
@@ -175,7 +188,7 @@ class JobProcessingLoop:
                 why = TOO_LONG if self._is_overdue(lease) else "it could not be extended in time"
                 _LOG.warning("the lease of %s is over, and another worker may get it: %s", lease, why)
         if self._config.cancel_lost and not lease.is_settled:
-            self._interrupt(handling)
+            handling.interrupt()
 
     def on_error(self, error: BaseException) -> None:
         """See JobHandlers."""
@@ -196,7 +209,7 @@ class JobProcessingLoop:
                 continue
             core.start(now_ms, reader.config.max_poll_interval_ms)
             reader.plan()
-            await self._handle(job, _Handling(task))
+            await self._handle(job, _Handling(task, is_on_loop=self._calls.is_async))
             former_ms = self._turn_ms
             if reader.now_ms() - former_ms >= TURN_MS:
                 await asyncio.sleep(0)
@@ -219,24 +232,24 @@ class JobProcessingLoop:
     async def _decoded(self, job: Record) -> Record | None:
         decoded = job if self._decode is None else await self._decode(job)
         if isinstance(job, Job) and (job.lease.is_lost or self._reader.now_ms() >= job.lease.until_ms):
-            raise _LeaseOverError
+            raise UnwantedError
         return decoded
 
     async def _handle(self, job: Job, handling: _Handling) -> None:
         lease, task = job.lease, handling.task
         self._running[lease] = handling
         try:
-            await self._calls.call(job)
+            await self._calls.call(job, handling.on_awaitable)
         except asyncio.CancelledError as error:
             if handling.is_interrupted:
                 self._put_back(lease)
             elif not task.cancelling():
                 self._on_failure(job, error)  # the handler has raised it itself
             else:
-                self._abandon(lease)
+                self._abandon(lease, handling)
                 raise
         except (Exception, SystemExit, KeyboardInterrupt) as error:  # noqa: BLE001 - the application's code; see decide
-            if handling.is_interrupted or isinstance(error, _LeaseOverError):  # neither is a failure of the job
+            if handling.is_interrupted or isinstance(error, UnwantedError):  # neither is a failure of the job
                 self._put_back(lease)
             else:
                 self._on_failure(job, error)
@@ -255,9 +268,9 @@ class JobProcessingLoop:
         else:
             self._reader.settle(lease, UNTOUCHED, self._reader.now_ms())
 
-    def _abandon(self, lease: Lease) -> None:
+    def _abandon(self, lease: Lease, handling: _Handling) -> None:
         """The task was cancelled from outside. A thread goes on with its job, so that lease has to run out."""
-        if self._calls.is_async:
+        if handling.is_on_loop:
             self._put_back(lease)
         else:
             self._core.abandon(lease, self._reader.now_ms())
@@ -289,19 +302,13 @@ class JobProcessingLoop:
             text = "given up, for the dead-letter topic %r: %s"
             _LOG.warning(text, action.topic, HandlerError(failure), exc_info=failure.error)
 
-    def _interrupt(self, handling: _Handling) -> None:
-        """Cancel an asynchronous handler. Plain ones cannot be cancelled."""
-        if self._calls.is_async and not handling.is_interrupted:
-            handling.is_interrupted = True
-            handling.task.cancel()
-
     # -- the end
 
     async def _cancel(self, workers: "list[asyncio.Task[None]]") -> None:
         """End after a cancellation. Errors are only logged."""
         self.stop()
         for handling in self._running.values():
-            self._interrupt(handling)
+            handling.interrupt()
         try:
             await self._finish(workers)
         except (PenstockError, HandlerError) as error:

@@ -16,7 +16,7 @@ from typing import Any, Protocol, TypeAlias
 from penstock.client.checks import between, invalid, not_open, shortened
 from penstock.client.consumer.options import POLL_RECORDS, ConsumerConfig
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient, may_pass
-from penstock.client.consumer.queue.core import DONE, GONE, NEVER_MS, Action, Settlement, WorkerCore
+from penstock.client.consumer.queue.core import DONE, GONE, NEVER_MS, UNTOUCHED, Action, Settlement, WorkerCore
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.errors import LeaseLostError, OutcomeUnknownError, UndecodableRecordError, WrongTypeError
@@ -24,7 +24,7 @@ from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Record
 from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
-from penstock.client.tasks import end_tasks
+from penstock.client.tasks import call_on, end_tasks
 from penstock.protocol import limits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -243,15 +243,15 @@ class QueueReader:
 
     # -- settling by hand
 
-    def settler(
-        self, jobs: Iterable[JobOrMany], action: Action, delay_ms: int = 0, reason: str = ""
-    ) -> Callable[[], None]:
-        """Check the settlements of an application, in any thread. Return what makes them, on the event loop."""
+    def settle_by_hand(self, jobs: Iterable[JobOrMany], action: Action, delay_ms: int = 0, reason: str = "") -> None:
+        """Check the settlements of an application, and make them. Any thread may call it."""
         between("delay_ms", delay_ms, 0, limits.MAX_JOB_DELAY_MS)
         if not isinstance(reason, str):
             raise WrongTypeError(Reason.INVALID_ARGUMENT, f"reason is a {type(reason).__name__}, not a str")
+        if action == UNTOUCHED and (delay_ms or reason):
+            raise invalid("a job that goes back untouched has neither a delay nor a reason")
         reason = reason and shortened(reason, limits.MAX_REASON_BYTES)
-        return partial(self._settle_all, self._leases_of(jobs), action, int(delay_ms), reason)
+        call_on(self._session.loop, partial(self._settle_all, self._leases_of(jobs), action, int(delay_ms), reason))
 
     def _settle_all(self, leases: Iterable[Lease], action: Action, delay_ms: int, reason: str) -> None:
         now_ms = self.now_ms()
@@ -429,7 +429,10 @@ class QueueReader:
         self._lease_ms = response.lease.ToMilliseconds()
         self._on_results(sent, response.results, sent_ms)
         if owner == self._owner:
-            self.core.add(jobs_of(response, sent_ms, owner), response.ByteSize(), self.now_ms())
+            jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
+            if self._handlers is not None:
+                jobs = self.core.keep_apart(jobs, now_ms)
+            self.core.add(jobs, response.ByteSize(), now_ms)
         if not sent:  # else it has not waited for jobs that were being read
             for poll in self._polls:
                 poll.is_answered = True
