@@ -29,6 +29,7 @@ from penstock.client.cli.common.output import (
     EXIT_FAILED,
     EXIT_OK,
     EXIT_USAGE,
+    OutputError,
     accept_all_characters,
     report,
     say,
@@ -101,6 +102,10 @@ def run(arguments: Sequence[str]) -> int:
         # The reader of the output has exited. Without this, Python reports an error when it flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_OK
+    except OutputError as error:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # likewise
+        say(f"penstock: {error}")
+        return EXIT_FAILED
     return code if isinstance(code, int) else EXIT_OK
 
 

@@ -2,6 +2,11 @@
 
 import asyncio
 import re
+import subprocess
+import sys
+import time
+from datetime import timedelta
+from pathlib import Path
 
 import grpc
 import pytest
@@ -14,6 +19,7 @@ from penstock.client import (
     TopicPartition,
     UnknownPartitionError,
     blocking,
+    not_before,
 )
 from penstock.client.admin import queues
 from penstock.client.local.plan import make_plan
@@ -228,15 +234,47 @@ def test_consume_works_a_queue_off(shell, admin, jobs):
     assert len(shell.text("consume", jobs.topic, "--queue", f"{jobs.queue}-new", "--exit-at-end")[0].split()) == 250
 
 
-def test_jobs_that_consume_cannot_print_are_not_done(shell, admin, jobs, monkeypatch):
-    def fail(*_):
-        raise OSError("the disk is full")
-
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs a device that is always full")
+def test_jobs_that_consume_cannot_print_lose_no_delivery(bootstrap, admin, jobs):
     jobs.create(admin, 3)
-    monkeypatch.setattr("penstock.client.cli.records.consume._RecordPrinter.write", fail)
-    with pytest.raises(OSError, match="the disk is full"):
-        shell.text("consume", jobs.topic, "--queue", jobs.queue)
-    jobs.until(done=0, leased=0, waiting=3)
+    command = [
+        Path(sys.executable).with_name("penstock"),
+        "-b",
+        bootstrap,
+        "consume",
+        jobs.topic,
+        "--queue",
+        jobs.queue,
+    ]
+    with Path("/dev/full").open("wb") as full:
+        ended = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=120, check=False)
+    assert (ended.returncode, ended.stderr) == (1, "penstock: the output cannot be written: No space left on device\n")
+    assert jobs.take_all(3) == [(0, 1), (1, 1), (2, 1)]
+
+
+def test_consume_keeps_its_lease_while_the_output_is_slow(shell, admin, jobs, monkeypatch):
+    def write(_, data):
+        if not printed:
+            until_s = time.monotonic() + 4
+            until(lambda: time.monotonic() > until_s)
+        printed.extend(data.split())
+
+    printed = []
+    jobs.create(admin, 3, lease_ms=3000)
+    monkeypatch.setattr("penstock.client.cli.records.consume._RecordPrinter.write", write)
+    shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
+    assert sorted(printed) == [b"0", b"1", b"2"]
+    jobs.until(done=3, expired=0)
+
+
+@pytest.mark.parametrize("settings", [{"ordered": True}, {"max_open": 1}], ids=["key", "full"])
+def test_consume_ends_when_jobs_wait_behind_delayed_ones(bootstrap, shell, admin, jobs, settings):
+    jobs.create(admin, 1, **settings)
+    with blocking.Producer(bootstrap) as producer:
+        producer.send(jobs.topic, b"later", key=b"k", headers=[not_before(timedelta(days=1))])
+        producer.send(jobs.topic, b"behind", key=b"k")
+    assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
+    jobs.until(waiting=2, delayed=1)
 
 
 def test_what_admin_refuses(admin, jobs):

@@ -28,6 +28,10 @@ Cell: TypeAlias = str | int | None
 Document: TypeAlias = Mapping[str, Any]
 
 
+class OutputError(Exception):
+    """Standard output cannot be written, as on a full disk."""
+
+
 @dataclass(frozen=True, slots=True)
 class OutputTable:
     """Rows with named columns. None is shown as a dash."""

@@ -21,7 +21,7 @@ from penstock.client import (
     Timestamp,
     TopicPartition,
 )
-from penstock.client.cli.common.output import EXIT_OK
+from penstock.client.cli.common.output import EXIT_OK, OutputError
 from penstock.client.cli.common.times import offsets_at, place_option
 from penstock.client.cli.records.consume_queue import QueueConsumeJob, work_off
 from penstock.client.cli.records.formatters import (
@@ -429,8 +429,13 @@ class _RecordPrinter:
         self._format = formatter
 
     def write(self, data: bytes) -> None:
-        sys.stdout.buffer.write(data)
-        sys.stdout.buffer.flush()
+        try:
+            sys.stdout.buffer.write(data)
+            sys.stdout.buffer.flush()
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            raise OutputError(f"the output cannot be written: {error.strerror or error}") from error
 
     def records(self, records: Sequence[Record]) -> None:
         self.write(b"".join(map(self._format, records)))

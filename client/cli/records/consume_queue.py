@@ -1,17 +1,35 @@
-"""`penstock consume --queue`: takes jobs as a worker of a queue. Each is done when it was printed, and not before."""
+"""`penstock consume --queue`: takes jobs as a worker of a queue. Each is done when it was printed, and not before.
+
+Printing is the handler of process(). So it runs in a thread while leases are extended, and a job that is not printed
+goes back untouched.
+"""
 
 import asyncio
+import os
 import signal
+import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from penstock.client import Admin, Consumer, Record, UnknownQueueError
+from penstock.client import (
+    Admin,
+    Consumer,
+    HandlerError,
+    QueueDescription,
+    QueuePartitionDescription,
+    Record,
+    UnknownQueueError,
+)
+from penstock.client.consumer.group.options import MAX_POLL_INTERVAL_MS
 from penstock.client.consumer.options import ConsumerOptions
+from penstock.client.tasks import end_tasks
 
-POLL_JOBS = 100
-"""Few, so that other workers get their share, and so that few are held while the output is slow."""
-POLL_TIMEOUT_S = 0.5
+HELD_JOBS = 500
+"""At most, and only while the output is fast."""
+LOOK_INTERVAL_S = 0.5
+STILL_LOOKS = 5
+"""The counts do not tell jobs that wait behind delayed ones from those that are ready. But the latter would come."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,36 +40,80 @@ class QueueConsumeJob:
     queue: str
     topics: tuple[str, ...]
     exit_at_end: bool
-    """When no job waits any more, other than delayed ones."""
+    """When no job waits any more, other than delayed ones and those that they hold up."""
     max_records: int | None
     options: ConsumerOptions
 
 
 async def work_off(job: QueueConsumeJob, write: Callable[[Sequence[Record]], None]) -> None:
-    """Take jobs until done or cancelled. If writing fails, closing the consumer puts back what it was given."""
+    """Take jobs until done or cancelled. Raises what `write` raises."""
+    if job.max_records == 0:
+        return
     task = cast("asyncio.Task[None]", asyncio.current_task())
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    options: ConsumerOptions = {**job.options, "queue": job.queue, "topics": job.topics}
-    admin = Admin(job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"])
-    async with admin, Consumer(job.servers, **options) as consumer:
-        left = job.max_records
-        while left != 0:
-            jobs = await consumer.poll(min(left or POLL_JOBS, POLL_JOBS), POLL_TIMEOUT_S)
-            if jobs:
-                write(jobs)
-                consumer.done(jobs)
-                await consumer.commit()
-                left = None if left is None else left - len(jobs)
-            elif job.exit_at_end and await _is_at_end(admin, job):
+    worker, printed = f"{socket.gethostname()[:64]}-consume-{os.getpid()}", 0
+    options: ConsumerOptions = {**job.options, "queue": job.queue, "topics": job.topics, "client_id": worker}
+    options["max_poll_interval_ms"] = MAX_POLL_INTERVAL_MS
+
+    def handle(record: Record) -> None:
+        nonlocal printed
+        write([record])
+        printed += 1
+        if printed == job.max_records:
+            consumer.stop()
+
+    async with Consumer(job.servers, **options) as consumer:
+        watching = asyncio.create_task(_until_end(job, consumer, worker))
+        watching.add_done_callback(lambda _: consumer.stop())
+        try:
+            await consumer.process(handle, concurrency=1, max_in_flight=min(job.max_records or HELD_JOBS, HELD_JOBS))
+        except HandlerError as error:
+            raise error.failure.error from None
+        finally:
+            await end_tasks([watching])
+        if not watching.cancelled():
+            watching.result()
+
+
+async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> None:
+    """Ask the queue: a worker is also idle while the queue is made, or its coordinator moves."""
+    if not job.exit_at_end:
+        await asyncio.Event().wait()
+    options, still = job.options, 0
+    async with Admin(
+        job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
+    ) as admin:
+        while True:
+            before = consumer.statistics()
+            await asyncio.sleep(LOOK_INTERVAL_S)
+            queue = None if before.in_flight or consumer.statistics() != before else await _described(admin, job)
+            if queue is None or any(one.worker == worker and one.leased for one in queue.workers):
+                still = 0
+                continue
+            left = [one for one in queue.partitions if one.topic in job.topics and not _is_at_end(one)]
+            still = still + 1 if all(_may_be_held_up(one, queue) for one in left) else 0
+            if not left or still >= STILL_LOOKS:
                 return
 
 
-async def _is_at_end(admin: Admin, job: QueueConsumeJob) -> bool:
-    """Ask the queue: a poll is also empty while the queue is made, or its coordinator moves."""
+async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | None:
+    """Return None unless the queue has met all topics."""
     try:
-        partitions = [one for one in (await admin.describe_queue(job.queue)).partitions if one.topic in job.topics]
+        queue = await admin.describe_queue(job.queue)
     except UnknownQueueError:
+        return None
+    return queue if {one.topic for one in queue.partitions} >= set(job.topics) else None
+
+
+def _is_at_end(partition: QueuePartitionDescription) -> bool:
+    return partition.end_offset is not None and partition.counts.waiting == partition.counts.delayed
+
+
+def _may_be_held_up(partition: QueuePartitionDescription, queue: QueueDescription) -> bool:
+    """Return whether delayed jobs can be why the waiting ones do not come."""
+    counts, summary = partition.counts, queue.summary
+    if partition.end_offset is None or partition.error or summary.write_error or counts.leased:
         return False
-    return {one.topic for one in partitions} == set(job.topics) and all(
-        one.end_offset is not None and one.counts.waiting == one.counts.delayed for one in partitions
-    )
+    if summary.full:
+        return summary.counts is not None and summary.counts.delayed > 0 and not summary.counts.leased
+    return summary.settings.ordered and counts.delayed > 0 and counts.waiting == counts.open - counts.dying
