@@ -62,7 +62,7 @@ MAX_QUEUE_NAME = MAX_GROUP_ID
 MAX_QUEUE_TOPICS = 1_000
 """Names of topics that a queue has met."""
 MAX_QUEUE_PARTITIONS = 10_000
-"""Partitions of a queue's topics. A topic that would exceed this is refused; partitions that are added later are not."""
+"""Partitions of a queue's topics. A topic that would exceed this is refused; added partitions are not."""
 MAX_WORKER_NAME = 249
 MAX_TAKEN_JOBS = 1_000
 """Jobs in one answer."""

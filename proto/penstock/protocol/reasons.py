@@ -145,7 +145,7 @@ class Reason(Enum):
         _C.FAILED_PRECONDITION, _R, "a transaction has staged offsets of the group, and is not decided yet"
     )
     NOT_COORDINATOR = Meaning(
-        _C.FAILED_PRECONDITION, _R, "another node coordinates this group, queue or transaction; metadata has its address"
+        _C.FAILED_PRECONDITION, _R, "another node coordinates the group, queue or transaction; metadata has its address"
     )
     COORDINATOR_LOADING = Meaning(_C.UNAVAILABLE, _R, "the coordinator is new and still reads its log")
     INSTANCE_IN_USE = Meaning(_C.FAILED_PRECONDITION, _R, "a member with this instance_id is connected")
