@@ -11,9 +11,11 @@ from penstock.node.requests.queues.settings import ms_of
 from penstock.node.services.rpc.record_fields import (
     KEY,
     KEY_TEXT,
-    OFFSET,
+    LOW_OFFSETS,
+    SMALL_OFFSETS,
     VALUE,
     VALUE_TEXT,
+    VARINTS,
     encode_headers,
     encode_time,
     is_text,
@@ -22,7 +24,7 @@ from penstock.node.services.rpc.record_fields import (
 from penstock.protocol import limits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import varint
+from penstock.protocol.record_set import TABLE_SIZE, varint
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1 import queue_service_pb2 as pb
@@ -31,6 +33,8 @@ RECEIPT = struct.Struct(f">Q16sI{NUMBER.size}sq")
 """Queue id, topic id, partition, lease number, offset."""
 DEFAULT_WAIT_MS = 5_000
 _JOBS, _RECEIPT, _DELIVERIES = b"\x0a", b"\x52" + varint(RECEIPT.size), b"\x58"
+_FIRST = _DELIVERIES + varint(1)
+_OFFSET_BYTES = 8
 
 
 def _invalid(text: str) -> PenstockError:
@@ -88,20 +92,29 @@ def take_response(queue: QueueInfo, response: WorkerResponse, names: Mapping[byt
     rest.lease.FromMilliseconds(response.lease_ms)
     rest.waited.FromMilliseconds(response.waited_ms)
     parts: list[bytes] = []
-    place, stamp_ms, opening, time = None, None, b"", b""
-    for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _ in response.jobs:
+    place, stamp_ms, upper = None, None, -1
+    opening = time = receipt = offset_end = b""
+    for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _ in response.jobs:  # keep it short
         if (topic_id, partition) != place:
             place = topic_id, partition
             opening = pb.Job(topic=names[topic_id], partition=partition).SerializeToString()
+            receipt = _RECEIPT + RECEIPT.pack(queue_id, topic_id, partition, response.lease, 0)[:-_OFFSET_BYTES]
         if time_ms != stamp_ms:
             stamp_ms, time = time_ms, encode_time(time_ms)
-        body = opening + (OFFSET + varint(offset) if offset else b"") + time
+        if offset >> 7 != upper:
+            upper = offset >> 7
+            offset_end = varint(upper)
+        body = opening + (LOW_OFFSETS[offset & 0x7F] + offset_end if upper else SMALL_OFFSETS[offset]) + time
         if key is not None:
             body += length_delimited(KEY_TEXT if as_text and is_text(key) else KEY, key)
         if value is not None:
             body += length_delimited(VALUE_TEXT if as_text and is_text(value) else VALUE, value)
         if headers:
             body += encode_headers(headers, as_text=as_text)
-        receipt = RECEIPT.pack(queue_id, topic_id, partition, response.lease, offset)
-        parts.append(length_delimited(_JOBS, body + _RECEIPT + receipt + _DELIVERIES + varint(deliveries)))
-    return b"".join((*parts, rest.SerializeToString()))
+        end = (
+            receipt + offset.to_bytes(_OFFSET_BYTES) + (_FIRST if deliveries == 1 else _DELIVERIES + varint(deliveries))
+        )
+        size = len(body) + len(end)
+        parts += (_JOBS, VARINTS[size] if size < TABLE_SIZE else varint(size), body, end)
+    parts.append(rest.SerializeToString())
+    return b"".join(parts)

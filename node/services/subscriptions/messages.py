@@ -13,7 +13,8 @@ from typing import Any
 from penstock.node.services.rpc.record_fields import (
     KEY,
     KEY_TEXT,
-    OFFSET,
+    LOW_OFFSETS,
+    SMALL_OFFSETS,
     VALUE,
     VALUE_TEXT,
     VARINTS,
@@ -33,9 +34,6 @@ RESPONSE_BYTES = 1024 * 1024
 OVERHEAD_BYTES = 30
 """Of each record, and of each header."""
 _RECORDS, _POSITION = b"\x0a", b"\x12"  # the fields of SubscribeResponse
-_SMALL = [b"", *(OFFSET + bytes([offset]) for offset in range(1, 128))]
-_LOW = [OFFSET + bytes([offset | 0x80]) for offset in range(128)]
-"""The field `offset` of small numbers, and its beginning for others: their last 7 bits."""
 
 
 def divided(records: Sequence[Any], most_bytes: int = RESPONSE_BYTES) -> Iterator[Sequence[Any]]:
@@ -75,7 +73,7 @@ def response(records: Sequence[Any], position: str = "", *, as_text: bool) -> by
         if offset >> 7 != upper:
             upper = offset >> 7
             offset_end = varint(upper)
-        body = opening + (_LOW[offset & 0x7F] + offset_end if upper else _SMALL[offset]) + time
+        body = opening + (LOW_OFFSETS[offset & 0x7F] + offset_end if upper else SMALL_OFFSETS[offset]) + time
         if key is not None:
             body += length_delimited(KEY_TEXT if as_text and is_text(key) else KEY, key)
         if value is not None:

@@ -1,0 +1,44 @@
+"""Jobs that are encoded by hand are read by protobuf as they were, and their receipts name them."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from penstock.node.coordinators.queue.messages import DONE, NUMBER, Job, WorkerResponse
+from penstock.node.services.coordination.queue_messages import settlements_of, take_response
+from penstock.raft.metadata.queues import QueueInfo, QueueSettings
+from penstock.v1 import queue_service_pb2 as pb
+
+NAMES = {b"a" * 16: "first", b"b" * 16: "second"}
+CONTENT = st.none() | st.binary(max_size=20) | st.just(bytes(20_000))
+JOBS = st.builds(
+    Job,
+    st.sampled_from(list(NAMES)),
+    st.integers(0, 2),
+    st.integers(0, 300) | st.integers(0, 2**63 - 1),
+    st.integers(1, 10_000),
+    st.integers(0, 2 * 10**12),
+    CONTENT,
+    CONTENT,
+    st.lists(st.tuples(st.text(max_size=3), CONTENT), max_size=2),
+    st.just(0),
+    st.just(0),
+)
+
+
+def optional(message, name):
+    return getattr(message, name) if message.HasField(name) else None
+
+
+@given(st.lists(JOBS, max_size=5))
+def test_protobuf_reads_the_jobs(jobs):
+    lease, queue = NUMBER.pack(3, 4), QueueInfo("mailing", 17, 17, QueueSettings())
+    read = pb.TakeResponse.FromString(take_response(queue, WorkerResponse((), jobs, lease), NAMES, as_text=False))
+    queue_ids, settlements = settlements_of([pb.Settlement(receipt=job.receipt, action=DONE) for job in read.jobs])
+    assert (queue_ids, [one[:4] for one in settlements]) == ([17] * len(jobs), [(*job[:3], lease) for job in jobs])
+    assert [
+        (
+            *(job.topic, job.partition, job.offset, job.deliveries, job.time.ToMilliseconds()),
+            *(optional(job, "key"), optional(job, "value"), [(one.key, optional(one, "value")) for one in job.headers]),
+        )
+        for job in read.jobs
+    ] == [(NAMES[job.topic_id], *job[1:8]) for job in jobs]
