@@ -139,7 +139,7 @@ class NodeLimits:
     queue_cache_bytes: int = 128 * 1024 * 1024
     """Memory for the contents of jobs, in all queues that the node coordinates. What does not fit is read again."""
     queue_open_jobs: int = 2_000_000
-    """Most [open jobs](docs/operations/limits.md) in all queues that the node coordinates. Each takes 300 bytes."""
+    """Most [open jobs](docs/operations/limits.md) in all queues that the node coordinates. Each takes 0.5 KB."""
 
 
 @dataclass(frozen=True, slots=True)
