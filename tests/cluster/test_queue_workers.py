@@ -393,8 +393,8 @@ async def test_last_deliveries_after_another_workers_end_run_one_at_a_time(calm_
     async with raw_queue(calm_cluster, letters=False) as queue:
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
         await queue.send(*numbers(4))
-        async with worker(queue) as ended:
-            await poll_exactly(ended, 4)
+        await queue.take_exactly(4, lease={"seconds": 1})
+        await queue.until(expired=4)
         held = []
 
         async def handle(job):

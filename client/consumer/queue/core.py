@@ -12,7 +12,6 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from penstock.client.consumer.queue.jobs import Job, Lease, held_until_ms
-from penstock.client.consumer.queue.last_deliveries import LastDeliveries
 from penstock.protocol.limits import MAX_SETTLEMENTS, MAX_TAKEN_JOBS
 from penstock.v1 import queue_service_pb2 as pb
 
@@ -29,6 +28,8 @@ UNSTARTED_MS = 500
 """Jobs go back when they have not been started for so long."""
 LINGER_MS = AHEAD_MS
 """How long a settlement waits for a Take that carries it. A busy worker makes the next one within this time."""
+PAUSE_MS = 5_000
+"""Beside a job that may kill its worker, no others are taken for so long: they would lose their deliveries with it."""
 CALL_SETTLEMENTS = MAX_SETTLEMENTS // 5
 """In one call. With the longest reasons they have about 2 MiB."""
 
@@ -97,7 +98,8 @@ class WorkerCore:
         self._unanswered: dict[int, None] = {}
         """The numbers of all that are unsent or under way, ascending."""
         self._pace = Pace()
-        self._last_deliveries = LastDeliveries()
+        self._suspect: Lease | None = None
+        self._pause_until_ms = 0
 
     @property
     def held(self) -> int:
@@ -112,8 +114,9 @@ class WorkerCore:
 
     def wanted(self, free: int, most_held: int, now_ms: int) -> int:
         """Return how many jobs to take now for so many free handlers. The call carries the unsent settlements."""
-        if (until_ms := self._last_deliveries.pause_until_ms(now_ms)) is not None:
-            self.due_ms = min(self.due_ms, until_ms)
+        suspect = self._suspect
+        if suspect is not None and now_ms < self._pause_until_ms and not (suspect.is_settled or suspect.is_lost):
+            self.due_ms = min(self.due_ms, self._pause_until_ms)
             return 0
         ahead = min(self.ahead(now_ms), most_held, MAX_TAKEN_JOBS)
         lacking = free + ahead - self.unstarted
@@ -123,13 +126,9 @@ class WorkerCore:
             return 0
         return max(0, min(lacking, most_held - self.held + len(self._unsent), MAX_TAKEN_JOBS))
 
-    def keep_apart(self, jobs: list[Job], now_ms: int) -> list[Job]:
-        """Return the jobs of an answer that may run beside those that are held. The others go back untouched."""
-        if jobs and jobs[0].lease.is_last and not self._last_deliveries.admit(jobs[0].lease, now_ms):  # it comes alone
-            self.settle(jobs[0].lease, UNTOUCHED, now_ms)
-            self.send_ms = 0
-            return jobs[1:]
-        return jobs
+    def pause_for(self, suspect: Lease, now_ms: int) -> None:
+        """Take no jobs until this one is settled, or has run for a while."""
+        self._suspect, self._pause_until_ms = suspect, now_ms + PAUSE_MS
 
     def add(self, jobs: Sequence[Job], size: int, now_ms: int) -> None:
         """Take the jobs of an answer, which has so many bytes."""
@@ -180,10 +179,6 @@ class WorkerCore:
         if (own := self._unwatch(lease, now_ms)) is not None:
             own.is_settled, lease = True, own
             self._pace.jobs += 1
-            if action == DONE:
-                self._last_deliveries.on_done()
-            elif action != UNTOUCHED:
-                self._last_deliveries.on_failed(lease)
         number = self.last_number = self.last_number + 1
         self._unanswered[number] = None
         self._unsent.append(Settlement(number, lease, action, delay_ms, reason))

@@ -17,7 +17,6 @@ class Lease:
         "duration_ms",
         "extend_until_ms",
         "is_extending",
-        "is_last",
         "is_lost",
         "is_over",
         "is_settled",
@@ -40,8 +39,6 @@ class Lease:
         """Nobody else has the job before this time."""
         self.extend_until_ms: int | None = None
         """It is extended in the background until then. None: only the application extends it."""
-        self.is_last = False
-        """The job has had earlier deliveries, and gets no further one."""
         self.is_extending = False
         self.is_settled = False
         """A settlement was made, and further ones are ignored. It may not be durable yet."""
@@ -89,6 +86,5 @@ def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
         job: Job = tuple.__new__(Job, (*place, time_ms, key, value, headers, NO_LEADER_EPOCH))
         job.deliveries = given.deliveries
         job.lease = Lease(given.receipt, place, owner, duration_ms, until_ms)
-        job.lease.is_last = 1 < given.deliveries == response.max_deliveries
         jobs.append(job)
     return jobs

@@ -430,8 +430,8 @@ class QueueReader:
         self._on_results(sent, response.results, sent_ms)
         if owner == self._owner:
             jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
-            if self._handlers is not None:
-                jobs = self.core.keep_apart(jobs, now_ms)
+            if response.suspect and jobs and self._handlers is not None:
+                self.core.pause_for(jobs[0].lease, now_ms)
             self.core.add(jobs, response.ByteSize(), now_ms)
         if not sent:  # else it has not waited for jobs that were being read
             for poll in self._polls:

@@ -74,8 +74,8 @@ class StallAllowance:
         gap_ms, self._seen_ms = min(now_ms - self._seen_ms, MAX_STALL_MS), now_ms
         if now_ms >= self._until_ms:
             self._stall_ms = 0
-        if gap_ms >= max(STALL_MS, self._stall_ms):
-            self._stall_ms, self._until_ms = gap_ms, now_ms + gap_ms
+        if gap_ms >= STALL_MS:
+            self._stall_ms, self._until_ms = max(self._stall_ms, gap_ms), max(self._until_ms, now_ms + gap_ms)
         return 2 * self._stall_ms
 
 

@@ -88,6 +88,8 @@ class WorkerResponse(NamedTuple):
     lease_ms: int = 0
     waited_ms: int = 0
     """The leases began no earlier than this long after the call."""
+    is_suspect: bool = False
+    """The only job is in its last delivery, after a lease of it has run out."""
     is_repeated: bool = False
     """An earlier attempt was not answered, so GONE and LOST may be its work."""
 
@@ -148,8 +150,8 @@ def decode_request(data: bytes) -> WorkerRequest:
 
 def encode_response(response: WorkerResponse) -> bytes:
     """Return a serialized WorkerAnswer."""
-    results, jobs, lease, lease_ms, waited_ms, _ = response
-    answer = pb.WorkerAnswer(results=results, lease=lease, lease_ms=lease_ms, waited_ms=waited_ms)
+    results, jobs, lease, lease_ms, waited_ms, is_suspect, _ = response
+    answer = pb.WorkerAnswer(results=results, lease=lease, lease_ms=lease_ms, waited_ms=waited_ms, suspect=is_suspect)
     for topic_id, partition, offset, deliveries, timestamp_ms, key, value, headers, leader_epoch, size in jobs:
         job = answer.jobs.add(
             topic_id=topic_id,
@@ -171,7 +173,7 @@ def decode_response(data: bytes) -> WorkerResponse:
     """Read a serialized WorkerAnswer."""
     answer = pb.WorkerAnswer.FromString(data)
     jobs = [_job_of(job) for job in answer.jobs]
-    return WorkerResponse(answer.results[:], jobs, answer.lease, answer.lease_ms, answer.waited_ms)
+    return WorkerResponse(answer.results[:], jobs, answer.lease, answer.lease_ms, answer.waited_ms, answer.suspect)
 
 
 def _job_of(job: pb.LeasedJob) -> Job:

@@ -196,13 +196,14 @@ class QueueContext:
 class Delivery:
     """The jobs that a call gets in this step, while they are collected."""
 
-    __slots__ = ("bytes_left", "jobs", "jobs_left", "lease")
+    __slots__ = ("bytes_left", "is_suspect", "jobs", "jobs_left", "lease")
 
     def __init__(self, lease: Lease, max_jobs: int, max_bytes: int) -> None:
         self.lease = lease
         self.jobs_left = max_jobs
         self.bytes_left = max_bytes
         self.jobs: list[Job] = []
+        self.is_suspect = False
 
 
 class QueuePartition:
@@ -471,7 +472,7 @@ class QueuePartition:
                 self._leave(entry)
                 self._lease(entry, content, delivery)
                 if is_alone:
-                    delivery.jobs_left = 0
+                    delivery.jobs_left, delivery.is_suspect = 0, entry.has_expired
         return bool(ready)
 
     def give_next(self, delivery: Delivery) -> bool:

@@ -8,7 +8,6 @@ from penstock.node.coordinators.queue.deadlines import Deadlines
 from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin
 from penstock.node.coordinators.queue.messages import (
     GONE,
-    Job,
     TopicPartition,
     WorkerRequest,
     WorkerResponse,
@@ -303,11 +302,12 @@ class Queue:
         """The caller has left."""
         self._end_wait(call)
 
-    def _answer(self, call: WorkerCall, jobs: Sequence[Job] = (), lease: Lease | None = None) -> None:
+    def _answer(self, call: WorkerCall, delivery: Delivery | None = None) -> None:
         self._end_wait(call)
         waited_ms = max(0, self._coordinator.now_ms - call.arrived_ms - 1)  # both times are rounded down
-        number = b"" if lease is None else lease.number
-        self._answers.append((call, WorkerResponse(call.results, jobs, number, self._lease_ms(call), waited_ms)))
+        given = ((), b"") if delivery is None else (delivery.jobs, delivery.lease.number)
+        is_suspect = delivery is not None and delivery.is_suspect
+        self._answers.append((call, WorkerResponse(call.results, *given, self._lease_ms(call), waited_ms, is_suspect)))
 
     def _lease_ms(self, call: WorkerCall) -> int:
         return call.request.lease_ms or self.info.settings.lease_ms
@@ -401,7 +401,7 @@ class Queue:
             self._give_by_turns(turns, QueuePartition.give_next, delivery)
             if not delivery.jobs:
                 break
-            self._answer(call, delivery.jobs, lease)
+            self._answer(call, delivery)
             if selection in self._awaited:
                 self._awaited[selection] = self._awaited.pop(selection)
         for partition in partitions:

@@ -26,7 +26,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import TABLE_SIZE, varint
 from penstock.protocol.tuples import new
-from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1 import queue_service_pb2 as pb
 
 RECEIPT = struct.Struct(f">Q16sI{NUMBER.size}sq")
@@ -85,10 +84,10 @@ def settlements_of(messages: Sequence[pb.Settlement]) -> tuple[list[int], list[S
     return queue_ids, settlements
 
 
-def take_response(queue: QueueInfo, response: WorkerResponse, names: Mapping[bytes, str], *, as_text: bool) -> bytes:
+def take_response(queue_id: int, response: WorkerResponse, names: Mapping[bytes, str], *, as_text: bool) -> bytes:
     """Return a serialized TakeResponse. Jobs are encoded by hand, as the records of Subscribe are, and as fast."""
     rest = pb.TakeResponse(results=response.results)  # type: ignore[arg-type]  # plain ints of the enum
-    queue_id, rest.max_deliveries = queue.queue_id, queue.settings.max_deliveries
+    rest.suspect = response.is_suspect
     rest.lease.FromMilliseconds(response.lease_ms)
     rest.waited.FromMilliseconds(response.waited_ms)
     parts: list[bytes] = []

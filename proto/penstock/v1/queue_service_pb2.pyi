@@ -170,9 +170,9 @@ class TakeResponse(_message.Message):
     RESULTS_FIELD_NUMBER: _builtins.int
     LEASE_FIELD_NUMBER: _builtins.int
     WAITED_FIELD_NUMBER: _builtins.int
-    MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
-    max_deliveries: _builtins.int
-    """The queue's. A job that has had earlier deliveries gets its last one alone: it may be what kills workers."""
+    SUSPECT_FIELD_NUMBER: _builtins.int
+    suspect: _builtins.bool
+    """The only job is in its last delivery, after a lease of it has run out: it may be what kills workers."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """about 1 MiB at most, or a single one"""
@@ -194,11 +194,11 @@ class TakeResponse(_message.Message):
         results: _abc.Iterable[Global___SettlementResult.ValueType] | None = ...,
         lease: _duration_pb2.Duration | None = ...,
         waited: _duration_pb2.Duration | None = ...,
-        max_deliveries: _builtins.int = ...,
+        suspect: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "waited", b"waited"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "max_deliveries", b"max_deliveries", "results", b"results", "waited", b"waited"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

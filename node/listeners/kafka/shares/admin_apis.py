@@ -100,8 +100,8 @@ async def describe_offsets(
     request: describing.DescribeShareGroupOffsetsRequest, context: RequestContext
 ) -> describing.DescribeShareGroupOffsetsResponse:
     """Return the lowest open offset of partitions, and how many jobs are not settled. Any node answers."""
-    groups = []
-    for at, (name, asked) in enumerate(dict(request.groups).items()):
+    groups, whole = [], {one.group_id: one for one in request.groups if one.topics is None}  # each of these only once
+    for at, (name, asked) in enumerate([*whole.values(), *(one for one in request.groups if one.topics is not None)]):
         try:
             _check_count(at)
             groups.append(describing.DescribeShareGroupOffsetsResponseGroup(name, await _offsets(name, asked, context)))

@@ -155,9 +155,11 @@ class WorkerAnswer(_message.Message):
     LEASE_FIELD_NUMBER: _builtins.int
     LEASE_MS_FIELD_NUMBER: _builtins.int
     WAITED_MS_FIELD_NUMBER: _builtins.int
+    SUSPECT_FIELD_NUMBER: _builtins.int
     lease: _builtins.bytes
     lease_ms: _builtins.int
     waited_ms: _builtins.int
+    suspect: _builtins.bool
     @_builtins.property
     def results(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """penstock.v1.SettlementResult"""
@@ -172,10 +174,11 @@ class WorkerAnswer(_message.Message):
         lease: _builtins.bytes = ...,
         lease_ms: _builtins.int = ...,
         waited_ms: _builtins.int = ...,
+        suspect: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "lease_ms", b"lease_ms", "results", b"results", "waited_ms", b"waited_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "lease_ms", b"lease_ms", "results", b"results", "suspect", b"suspect", "waited_ms", b"waited_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,12 +10,12 @@ from penstock.client.consumer.queue.core import (
     GONE,
     LOST,
     OK,
+    PAUSE_MS,
     UNSTARTED_MS,
     UNTOUCHED,
     WorkerCore,
 )
 from penstock.client.consumer.queue.jobs import jobs_of
-from penstock.client.consumer.queue.last_deliveries import OUTAGE_FAILURES, PAUSE_MS
 from penstock.v1 import queue_service_pb2 as pb
 
 LEASE_MS = 10_000
@@ -197,43 +197,13 @@ def test_a_worker_that_has_its_bytes_takes_no_more():
     assert core.wanted(7, 1000, 0) == 7
 
 
-def take_last(core, offset, now_ms=0):
-    """Take and start a job in its last delivery. Return its lease, or None if it has gone back."""
-    job = pb.Job(topic="t", offset=offset, receipt=b"last-%d" % offset, deliveries=5)
-    response = pb.TakeResponse(jobs=[job], max_deliveries=5)
-    response.lease.FromMilliseconds(10 * LEASE_MS)
-    kept = core.keep_apart(jobs_of(response, now_ms, "owner"), now_ms)
-    core.add(kept, 1, now_ms)
-    return start(core, now_ms) if kept else None
-
-
-def test_a_long_last_delivery_keeps_out_only_other_last_ones():
-    core = WorkerCore(1000)
-    suspect = take_last(core, 0)
-    core.look(UNSTARTED_MS)
-    assert (core.wanted(7, 1000, PAUSE_MS - 1), core.due_ms) == (0, PAUSE_MS)
+def test_beside_a_suspect_no_jobs_are_taken_until_it_is_settled_or_has_run_for_a_while():
+    core = holding(1)
+    suspect = start(core)
+    core.pause_for(suspect, 0)
+    assert core.wanted(7, 1000, PAUSE_MS - 1) == 0
+    assert core.due_ms <= PAUSE_MS
     assert core.wanted(7, 1000, PAUSE_MS) == 7
-    assert len(core.keep_apart(jobs(3, PAUSE_MS), PAUSE_MS)) == 3
-    assert take_last(core, 9, PAUSE_MS) is None
-    assert (unsent(core), core.wanted(7, 1000, PAUSE_MS + 1)) == ([(9, UNTOUCHED)], 0)
-    core.settle(suspect, DONE, PAUSE_MS + 2)
-    assert core.wanted(8, 1000, PAUSE_MS + 2) >= 8
-    assert take_last(core, 9, PAUSE_MS + 2)
-
-
-def test_a_last_delivery_whose_lease_is_over_keeps_nothing_out():
-    core = WorkerCore(1000)
-    take_last(core, 0)
-    core.look(10 * LEASE_MS)
-    assert take_last(core, 1, 10 * LEASE_MS)
-
-
-def test_while_all_jobs_fail_last_deliveries_are_not_kept_apart():
-    core = holding(OUTAGE_FAILURES)
-    for _ in range(OUTAGE_FAILURES):
-        core.settle(start(core), AGAIN, 0)
-    leases = [take_last(core, offset) for offset in (100, 101)]
-    assert all(leases)
-    assert core.wanted(6, 1000, 0) >= 6
-    core.settle(leases[0], DONE, 0)
-    assert [bool(take_last(core, offset)) for offset in (0, 1, 102, 103)] == [True, True, True, False]
+    core.pause_for(suspect, PAUSE_MS)
+    core.settle(suspect, DONE, PAUSE_MS)
+    assert core.wanted(8, 1000, PAUSE_MS) >= 8

@@ -64,6 +64,21 @@ def test_leases_are_spared_after_a_stall_but_end_however_slow_each_step_is():
     assert {stalls.observe(now_ms) for now_ms in range(60_000, 600_000, 60_000)} == {10_000}
 
 
+def test_a_second_stall_is_allowed_for_although_it_is_shorter():
+    stalls = core.StallAllowance(0)
+    assert [stalls.observe(now_ms) for now_ms in (3_000, 5_900, 6_100)] == [6_000] * 3
+
+
+def test_only_a_job_whose_lease_has_run_out_is_a_suspect():
+    stand = Stand(2, max_deliveries=2)
+    stand.settle(stand.take(), AGAIN, [0])
+    stand.wait(2 * LEASE_MS)
+    assert [(offsets_of(taken), taken.is_suspect) for taken in (stand.take(), stand.take())] == [
+        ([0], False),
+        ([1], True),
+    ]
+
+
 def test_a_lag_of_leases_moves_their_end_and_its_timer():
     stand = Stand(1)
     taken, began_ms = stand.take(), stand.now_ms

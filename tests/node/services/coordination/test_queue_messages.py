@@ -5,7 +5,6 @@ from hypothesis import strategies as st
 
 from penstock.node.coordinators.queue.messages import DONE, NUMBER, Job, WorkerResponse
 from penstock.node.services.coordination.queue_messages import settlements_of, take_response
-from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.v1 import queue_service_pb2 as pb
 
 NAMES = {b"a" * 16: "first", b"b" * 16: "second"}
@@ -31,8 +30,8 @@ def optional(message, name):
 
 @given(st.lists(JOBS, max_size=5))
 def test_protobuf_reads_the_jobs(jobs):
-    lease, queue = NUMBER.pack(3, 4), QueueInfo("mailing", 17, 17, QueueSettings())
-    read = pb.TakeResponse.FromString(take_response(queue, WorkerResponse((), jobs, lease), NAMES, as_text=False))
+    lease = NUMBER.pack(3, 4)
+    read = pb.TakeResponse.FromString(take_response(17, WorkerResponse((), jobs, lease), NAMES, as_text=False))
     queue_ids, settlements = settlements_of([pb.Settlement(receipt=job.receipt, action=DONE) for job in read.jobs])
     assert (queue_ids, [one[:4] for one in settlements]) == ([17] * len(jobs), [(*job[:3], lease) for job in jobs])
     assert [
