@@ -21,6 +21,7 @@ pytestmark = pytest.mark.long
 
 LEFT_OUT = {
     "penstock topic create orders": "it was typed before all others",
+    "penstock topic create mails --": "it was typed before all others",
     "penstock dev ": "it starts and stops clusters of its own: tests/client/cli/tools/test_dev.py",
     "penstock backup restore": "it needs an empty cluster: tests/cluster/test_backup.py",
     "penstock cluster restart-check --machine": "it needs named machines: tests/cluster/test_machines.py",
@@ -44,6 +45,8 @@ PREPARED = (
     "consume orders --group billing --from-beginning --exit-at-end",
     "schema register order.avsc --subject orders-value",
     "user create billing",
+    "topic create mails --partitions 3",
+    "produce mails orders.csv --input csv",
 )
 
 
