@@ -110,7 +110,8 @@ async def test_a_job_is_the_record_that_a_consumer_reads(calm_cluster):
         await queue.until(done=3, open=0)
 
 
-async def test_retries_and_dead_letters_in_a_queue_that_is_made_for_them(calm_cluster):
+async def test_retries_and_dead_letters_in_a_queue_that_is_made_for_them(calm_cluster, caplog):
+    caplog.set_level("CRITICAL", "penstock")  # xdist cannot report a log with a lone surrogate
     async with raw_queue(calm_cluster, create=False) as queue:
         await queue.send(b"1", b"2", b"3", b"x", key=b"k")
         attempts = Counter()
