@@ -305,9 +305,12 @@ class Queue:
     def _answer(self, call: WorkerCall, delivery: Delivery | None = None) -> None:
         self._end_wait(call)
         waited_ms = max(0, self._coordinator.now_ms - call.arrived_ms - 1)  # both times are rounded down
-        given = ((), b"") if delivery is None else (delivery.jobs, delivery.lease.number)
-        is_suspect = delivery is not None and delivery.is_suspect
-        self._answers.append((call, WorkerResponse(call.results, *given, self._lease_ms(call), waited_ms, is_suspect)))
+        response = WorkerResponse(call.results, lease_ms=self._lease_ms(call), waited_ms=waited_ms)
+        if delivery is not None:
+            response = response._replace(
+                jobs=delivery.jobs, lease=delivery.lease.number, is_suspect=delivery.is_suspect
+            )
+        self._answers.append((call, response))
 
     def _lease_ms(self, call: WorkerCall) -> int:
         return call.request.lease_ms or self.info.settings.lease_ms
