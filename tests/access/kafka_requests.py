@@ -103,5 +103,14 @@ def requests(world: World) -> dict[str, KafkaRequest]:
             rebalance_timeout_ms=9000,
         ),
         "ConsumerGroupDescribe": asked(0, group_ids=[group]),
+        "ShareGroupHeartbeat": asked(1, group_id=group, member_id="m", subscribed_topic_names=[topic]),
+        "ShareGroupDescribe": asked(1, group_ids=[group]),
+        "ShareFetch": asked(
+            2, group_id=group, member_id="m", topics=[(world.topic_id, [(0, 0, ())])], max_records=1, max_wait_ms=9000
+        ),
+        "ShareAcknowledge": asked(2, group_id=group, member_id="m", share_session_epoch=1),
+        "DescribeShareGroupOffsets": asked(1, groups=[(group, [(topic, [0])])]),
+        "AlterShareGroupOffsets": asked(0, group_id=group, topics=[(topic, [(0, 1)])]),
+        "DeleteShareGroupOffsets": asked(0, group_id=group, topics=[(topic,)]),
         "DescribeTopicPartitions": asked(0, topics=[(topic,)]),
     }

@@ -229,6 +229,13 @@ DescribeProducers                         | READ topic                | refused 
 DescribeTransactions                      | DESCRIBE transactional id | refused | refused | denied  | answers
 ListTransactions                          | DESCRIBE transactional id | refused | refused | nothing | answers
 ConsumerGroupHeartbeat                    | READ group, DESCRIBE topic | refused | refused | denied | changes
+ShareGroupHeartbeat                       | READ group, READ topic    | refused | refused | denied  | answers
+ShareGroupDescribe                        | DESCRIBE group            | refused | refused | denied  | answers
+ShareFetch                                | READ group, READ topic    | refused | refused | denied  | changes
+ShareAcknowledge                          | READ group                | refused | refused | denied  | answers
+DescribeShareGroupOffsets                 | DESCRIBE group, DESCRIBE topic | refused | refused | denied | answers
+AlterShareGroupOffsets                    | DELETE group, READ topic  | refused | refused | denied  | answers
+DeleteShareGroupOffsets                   | DELETE group, READ topic  | refused | refused | denied  | answers
 ConsumerGroupDescribe                     | DESCRIBE group, DESCRIBE topic | refused | refused | denied | answers
 DescribeTopicPartitions                   | DESCRIBE topic            | refused | refused | denied  | answers
 """

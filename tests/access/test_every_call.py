@@ -145,7 +145,10 @@ def test_each_api_of_kafka(
     row: Row, root: Caller, callers: dict[str, list[Caller]], world: World, secured: DevCluster
 ) -> None:
     callers = {**callers, "stranger": callers["stranger"][:1], "with": with_rights(root, row, world)}
-    world.commits()
+    if "Share" in row.call:
+        world.has_queue()
+    else:
+        world.commits()
     world.has_user()
     version, fields = kafka_requests.requests(world)[row.call]
 

@@ -108,7 +108,7 @@ def test_retry_purge_and_delete(keeper, site):
     keeper.get_by_role("button", name="Delete").click()
     keeper.get_by_label("Type bills to delete it").fill("bills")
     confirm(keeper, "Delete")
-    expect(keeper.get_by_role("dialog").get_by_role("alert")).to_contain_text("queue 'bills' has 2")
+    expect(keeper.get_by_role("dialog").get_by_role("alert")).to_contain_text("queue 'bills' has workers (2)")
     keeper.get_by_label("Also if it has workers").check()
     confirm(keeper, "Delete")
     expect(keeper.get_by_role("heading", name="Queues")).to_be_visible()
