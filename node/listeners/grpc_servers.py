@@ -92,7 +92,9 @@ class GrpcServers:
             quotas=parts.quotas,
         )
         service.health = parts.node_health.cluster.report
-        service.undraining = UndrainBrokerHandler(node_id, reader, self._check_not_stopping, parts.register_again)
+        service.undraining = UndrainBrokerHandler(
+            node_id, reader, self._check_not_stopping, parts.register_again, parts.is_serving
+        )
         return service
 
     def _check_not_stopping(self) -> None:

@@ -29,6 +29,7 @@ from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_TOP
 
 UNDRAIN_WAIT_S = 20.0
 """For the new registration."""
+SERVING_POLL_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,7 @@ class UndrainBrokerHandler:
     check_not_stopping: Callable[[], None]
     """Raises NOT_SERVING if the node does not serve, or is about to stop."""
     register_again: Callable[[], None]
+    is_serving: Callable[[], bool]
 
     async def undrain(self, request: pb.UndrainBrokerRequest, context: Context) -> pb.UndrainBrokerResponse:
         """May be repeated. Raises INVALID_ARGUMENT, NOT_SERVING, METADATA_BEHIND and OUTCOME_UNKNOWN."""
@@ -61,11 +63,14 @@ class UndrainBrokerHandler:
         return pb.UndrainBrokerResponse(was_draining=node.draining, metadata_version=self.reader.view.image.version)
 
     async def _until_registered(self, former_epoch: int, timeout_s: float) -> None:
+        """The node serves when it has both the metadata and the controller's answer, which come in any order."""
         view = self.reader.view
         try:
             async with asyncio.timeout(timeout_s):
                 while (node := view.image.nodes.get(self.node_id)) is None or node.node_epoch == former_epoch:
                     await view.wait_for(view.image.version + 1, timeout_s)
+                while not self.is_serving():  # noqa: ASYNC110  it is rare, and lasts a moment
+                    await asyncio.sleep(SERVING_POLL_S)
         except TimeoutError:
             text = f"no controller has registered node {self.node_id} again so far; it keeps trying"
             raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from None
