@@ -44,3 +44,6 @@ class TopicConfig:
     restoring: str = ""
     """The backup from which `penstock backup restore` is filling the topic: at most 249 characters. Until it is empty
     again, producers cannot write, and nothing is deleted or compacted."""
+    mirror: str = ""
+    """The topic from which `penstock mirror` copies this one. Until it is promoted, producers cannot write, and its
+    logs start where those of the source do. Only the mirror changes this setting."""

@@ -15,7 +15,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 13
+SUPPORTED_LEVEL = 14
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -66,6 +66,9 @@ MACHINE_LEVEL = 12
 
 QUEUE_LEVEL = 13
 """First feature level with queues, and with the internal topic __queues."""
+
+MIRROR_LEVEL = 14
+"""First feature level with mirrored topics, and with the records of mirrors in __offsets."""
 
 _LEVELS = {
     "genesis": 0,

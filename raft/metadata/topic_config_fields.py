@@ -23,3 +23,4 @@ class TopicConfigFields:
     key_schema_validation: bool = False
     value_schema_validation: bool = False
     restoring: str = ""
+    mirror: str = ""

@@ -113,6 +113,7 @@ class Reason(Enum):
     QUEUE_EXISTS = Meaning(_C.ALREADY_EXISTS, _D, "a queue with this name already exists")
     QUEUE_IN_USE = Meaning(_C.FAILED_PRECONDITION, _D, "the queue has workers, leases or unwritten dead letters")
     QUEUE_LIMIT = Meaning(_C.RESOURCE_EXHAUSTED, _D, "a limit of queues, or of their topics or partitions, is reached")
+    MIRROR_FENCED = Meaning(_C.FAILED_PRECONDITION, _D, "another process mirrors the topic now, or it is not mirrored")
     UNKNOWN_SUBJECT = Meaning(_C.NOT_FOUND, _D, "no schema is registered under this subject")
     UNKNOWN_SCHEMA = Meaning(_C.NOT_FOUND, _D, "no schema has this id, or the subject has no such version or schema")
     INVALID_SCHEMA = Meaning(_C.INVALID_ARGUMENT, _D, "the text is no schema of its type, or a reference is missing")

@@ -281,4 +281,13 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
         text="The backup from which `penstock backup restore` is filling the topic: at most 249 characters. Until "
         "it is empty again, producers cannot write, and nothing is deleted or compacted.",
     ),
+    TopicSetting(
+        "mirror",
+        SettingType.TEXT,
+        default="",
+        feature_level=14,
+        most=1_000,
+        text="The topic from which `penstock mirror` copies this one. Until it is promoted, producers cannot write, "
+        "and its logs start where those of the source do. Only the mirror changes this setting.",
+    ),
 )

@@ -46,6 +46,7 @@ class TopicConfig(_message.Message):
     VALUE_SCHEMA_VALIDATION_FIELD_NUMBER: _builtins.int
     RESTORING_FIELD_NUMBER: _builtins.int
     EXPLICIT_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
     min_insync_replicas: _builtins.int
     """In-sync replicas that an acks=ALL append needs. Default: 2 where the replication factor is 3 or more, else 1."""
     cleanup_policy: _common_pb2.CleanupPolicy.ValueType
@@ -64,6 +65,10 @@ class TopicConfig(_message.Message):
     restoring: _builtins.str
     """The backup from which the topic is being restored; empty: none. Until then it takes records from RestoreBatches alone,
     and nothing of it is deleted or compacted.
+    """
+    mirror: _builtins.str
+    """Where the topic is copied from, and the token of the process that may do so (docs/protocol/mirrors.md); empty: it is not
+    mirrored. Until then it takes records from MirrorService alone, and retention does not apply. Only a new topic can get it.
     """
     @_builtins.property
     def retention_time(self) -> _duration_pb2.Duration:
@@ -117,10 +122,11 @@ class TopicConfig(_message.Message):
         value_schema_validation: _builtins.bool | None = ...,
         restoring: _builtins.str | None = ...,
         explicit: _abc.Iterable[_builtins.str] | None = ...,
+        mirror: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "delete_retention_time", b"delete_retention_time", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "delete_retention_time", b"delete_retention_time", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_time", b"delete_retention_time", "explicit", b"explicit", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_time", b"delete_retention_time", "explicit", b"explicit", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_schema_validation: _TypeAlias = _typing.Literal["key_schema_validation"]  # noqa: Y015
     _WhichOneofArgType__key_schema_validation: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation"]  # noqa: Y015
@@ -130,6 +136,8 @@ class TopicConfig(_message.Message):
     _WhichOneofArgType__min_dirty_ratio: _TypeAlias = _typing.Literal["_min_dirty_ratio", b"_min_dirty_ratio"]  # noqa: Y015
     _WhichOneofReturnType__min_insync_replicas: _TypeAlias = _typing.Literal["min_insync_replicas"]  # noqa: Y015
     _WhichOneofArgType__min_insync_replicas: _TypeAlias = _typing.Literal["_min_insync_replicas", b"_min_insync_replicas"]  # noqa: Y015
+    _WhichOneofReturnType__mirror: _TypeAlias = _typing.Literal["mirror"]  # noqa: Y015
+    _WhichOneofArgType__mirror: _TypeAlias = _typing.Literal["_mirror", b"_mirror"]  # noqa: Y015
     _WhichOneofReturnType__restoring: _TypeAlias = _typing.Literal["restoring"]  # noqa: Y015
     _WhichOneofArgType__restoring: _TypeAlias = _typing.Literal["_restoring", b"_restoring"]  # noqa: Y015
     _WhichOneofReturnType__retention_bytes: _TypeAlias = _typing.Literal["retention_bytes"]  # noqa: Y015
@@ -146,6 +154,8 @@ class TopicConfig(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_dirty_ratio) -> _WhichOneofReturnType__min_dirty_ratio | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_insync_replicas) -> _WhichOneofReturnType__min_insync_replicas | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__mirror) -> _WhichOneofReturnType__mirror | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__restoring) -> _WhichOneofReturnType__restoring | None: ...
     @_typing.overload
@@ -457,8 +467,11 @@ class AlterTopicRequest(_message.Message):
     CONFIG_FIELD_NUMBER: _builtins.int
     RESET_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    EXPECTED_MIRROR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     validate_only: _builtins.bool
+    expected_mirror: _builtins.str
+    """Not empty: the change is refused with MIRROR_FENCED unless the setting `mirror` is this. Needed to change that setting."""
     @_builtins.property
     def config(self) -> Global___TopicConfig: ...
     @_builtins.property
@@ -472,10 +485,11 @@ class AlterTopicRequest(_message.Message):
         config: Global___TopicConfig | None = ...,
         reset: _abc.Iterable[_builtins.str] | None = ...,
         validate_only: _builtins.bool = ...,
+        expected_mirror: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "name", b"name", "reset", b"reset", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "expected_mirror", b"expected_mirror", "name", b"name", "reset", b"reset", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -512,10 +526,13 @@ class AddPartitionsRequest(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     ASSIGNMENTS_FIELD_NUMBER: _builtins.int
+    EXPECTED_MIRROR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     partitions: _builtins.int
     """The new number of partitions; more than now."""
     validate_only: _builtins.bool
+    expected_mirror: _builtins.str
+    """As in AlterTopicRequest. Needed while the topic is mirrored."""
     @_builtins.property
     def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaAssignment]:
         """The nodes of each added partition. Empty: the controller places them. So do versions before feature level 12."""
@@ -527,10 +544,11 @@ class AddPartitionsRequest(_message.Message):
         partitions: _builtins.int = ...,
         validate_only: _builtins.bool = ...,
         assignments: _abc.Iterable[Global___ReplicaAssignment] | None = ...,
+        expected_mirror: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "name", b"name", "partitions", b"partitions", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "expected_mirror", b"expected_mirror", "name", b"name", "partitions", b"partitions", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

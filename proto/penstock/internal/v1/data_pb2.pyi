@@ -174,6 +174,65 @@ class RestoreBatchesRequest(_message.Message):
 Global___RestoreBatchesRequest: _TypeAlias = RestoreBatchesRequest  # noqa: Y015
 
 @_typing.final
+class CopyBatchesRequest(_message.Message):
+    """Twin of penstock.v1.CopyBatchesRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    min_metadata_version: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopiedBatches]: ...
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[Global___CopiedBatches] | None = ...,
+        min_metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["min_metadata_version", b"min_metadata_version", "partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyBatchesRequest: _TypeAlias = CopyBatchesRequest  # noqa: Y015
+
+@_typing.final
+class CopiedBatches(_message.Message):
+    """Twin of penstock.v1.CopiedBatches."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    BATCHES_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    token: _builtins.str
+    log_start_offset: _builtins.int
+    @_builtins.property
+    def batches(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredBatch]: ...
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+        token: _builtins.str = ...,
+        batches: _abc.Iterable[Global___StoredBatch] | None = ...,
+        log_start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "log_start_offset", b"log_start_offset", "partition", b"partition", "token", b"token", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopiedBatches: _TypeAlias = CopiedBatches  # noqa: Y015
+
+@_typing.final
 class ConsumeResponse(_message.Message):
     """Twin of penstock.v1.ConsumeResponse."""
 

@@ -1,0 +1,53 @@
+"""The topic setting `mirror`: where a topic is copied from, and which process may copy it. Pure.
+
+It is written as the query of a URL, so that each part may have any character.
+"""
+
+from dataclasses import dataclass
+from urllib.parse import parse_qsl, urlencode
+
+COPYING, CLOSING = "copying", "closing"
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorOrigin:
+    """The topic that is copied. It never changes while the copy is mirrored."""
+
+    cluster_id: str
+    topic: str
+    topic_id: bytes
+    """Empty: the source has no ids of topics."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorSetting:
+    """The value of the setting."""
+
+    origin: MirrorOrigin
+    token: str = ""
+    """Random, of the process that may write. Empty: none may, and a running mirror takes the topic."""
+    is_closing: bool = False
+    """A promotion has the topic."""
+
+    def __str__(self) -> str:
+        origin = self.origin
+        return urlencode(
+            {
+                "state": CLOSING if self.is_closing else COPYING,
+                "cluster": origin.cluster_id,
+                "topic": origin.topic,
+                "topic_id": origin.topic_id.hex(),
+                "token": self.token,
+            }
+        )
+
+    @classmethod
+    def parse(cls, text: str) -> "MirrorSetting":
+        """Read the setting. Raises ValueError, also if it is empty."""
+        parts = dict(parse_qsl(text, keep_blank_values=True, strict_parsing=True))
+        if not parts.keys() >= {"state", "cluster", "topic", "topic_id", "token"}:
+            raise ValueError("it needs state, cluster, topic, topic_id and token")
+        if parts["state"] not in {COPYING, CLOSING}:
+            raise ValueError(f"its state is neither {COPYING} nor {CLOSING}")
+        origin = MirrorOrigin(parts["cluster"], parts["topic"], bytes.fromhex(parts["topic_id"]))
+        return cls(origin, parts["token"], parts["state"] == CLOSING)
