@@ -92,6 +92,10 @@ class QueueInUseError(PenstockError):
     """The queue has workers, leases or dead letters that are not written yet. Stop the workers first."""
 
 
+class MirrorFencedError(PenstockError):
+    """Only the topic's present mirror may do this: the caller is none, or was replaced, or the topic was promoted."""
+
+
 class QueueLimitError(PenstockError):
     """The cluster cannot have more queues, or the queue no more topics or partitions. The message names the limit."""
 
@@ -210,6 +214,7 @@ _CLASSES: dict[Reason, type[PenstockError]] = {
     Reason.QUEUE_EXISTS: QueueExistsError,
     Reason.QUEUE_IN_USE: QueueInUseError,
     Reason.QUEUE_LIMIT: QueueLimitError,
+    Reason.MIRROR_FENCED: MirrorFencedError,
     Reason.RECORD_TOO_LARGE: RecordTooLargeError,
     Reason.UNKNOWN_SUBJECT: UnknownSchemaError,
     Reason.UNKNOWN_SCHEMA: UnknownSchemaError,

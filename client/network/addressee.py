@@ -49,6 +49,7 @@ FOR_ONE_NODE = frozenset(
         "ConsumerService/ListOffsets",
         "TopicService/TrimPartitions",
         "BackupService/RestoreBatches",
+        "MirrorService/CopyBatches",
         "GroupService/Join",
         "GroupService/Heartbeat",
     )

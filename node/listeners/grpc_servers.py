@@ -60,6 +60,7 @@ class GrpcServers:
         """The caller closes it."""
         self._add_public_services(reader, groups)
         self._add_subscriptions(groups)
+        self._add_mirrors(reader)
         self.schemas = self._add_schemas(stack)
         parts.access.add_service(self.client, reader)
         parts.transactions.add_services(self.client, self._peer_services)
@@ -123,6 +124,11 @@ class GrpcServers:
         metadata = reading_of_metadata(self.cluster_service)
         relays = relayed((metadata, unlimited.handler(), parts.subscriptions.peer_handler(), groups))
         self._peer_services.add_generic_rpc_handlers((relays,))
+
+    def _add_mirrors(self, reader: MetadataReader) -> None:
+        groups = self._parts.groups
+        self.client.add_generic_rpc_handlers((groups.mirror_service(reader).handler(),))
+        self._peer_services.add_generic_rpc_handlers((groups.mirror_service(reader, forwards=False).peer_handler(),))
 
     def _add_schemas(self, stack: contextlib.AsyncExitStack) -> SchemaRegistrar:
         parts = self._parts

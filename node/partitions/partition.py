@@ -6,7 +6,7 @@ performs its effects. Runs in the loop thread only, without an await between a c
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import perf_counter
 
@@ -148,6 +148,15 @@ class Partition:
     def log_end_offset(self) -> int:
         """Offset that the next record will get."""
         return 0 if self.shell.core is None else self.shell.core.log.log_end_offset
+
+    @property
+    def is_all_committed(self) -> bool:
+        """Whether this leader takes appends, and all that it has taken is committed (rule 64).
+
+        One that has resigned may have sent more to its followers than it has itself.
+        """
+        core = self.shell.core
+        return core is not None and core.append_refusal() is None and self.high_watermark >= self.log_end_offset
 
     @property
     def passed_offset(self) -> int:
@@ -372,6 +381,23 @@ class Partition:
             batch.base_offset, core.acted_epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter()
         )
         self._in_sync.add_waiter(batch.last_offset + 1, deadline_ms, item)
+
+    def copy_batches(self, batches: Sequence[LogBatch], deadline_ms: int, done: Done) -> None:
+        """Append a mirror's batches as `restore_batch` does, but in one write and with one answer.
+
+        Each begins where the one before it ends.
+        """
+        core, base, end = self._check_leading(None), batches[0].base_offset, batches[-1].last_offset + 1
+        self._check_open(core)
+        self._check_place(base)
+        core.append_records(end - base)
+        epoch, traffic = core.acted_epoch, self.traffic
+        self.shell.append_batches(tuple(new(LogBatch, (*batch[:2], epoch, *batch[3:])) for batch in batches))
+        traffic.received_batches += len(batches)
+        traffic.received_records += sum(batch.header.record_count for batch in batches)
+        traffic.received_bytes += sum(len(batch.payload) for batch in batches)
+        item = PendingAppend(base, epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter())
+        self._in_sync.add_waiter(end, deadline_ms, item)
 
     def _check_open(self, core: ReplicaCore) -> None:
         """Refuse every append while the store or the replicas do not take any."""

@@ -31,10 +31,12 @@ from penstock.node.coordinators.internal_log.local_coordinators import (
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.node.requests.copied_batches import CopiedBatchWriter
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, LocalOffsetLookup
 from penstock.node.services.coordination.group_router import GroupRequestRouter
 from penstock.node.services.coordination.group_service import GroupService
+from penstock.node.services.coordination.mirror_service import MirrorService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.count_limits import Count
@@ -140,6 +142,11 @@ class ConsumerGroupSubsystem:
         """Return the service for the client listener, and the calls that other nodes forward to the peer listener."""
         peers = GroupService(self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders)
         return self.service(reader).handler(), peers.peer_handler()
+
+    def mirror_service(self, reader: MetadataReader, *, forwards: bool = True) -> MirrorService:
+        """Return the service for mirrors, whose offsets and states these coordinators keep."""
+        batches = CopiedBatchWriter(self._dependencies.locator)
+        return MirrorService(batches, self.coordinators, reader, self._channel_to if forwards else None)
 
     def _high_watermark(self, partition: GroupPartition) -> int:
         replica = self._dependencies.replicas.find(PartitionKey(partition.topic_id, partition.partition))

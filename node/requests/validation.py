@@ -29,6 +29,7 @@ from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS, MAX_COM
 from penstock.protocol.payload import check_payload, kafka_data
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage, TopicInfo
+from penstock.raft.metadata.mirrors import describe_mirror
 from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
 from penstock.storage.types import LogBatch
 from penstock.v1 import common_pb2, producer_service_pb2, record_pb2
@@ -232,12 +233,15 @@ def check_transactions(image: MetadataImage) -> None:
 
 
 def refuse_producers(topic: TopicInfo) -> None:
-    """Refuse records for internal topics, and for topics that are being restored: those soon take records."""
+    """Refuse records for internal topics, and for topics that are restored or mirrored: those take records later."""
     refuse_internal(topic)
     if topic.config.restoring:
         text = (
             f"topic {topic.name!r} is being restored from backup {topic.config.restoring!r}: wait until it is complete"
         )
+        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text, {"topic": topic.name})
+    if topic.config.mirror:
+        text = f"{describe_mirror(topic)}: write there, or make this one writable with `penstock mirror promote`"
         raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text, {"topic": topic.name})
 
 
@@ -398,7 +402,7 @@ def _keyless(topic: TopicInfo, index: int) -> PenstockError:
     return PenstockError(Reason.KEY_REQUIRED, text, {"topic": topic.name, "record": str(index)})
 
 
-# ---- Checks the batches of a backup before a leader appends them.
+# ---- Checks the batches of a backup or a mirror before a leader appends them.
 #
 # They are as logs have them: compaction may have removed records. But they belong to no producer and no transaction,
 # because the coordinators of this cluster know nothing of those of another one.

@@ -139,6 +139,8 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
     present = len(topic.partitions)
     if command.present_partitions != present:
         raise stale(f"topic {topic.name!r} now has {present} partitions")
+    if command.config_epoch and command.config_epoch != topic.config_epoch:  # rule 63: it may have another token
+        raise stale(f"the settings of topic {topic.name!r} have changed since")
     added = _placed(draft, command.partitions, present)
     draft.put_topic(replace(topic, partitions=topic.partitions + added))
     return pb.MetadataResult(topic_id=topic.topic_id)

@@ -13,6 +13,7 @@ from typing import Any
 from penstock.protocol.limits import (
     MAX_DURATION_MS,
 )
+from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
@@ -132,6 +133,7 @@ def _changed(base: TopicConfig, asked: pb.TopicConfig, replication_factor: int) 
     config = replace(base, **_values(asked), explicit=kept | foreign | (_SETTINGS.keys() & set(asked.explicit)))
     _check(config, replication_factor)
     _check_foreign(config)
+    _check_mirror(config)
     _check_together(config, asked)
     return config
 
@@ -154,6 +156,19 @@ def _check_foreign(config: TopicConfig) -> None:
         if len(name) + len(value) > MAX_FOREIGN_CHARACTERS:
             text = f"{name[:100]} and its value have more than {MAX_FOREIGN_CHARACTERS} characters"
             raise InvalidConfigError(_EXPLICIT, text)
+
+
+def _check_mirror(config: TopicConfig) -> None:
+    if not config.mirror:
+        return
+    try:
+        MirrorSetting.parse(config.mirror)
+    except ValueError as error:
+        text = f"mirror is not as `penstock mirror` writes it, and only that sets it: {str(error)[:100]}"
+        raise InvalidConfigError("mirror", text) from error
+    if config.restoring:
+        text = "a topic cannot have both mirror and restoring: use another topic, or `penstock mirror promote` first"
+        raise InvalidConfigError("restoring", text)
 
 
 def _value(asked: pb.TopicConfig, name: str) -> int | bool | float | str:
@@ -203,14 +218,14 @@ def _check_together(config: TopicConfig, asked: pb.TopicConfig) -> None:
         raise InvalidConfigError(at_fault, text)
     if (
         not config.deletes
-        and not asked.restoring
+        and not (asked.restoring or config.mirror)
         and any(_is_set(asked, name) for name in _RETENTION - set(asked.explicit))
     ):
         _refuse_retention(config, asked)
 
 
 def _refuse_retention(config: TopicConfig, asked: pb.TopicConfig) -> None:
-    """Refuse a retention without effect. Programs for Kafka name what they set; they and backups may bring one."""
+    """Refuse a retention without effect. Programs for Kafka name what they set; they and copies may bring one."""
     # This also checks values that were set earlier. If the policy changed to compact,delete, they would delete records.
     for name, value in (("retention_time", config.retention_time_ms), ("retention_bytes", config.retention_bytes)):
         if value:

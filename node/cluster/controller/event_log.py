@@ -8,7 +8,9 @@ from logging import INFO, WARNING
 from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.image import MetadataImage
+from penstock.protocol.mirror_setting import MirrorSetting
+from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.raft.metadata.mirrors import describe_source
 
 
 class EventLogLine(NamedTuple):
@@ -60,6 +62,7 @@ def _of_topics(command: pb.MetadataCommand, before: MetadataImage) -> str | None
         case "create_topic":
             new = command.create_topic
             source = f", and is being restored from backup {new.config.restoring!r}" if new.config.restoring else ""
+            source += f", as a mirror of {describe_source(new.config.mirror)}" if new.config.mirror else ""
             return f"topic {new.name!r} was created with {_counted(len(new.partitions), 'partition')}{source}"
         case "add_partitions":
             more = command.add_partitions
@@ -70,8 +73,22 @@ def _of_topics(command: pb.MetadataCommand, before: MetadataImage) -> str | None
             topic = before.topics.get(altered.topic_id)
             if topic is not None and topic.config.restoring and not altered.config.restoring:
                 return f"topic {topic.name!r} is no longer being restored from backup {topic.config.restoring!r}"
+            if topic is not None and topic.config.mirror != altered.config.mirror:
+                return _of_mirror(topic, altered.config.mirror)
             return f"the settings of topic {_name(before, altered.topic_id)} were changed"
     return None
+
+
+def _of_mirror(topic: TopicInfo, mirror: str) -> str:
+    """`mirror`: the new setting."""
+    if not mirror:
+        return f"topic {topic.name!r} was promoted: it is no longer a mirror of {describe_source(topic.config.mirror)}"
+    setting = MirrorSetting.parse(mirror)
+    if setting.is_closing:
+        return f"the promotion of topic {topic.name!r} has begun"
+    if setting.token:
+        return f"a mirror has taken topic {topic.name!r}: earlier ones can no longer write to it"
+    return f"topic {topic.name!r} is free for a mirror to take"
 
 
 def _of_partitions(

@@ -16,8 +16,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_problem
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
-from penstock.raft.metadata import topic_config
-from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, QUEUE_LEVEL, TRANSACTION_LEVEL
+from penstock.raft.metadata import mirrors, topic_config
+from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, MIRROR_LEVEL, QUEUE_LEVEL, TRANSACTION_LEVEL
 from penstock.raft.metadata.image import (
     OFFSETS_TOPIC,
     QUEUES_TOPIC,
@@ -236,10 +236,12 @@ def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChan
     """Plan a change of settings; no command if they are already so. Raises PenstockError."""
     topic = _named(image, request.name)
     _refuse_internal(topic)
+    mirrors.check_expected(topic, request.expected_mirror)
     try:
         altered = topic_config.altered(topic.config, request.config, request.reset, factor_of(topic))
     except topic_config.InvalidConfigError as error:
         raise _invalid_config(error) from error
+    mirrors.check_change(topic, altered, request.expected_mirror)
     config = _storable(image, altered)
     if config == topic.config:
         return TopicChangePlan(None, topic)
@@ -254,6 +256,9 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
     """Plan additional partitions. Raises PenstockError."""
     topic = _named(image, request.name)
     _refuse_internal(topic)
+    mirrors.check_expected(topic, request.expected_mirror)
+    if topic.config.mirror and not request.expected_mirror:
+        raise mirrors.only_by_mirror(topic, "adds partitions, when the source has more")
     present = len(topic.partitions)
     if request.partitions <= present:
         text = (
@@ -268,10 +273,14 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
         added = place_on(image, request.partitions - present, factor, seed, topic)
         _check_live(image, topic.config.min_insync_replicas)
     placements = [placement(image, replicas, topic.config.min_insync_replicas) for replicas in added]
-    command = pb.AddPartitions(topic_id=topic.topic_id, present_partitions=present, partitions=placements)
+    command = pb.MetadataCommand(
+        add_partitions=pb.AddPartitions(topic_id=topic.topic_id, present_partitions=present, partitions=placements)
+    )
+    if topic.config.mirror:  # the setting may change before the command is applied
+        command.add_partitions.config_epoch, command.feature_level = topic.config_epoch, MIRROR_LEVEL
     partitions = topic.partitions + preview(image, placements, present)
     larger = TopicInfo(topic.topic_id, topic.name, topic.config, partitions, topic.internal, topic.config_epoch)
-    return TopicChangePlan(pb.MetadataCommand(add_partitions=command), larger)
+    return TopicChangePlan(command, larger)
 
 
 def _assigned_further(

@@ -20,6 +20,8 @@ from penstock.node.coordinators.group.client_assigned.shell import ClientAssigne
 from penstock.node.coordinators.group.membership.core import MEMBER_ITEMS
 from penstock.node.coordinators.group.membership.dependencies import GroupMetadataDeltaCache
 from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
+from penstock.node.coordinators.group.mirrors.copied_offsets import PendingOffsetCopy
+from penstock.node.coordinators.group.mirrors.states import MirrorStateManager
 from penstock.node.coordinators.group.offsets.commit_validation import (
     OffsetsRequest,
     check_transaction,
@@ -49,6 +51,7 @@ from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_GROUP_PRODUCERS, MAX
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
+from penstock.v1.mirror_service_pb2 import CopyOffsetsRequest, CopyOffsetsResponse
 
 Request = TypeVar("Request", bound=OffsetsRequest)
 LOG = logging.getLogger("penstock.node.coordinators.group.coordinator")
@@ -86,6 +89,7 @@ class GroupCoordinator(BaseCoordinator):
 
     membership: GroupMembershipManager
     client_assigned: ClientAssignedGroupManager
+    mirrors: MirrorStateManager
     _housekeeping: OffsetHousekeeper
     _committer: OffsetCommitHandler
     _staging: TransactionalOffsetManager
@@ -135,6 +139,7 @@ class GroupCoordinator(BaseCoordinator):
         self.state = CoordinatorState.ACTIVE
         self._housekeeping.delete_orphans(node.image())
         self._housekeeping.record_missing_rebalances(self._groups())
+        self.mirrors = MirrorStateManager(table.mirrors, log, node.image, node.wall.now_ms)
         LOG.debug("coordinating the groups of partition %s in epoch %d", self.partition.name, self.leader_epoch)
 
     def _client_assigned_groups(self, table: CommittedOffsetTable) -> dict[str, SavedClassicGroup]:
@@ -231,6 +236,16 @@ class GroupCoordinator(BaseCoordinator):
         request, is_checked = self._without_client_assigned_member(request)
         begin = partial(self._stage, beside_members=beside_members or is_checked)
         return pb.StageOffsetsResponse(results=await self._outside_stream(request, begin))
+
+    async def copy_offsets(self, request: CopyOffsetsRequest) -> CopyOffsetsResponse:
+        """Commit what a mirror has copied (rules 65, 66). Creates the group as a commit does, if a token holds."""
+        call = PendingOffsetCopy(request, self._dependencies.image, self.membership.commit_ended)
+        if call.answer.done():
+            return call.response(call.answer.result())
+        if self._group(request.group_id) is None and has_valid_offset(call.request, self._dependencies.image().topics):
+            await self.membership.ensure_group(request.group_id)
+            self._check_group(request.group_id)
+        return call.response(await self._committer.begin(call.request, lambda: call))
 
     async def _outside_stream(
         self,
@@ -365,6 +380,7 @@ class GroupCoordinator(BaseCoordinator):
         deleted = {group_id for group_id in self._deleting if group_id not in new.groups}
         self._deleting -= deleted
         self._housekeeping.delete_groups(deleted)
+        self.mirrors.on_image(old, new)
         self.membership.on_image(old, new)
         for group_id in self._dependencies.differences.of(old.groups, new.groups).deleted:
             if self.client_assigned.has_members(group_id):  # they joined while the deletion was on its way

@@ -87,6 +87,11 @@ def _offsets(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]
     yield from _topics(READ, (offset.topic_id for offset in request.offsets), image)
 
 
+def _mirrored(needs: Needs) -> Needs:
+    """For the writes of a mirror, which also need the right to change the cluster."""
+    return lambda request, image: (*_cluster(ALTER)(request, image), *needs(request, image))
+
+
 def _fetch(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     """Without partitions, the service leaves out of its answer what the caller may not see."""
     yield RequiredPermission(DESCRIBE, GROUP, request.group_id)
@@ -187,6 +192,12 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         ),  # it changes nothing, but has what proves passwords
         "RestoreMetadata": MethodAccessRule(_cluster(ALTER), is_change=True),
         "RestoreBatches": MethodAccessRule(_restored, is_change=True),
+    },
+    "penstock.v1.MirrorService": {  # the writes never end, so the audit log has the changes of the setting instead
+        "CopyBatches": MethodAccessRule(_mirrored(_items(WRITE, "partitions"))),
+        "CopyOffsets": MethodAccessRule(_mirrored(_offsets)),
+        "UpdateMirrorState": MethodAccessRule(_mirrored(_items(WRITE, "partitions"))),
+        "ListMirrors": FILTERED,
     },
     "penstock.v1.ClusterService": {
         "GetMetadata": FILTERED,

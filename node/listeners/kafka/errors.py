@@ -143,6 +143,7 @@ CODES: dict[Reason, ErrorCode] = {
     Reason.QUEUE_EXISTS: _C.INVALID_REQUEST,  # Kafka's clients create no share group by themselves
     Reason.QUEUE_IN_USE: _C.NON_EMPTY_GROUP,
     Reason.QUEUE_LIMIT: _C.INVALID_REQUEST,
+    Reason.MIRROR_FENCED: _C.INVALID_REQUEST,
     Reason.UNKNOWN_SUBJECT: _C.INVALID_REQUEST,  # Kafka's protocol has no schemas; these come from no request of it
     Reason.UNKNOWN_SCHEMA: _C.INVALID_REQUEST,
     Reason.INVALID_SCHEMA: _C.INVALID_REQUEST,

@@ -197,6 +197,6 @@ def _apply(due: _DueRetentionCheck, choice: RetentionDecision) -> None:
 
 
 def retention_of(config: TopicConfig) -> RetentionPolicy:
-    """Return a topic's retention. It is unlimited if the topic is only compacted, or being restored."""
-    is_limited = config.deletes and not config.restoring
+    """Return a topic's retention. It is unlimited if the topic is only compacted, mirrored, or being restored."""
+    is_limited = config.deletes and not (config.restoring or config.mirror)
     return RetentionPolicy(config.retention_time_ms, config.retention_bytes) if is_limited else RetentionPolicy(None, 0)

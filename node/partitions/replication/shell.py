@@ -409,6 +409,16 @@ class ReplicaShell:
         for slot, _ in self._slots.values():
             slot.wake()
 
+    def append_batches(self, batches: tuple[LogBatch, ...]) -> None:
+        """Do the same for batches whose offsets the core has assigned at once. They are one write."""
+        if self.is_quiescent:
+            self._wake()
+        for batch in batches:
+            self.tail.add_batch(batch)
+        self._dependencies.submit(Append(self._log(), batches[0].leader_epoch, batches))
+        for slot, _ in self._slots.values():
+            slot.wake()
+
     # ---- outcomes of writes
 
     def on_appends(self, outcomes: Sequence[AppendOutcome]) -> None:

@@ -22,11 +22,9 @@ from penstock.node.coordinators.group.membership.subscription import (
 from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
 from penstock.node.coordinators.group.offsets.offsets_log import records_of
 from penstock.node.coordinators.group.offsets.records import (
-    ClientAssignedGroupRecord,
     OffsetCommitRecord,
     RebalanceHistoryEntry,
     RebalanceRecord,
-    StagedOffsetsRecord,
 )
 from penstock.node.coordinators.transaction.owners import NO_OWNERS, ProducerIdOwnerCache
 from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
@@ -285,9 +283,7 @@ def _of_group(batches: Sequence[LogBatch], group_id: str) -> list[_GroupHistoryR
         )
         for batch in batches
         for record, known in records_of(batch)
-        if not isinstance(
-            known, StagedOffsetsRecord | ClientAssignedGroupRecord
-        )  # staged offsets are shown when they are committed
+        if isinstance(known, OffsetCommitRecord | RebalanceRecord)  # staged offsets are shown when they are committed
         and known.group_id == group_id
         and (isinstance(known, OffsetCommitRecord) or known.rebalance is not None)
     ]

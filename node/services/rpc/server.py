@@ -28,6 +28,7 @@ from penstock.v1 import (
     cluster_service_pb2,
     consumer_service_pb2,
     group_service_pb2,
+    mirror_service_pb2,
     producer_service_pb2,
     queue_service_pb2,
     quota_service_pb2,
@@ -77,6 +78,7 @@ PUBLIC_SERVICES = tuple(
         (access_service_pb2.DESCRIPTOR, "AccessService"),
         (quota_service_pb2.DESCRIPTOR, "QuotaService"),
         (backup_service_pb2.DESCRIPTOR, "BackupService"),
+        (mirror_service_pb2.DESCRIPTOR, "MirrorService"),
     )
 )
 

@@ -89,6 +89,11 @@ MAX_KEPT_QUEUE_SETTING = 100
 NOT_BEFORE_HEADER = "penstock.not-before"
 """A queue gives a record with this header no earlier than its value says, in decimal ms since 1970."""
 
+MAX_MIRROR_PARTITIONS = 10_000
+"""Partitions in one call of MirrorService."""
+MAX_MIRROR_PROBLEM = 1_000
+"""Characters of the problem that a mirror reports of a partition."""
+
 MAX_SCHEMA_BYTES = 1024 * 1024
 """Bytes of a schema's text. Compressed and with its references, it must also fit into a metadata command (1 MiB)."""
 MAX_SCHEMAS_BYTES = 16 * 1024 * 1024

@@ -61,13 +61,8 @@ def has_valid_offset(request: OffsetsRequest, topics: Mapping[bytes, TopicInfo],
 def _offset_error(
     item: pb.OffsetCommit, topics: Mapping[bytes, TopicInfo], *, may_delete: bool
 ) -> PenstockError | None:
-    topic = topics.get(item.topic_id)
-    if topic is None:
-        return unknown_topic(item.topic_id)
-    if item.partition >= len(topic.partitions):
-        text = f"topic {topic.name!r} has partitions 0 to {len(topic.partitions) - 1}, not {item.partition}"
-        metadata = {"topic": topic.name, "partition": str(item.partition)}
-        return PenstockError(Reason.UNKNOWN_PARTITION, text, metadata)
+    if (error := partition_error(item.topic_id, item.partition, topics)) is not None:
+        return error
     if item.offset < 0 and not may_delete:
         return PenstockError(Reason.INVALID_ARGUMENT, f"offset {item.offset} is negative")
     if len(item.metadata) * 4 > MAX_OFFSET_METADATA and len(item.metadata.encode()) > MAX_OFFSET_METADATA:
@@ -75,6 +70,17 @@ def _offset_error(
         return PenstockError(
             Reason.INVALID_ARGUMENT, f"the metadata has {size} bytes, the limit is {MAX_OFFSET_METADATA}"
         )
+    return None
+
+
+def partition_error(topic_id: bytes, index: int, topics: Mapping[bytes, TopicInfo]) -> PenstockError | None:
+    """Return the error for a partition that does not exist, or None."""
+    topic = topics.get(topic_id)
+    if topic is None:
+        return unknown_topic(topic_id)
+    if index >= len(topic.partitions):
+        text = f"topic {topic.name!r} has partitions 0 to {len(topic.partitions) - 1}, not {index}"
+        return PenstockError(Reason.UNKNOWN_PARTITION, text, {"topic": topic.name, "partition": str(index)})
     return None
 
 

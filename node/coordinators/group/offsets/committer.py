@@ -53,6 +53,8 @@ class PendingOffsetCommit:
 
     late = "the replicas of __offsets did not acknowledge the commit in time; it may still take effect"
     """What the caller is told when its time is over."""
+    needs_end = False
+    """Whether an offset is refused if the leader does not tell the high watermark."""
 
     def __init__(self, request: OffsetsRequest, client_id: str, now_ms: int, on_settled: Settled) -> None:
         self.group_id = request.group_id
@@ -102,10 +104,14 @@ class PendingOffsetCommit:
             indexes.append(index)
             size += len(self.commits[index].metadata)
             if len(indexes) >= PART_OFFSETS or size >= PART_METADATA_BYTES:
-                yield OffsetCommitWrite(self, indexes)
+                yield self.part(indexes)
                 indexes, size = [], 0
         if indexes:
-            yield OffsetCommitWrite(self, indexes)
+            yield self.part(indexes)
+
+    def part(self, indexes: Sequence[int]) -> CoordinatorLogWrite[OffsetsRecord]:
+        """Return the write of these offsets."""
+        return OffsetCommitWrite(self, indexes)
 
     def on_submitted(self) -> None:
         """The parts have been passed to the log."""
@@ -379,13 +385,18 @@ def committed_message(commit: OffsetCommitValue) -> pb.CommittedOffset:
 def _above_end_errors(
     call: PendingOffsetCommit, beyond: dict[int, GroupPartition], ends: dict[GroupPartition, int]
 ) -> dict[int, PenstockError]:
-    """Return the errors of offsets above the log end. If the leader did not answer, the offset is accepted."""
+    """Return the errors of offsets above the log end. If the leader did not answer, see `needs_end`."""
     errors = {}
     for index, partition in beyond.items():
         end, offset = ends.get(partition), call.commits[index].offset
         if end is not None and offset > end:
             text = f"offset {offset} is above the end {end} of partition {partition.partition}"
             errors[index] = PenstockError(Reason.OFFSET_ABOVE_END, text, {"high_watermark": str(end)})
+        elif end is None and call.needs_end:  # rule 65
+            text = (
+                f"the leader of partition {partition.partition} did not tell whether it has offset {offset}; try again"
+            )
+            errors[index] = PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
     return errors
 
 

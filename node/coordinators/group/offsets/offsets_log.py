@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
 
+from penstock.node.coordinators.group.offsets.mirror_state import MirrorState, MirrorStateRecord
 from penstock.node.coordinators.group.offsets.records import (
     InvalidOffsetsRecordError,
     OffsetCommitRecord,
@@ -40,6 +41,7 @@ class OffsetsBatchBuilder(CoordinatorBatchBuilder[OffsetsRecord]):
         self._table = table
         self._commits: dict[tuple[str, GroupPartition], OffsetCommitValue | None] = {}
         self._staged: dict[tuple[str, int], StagedTransactionOffsets | None] = {}
+        self._mirrors: dict[GroupPartition, MirrorState | None] = {}
 
     def encode_record(self, record: OffsetsRecord) -> tuple[bytes, bytes | None]:
         """Return key and value."""
@@ -51,6 +53,8 @@ class OffsetsBatchBuilder(CoordinatorBatchBuilder[OffsetsRecord]):
             self._commits[record.group_id, record.partition] = record.commit
         elif isinstance(record, StagedOffsetsRecord):
             self._staged[record.group_id, record.producer_id] = record.staged
+        elif isinstance(record, MirrorStateRecord):
+            self._mirrors[record.partition] = record.state
 
     def committed(self, group_id: str, partition: GroupPartition) -> OffsetCommitValue | None:
         """See GroupOffsetsView."""
@@ -61,6 +65,18 @@ class OffsetsBatchBuilder(CoordinatorBatchBuilder[OffsetsRecord]):
         """See GroupOffsetsView."""
         key = (group_id, producer_id)
         return self._staged[key] if key in self._staged else self._table.staged.of_producer(group_id, producer_id)
+
+    def staged_partitions(self, group_id: str) -> set[GroupPartition]:
+        """Return the partitions for which open transactions have staged offsets in the group."""
+        producers = {*self._table.staged.open_in(group_id), *(one for group, one in self._staged if group == group_id)}
+        entries = (self.staged(group_id, producer_id) for producer_id in producers)
+        return {partition for entry in entries if entry is not None for partition, _ in entry.offsets}
+
+    def mirror_state(self, partition: GroupPartition) -> MirrorState | None:
+        """Return the state of a mirrored partition, or None."""
+        if partition in self._mirrors:
+            return self._mirrors[partition]
+        return self._table.mirrors.get(partition.topic_id, {}).get(partition.partition)
 
 
 class OffsetsLogWriter(CoordinatorLogWriter[OffsetsRecord]):

@@ -10,6 +10,11 @@ from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import offsets_pb2 as pb
 from penstock.node.coordinators.group.client_assigned.core import SavedClassicGroup, SavedClassicMember
+from penstock.node.coordinators.group.offsets.mirror_state import (
+    MirrorStateRecord,
+    encode_mirror_state,
+    read_mirror_state,
+)
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 
 KEYS_KEPT = 65_536
@@ -79,6 +84,8 @@ class OffsetCommitValue(NamedTuple):
     generation: int = 0
     sequence: int = 0
     """The member's sequence number of the commit; 0: not checked."""
+    origin: "pb.CommitOrigin.ValueType" = pb.COMMIT_ORIGIN_UNSPECIFIED
+    """Whether a mirror has copied it."""
 
 
 class MemberPartitionCount(NamedTuple):
@@ -137,7 +144,9 @@ class StagedOffsetsRecord(NamedTuple):
     staged: StagedTransactionOffsets | None
 
 
-OffsetsRecord = OffsetCommitRecord | RebalanceRecord | StagedOffsetsRecord | ClientAssignedGroupRecord
+OffsetsRecord = (
+    OffsetCommitRecord | RebalanceRecord | StagedOffsetsRecord | ClientAssignedGroupRecord | MirrorStateRecord
+)
 
 
 def rebalance_of(group: ConsumerGroupMetadata) -> RebalanceRecord:
@@ -156,6 +165,8 @@ def encode(record: OffsetsRecord) -> tuple[bytes, bytes | None]:
         return staged_key(record.group_id, record.producer_id), _staged_value(record.staged)
     if isinstance(record, ClientAssignedGroupRecord):
         return client_assigned_key(record.group_id), client_assigned_value(record)
+    if isinstance(record, MirrorStateRecord):
+        return encode_mirror_state(record)
     return rebalance_key(record.group_id, record.generation), _rebalance_value(record.rebalance)
 
 
@@ -183,7 +194,7 @@ def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
 
 
 def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
-    offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence = commit
+    offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin = commit
     return pb.CommitValue(
         offset=offset,
         leader_epoch=leader_epoch,
@@ -193,6 +204,7 @@ def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
         client_id=client_id,
         generation=generation,
         sequence=sequence,
+        origin=origin,
     )
 
 
@@ -220,7 +232,7 @@ def decode(key: bytes, value: bytes | None) -> OffsetsRecord | None:
     try:
         known = _read_key(key)
         if known is None:
-            return None
+            return _read_groupless(key, value)
         group_id, subject = known
         if isinstance(subject, GroupPartition):
             return OffsetCommitRecord(group_id, subject, None if value is None else _read_commit(value))
@@ -231,6 +243,13 @@ def decode(key: bytes, value: bytes | None) -> OffsetsRecord | None:
         return RebalanceRecord(group_id, subject, None if value is None else _read_rebalance(value))
     except DecodeError as error:
         raise InvalidOffsetsRecordError(f"not a record of __offsets: {error}") from error
+
+
+def _read_groupless(key: bytes, value: bytes | None) -> MirrorStateRecord | None:
+    message = pb.OffsetsKey.FromString(key)
+    if not message.HasField("mirror"):
+        return None
+    return read_mirror_state(GroupPartition(message.mirror.topic_id, message.mirror.partition), value)
 
 
 class _StagedOffsetsKey(NamedTuple):
@@ -282,6 +301,7 @@ def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
         message.client_id,
         message.generation,
         message.sequence,
+        message.origin,
     )
 
 

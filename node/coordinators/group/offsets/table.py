@@ -11,6 +11,7 @@ from itertools import islice
 from types import MappingProxyType
 from typing import NamedTuple, TypeAlias
 
+from penstock.node.coordinators.group.offsets.mirror_state import MirrorState, MirrorStateRecord
 from penstock.node.coordinators.group.offsets.records import (
     ClientAssignedGroupRecord,
     OffsetCommitRecord,
@@ -129,6 +130,8 @@ class CommittedOffsetTable:
         """What transactions have staged."""
         self.client_assigned: dict[str, ClientAssignedGroupRecord] = {}
         """Client-assigned groups, with and without members."""
+        self.mirrors: dict[bytes, dict[int, MirrorState]] = {}
+        """The states of mirrored partitions, by topic id and index."""
         self._groups: dict[str, _GroupOffsetsAndHistory] = {}
         self._groups_by_topic: dict[bytes, Counter[str]] = {}
         """By topic: the groups with committed offsets, and how many each has."""
@@ -140,6 +143,9 @@ class CommittedOffsetTable:
             return
         if isinstance(record, ClientAssignedGroupRecord):
             self._apply_client_assigned(record)
+            return
+        if isinstance(record, MirrorStateRecord):
+            self._apply_mirror_state(record)
             return
         group = self._groups.get(record.group_id)
         if group is None:
@@ -158,6 +164,16 @@ class CommittedOffsetTable:
             self.client_assigned.pop(record.group_id, None)
         else:
             self.client_assigned[record.group_id] = record
+
+    def _apply_mirror_state(self, record: MirrorStateRecord) -> None:
+        (topic_id, index), state = record
+        states = self.mirrors.setdefault(topic_id, {})
+        if state is not None:
+            states[index] = state
+            return
+        states.pop(index, None)
+        if not states:
+            del self.mirrors[topic_id]
 
     def _apply_commit(self, commits: dict[GroupPartition, OffsetCommitValue], record: OffsetCommitRecord) -> None:
         before = len(commits)

@@ -868,9 +868,12 @@ class AddPartitions(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PRESENT_PARTITIONS_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    CONFIG_EPOCH_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     present_partitions: _builtins.int
     """that the controller saw"""
+    config_epoch: _builtins.int
+    """that the controller saw, if the topic is mirrored; 0: any"""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionPlacement]: ...
     def __init__(
@@ -879,10 +882,11 @@ class AddPartitions(_message.Message):
         topic_id: _builtins.bytes = ...,
         present_partitions: _builtins.int = ...,
         partitions: _abc.Iterable[Global___PartitionPlacement] | None = ...,
+        config_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "present_partitions", b"present_partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_epoch", b"config_epoch", "partitions", b"partitions", "present_partitions", b"present_partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

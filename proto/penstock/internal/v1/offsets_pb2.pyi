@@ -7,6 +7,8 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from penstock.v1 import mirror_service_pb2 as _mirror_service_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -18,6 +20,28 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _CommitOrigin:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _CommitOriginEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CommitOrigin.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    COMMIT_ORIGIN_UNSPECIFIED: _CommitOrigin.ValueType  # 0
+    """a consumer or an operator has committed it in this cluster"""
+    COMMIT_ORIGIN_COPIED: _CommitOrigin.ValueType  # 1
+    COMMIT_ORIGIN_FINAL: _CommitOrigin.ValueType  # 2
+    """copied when the group moved"""
+
+class CommitOrigin(_CommitOrigin, metaclass=_CommitOriginEnumTypeWrapper):
+    """What a mirror may replace (rule 66)."""
+
+COMMIT_ORIGIN_UNSPECIFIED: CommitOrigin.ValueType  # 0
+"""a consumer or an operator has committed it in this cluster"""
+COMMIT_ORIGIN_COPIED: CommitOrigin.ValueType  # 1
+COMMIT_ORIGIN_FINAL: CommitOrigin.ValueType  # 2
+"""copied when the group moved"""
+Global___CommitOrigin: _TypeAlias = CommitOrigin  # noqa: Y015
+
 @_typing.final
 class OffsetsKey(_message.Message):
     """Key of a record of the internal topic __offsets. Compacted: of each key the latest record stays."""
@@ -28,6 +52,7 @@ class OffsetsKey(_message.Message):
     REBALANCE_FIELD_NUMBER: _builtins.int
     STAGED_FIELD_NUMBER: _builtins.int
     OPAQUE_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def commit(self) -> Global___CommitKey:
         """value: CommitValue"""
@@ -44,6 +69,10 @@ class OffsetsKey(_message.Message):
     def opaque(self) -> Global___OpaqueKey:
         """value: OpaqueValue"""
 
+    @_builtins.property
+    def mirror(self) -> Global___MirrorKey:
+        """value: MirrorValue"""
+
     def __init__(
         self,
         *,
@@ -51,12 +80,13 @@ class OffsetsKey(_message.Message):
         rebalance: Global___RebalanceKey | None = ...,
         staged: Global___StagedKey | None = ...,
         opaque: Global___OpaqueKey | None = ...,
+        mirror: Global___MirrorKey | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "kind", b"kind", "opaque", b"opaque", "rebalance", b"rebalance", "staged", b"staged"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "kind", b"kind", "mirror", b"mirror", "opaque", b"opaque", "rebalance", b"rebalance", "staged", b"staged"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "kind", b"kind", "opaque", b"opaque", "rebalance", b"rebalance", "staged", b"staged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "kind", b"kind", "mirror", b"mirror", "opaque", b"opaque", "rebalance", b"rebalance", "staged", b"staged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["commit", "rebalance", "staged", "opaque"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["commit", "rebalance", "staged", "opaque", "mirror"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -100,6 +130,7 @@ class CommitValue(_message.Message):
     CLIENT_ID_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """of the next record to read"""
     leader_epoch: _builtins.int
@@ -110,6 +141,7 @@ class CommitValue(_message.Message):
     generation: _builtins.int
     sequence: _builtins.int
     """of the member's commits"""
+    origin: Global___CommitOrigin.ValueType
     def __init__(
         self,
         *,
@@ -121,10 +153,11 @@ class CommitValue(_message.Message):
         client_id: _builtins.str = ...,
         generation: _builtins.int = ...,
         sequence: _builtins.int = ...,
+        origin: Global___CommitOrigin.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
@@ -384,3 +417,53 @@ class OpaqueMember(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___OpaqueMember: _TypeAlias = OpaqueMember  # noqa: Y015
+
+@_typing.final
+class MirrorKey(_message.Message):
+    """A mirrored partition. All are in one partition of __offsets, and belong to no group."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorKey: _TypeAlias = MirrorKey  # noqa: Y015
+
+@_typing.final
+class MirrorValue(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    REPORTED_MS_FIELD_NUMBER: _builtins.int
+    reported_ms: _builtins.int
+    """when its progress arrived"""
+    @_builtins.property
+    def state(self) -> _mirror_service_pb2.MirrorPartitionState:
+        """without age_ms"""
+
+    def __init__(
+        self,
+        *,
+        state: _mirror_service_pb2.MirrorPartitionState | None = ...,
+        reported_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reported_ms", b"reported_ms", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorValue: _TypeAlias = MirrorValue  # noqa: Y015

@@ -1,0 +1,158 @@
+"""The states of all mirrored partitions, at the coordinator of MIRRORS_KEY: updates, reads and deletion.
+
+Invariants: the token is checked and an update is merged when its batch is built, so in the order of the log. Every
+answer to an update follows a committed write, so a coordinator that was replaced gives none. Loop thread only.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import islice
+
+from penstock.node.coordinators.group.mirrors.status import mirror_status
+from penstock.node.coordinators.group.offsets.commit_validation import partition_error
+from penstock.node.coordinators.group.offsets.mirror_state import (
+    NO_STATE,
+    MirrorState,
+    MirrorStateRecord,
+    merged,
+    state_message,
+    state_of,
+)
+from penstock.node.coordinators.group.offsets.offsets_log import OffsetsBatchBuilder, OffsetsLogWriter
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.limits import MAX_MIRROR_PROBLEM
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import GroupPartition, MetadataImage, TopicInfo
+from penstock.raft.metadata.mirrors import check_token, is_mirrored
+from penstock.v1 import mirror_service_pb2 as pb
+
+MIRRORS_KEY = "mirrors"
+"""The states are where a group of this name would be. Stored data depends on it, so this must never change."""
+PART_PARTITIONS = 200
+"""Updates or deletions of one write."""
+_PROOF = MirrorStateRecord(GroupPartition(b"", 0), None)
+"""A record without effect: no topic has this id."""
+
+States = Mapping[bytes, Mapping[int, MirrorState]]
+
+
+class MirrorStateWrite:
+    """Some of a request's updates, written in one batch. `results` is set once."""
+
+    starts_batch = False
+
+    def __init__(
+        self, updates: Sequence[pb.MirrorStateUpdate], image: Callable[[], MetadataImage], now_ms: Callable[[], int]
+    ) -> None:
+        self._updates = updates
+        self._image = image
+        self._now_ms = now_ms
+        self._outcomes: list[MirrorState | PenstockError] = []
+        self.results: asyncio.Future[list[pb.MirrorStateResult]] = asyncio.get_running_loop().create_future()
+
+    def build(self, view: OffsetsBatchBuilder) -> Sequence[MirrorStateRecord]:
+        """Return the states that change, or else a record that only the present leader can commit."""
+        records, topics, now_ms = [], self._image().topics, self._now_ms()
+        for update in self._updates:
+            try:
+                _check(update, topics)
+            except PenstockError as error:
+                self._outcomes.append(error)
+                continue
+            partition = GroupPartition(update.topic_id, update.partition)
+            stored = view.mirror_state(partition) or NO_STATE
+            state = merged(stored, state_of(update.state, now_ms))
+            self._outcomes.append(state)
+            if state != stored:
+                records.append(MirrorStateRecord(partition, state))
+        return records or [_PROOF]
+
+    def on_result(self, error: PenstockError | None) -> bool:
+        """Report the results. A failed write is not retried here; the mirror repeats it."""
+        outcomes = self._outcomes if error is None else [error] * len(self._updates)
+        if not self.results.done():
+            now_ms = self._now_ms()
+            self.results.set_result([_result(outcome, now_ms) for outcome in outcomes])
+        return False
+
+
+def _check(update: pb.MirrorStateUpdate, topics: Mapping[bytes, TopicInfo]) -> None:
+    if (error := partition_error(update.topic_id, update.partition, topics)) is not None:
+        raise error
+    check_token(topics[update.topic_id], update.token)
+    if (size := len(update.state.progress.problem)) > MAX_MIRROR_PROBLEM:
+        raise PenstockError(
+            Reason.INVALID_ARGUMENT, f"problem has {size} characters, the limit is {MAX_MIRROR_PROBLEM}"
+        )
+
+
+def _result(outcome: MirrorState | PenstockError, now_ms: int) -> pb.MirrorStateResult:
+    if isinstance(outcome, PenstockError):
+        return pb.MirrorStateResult(error=to_status(outcome))
+    return pb.MirrorStateResult(state=state_message(outcome, now_ms))
+
+
+class _MirrorStateDeletion:
+    """The write that deletes the states of topics, in as many batches as it takes."""
+
+    starts_batch = True
+
+    def __init__(self, topic_ids: Collection[bytes], states: States, log: OffsetsLogWriter) -> None:
+        self._topic_ids = sorted(topic_ids)
+        self._states = states
+        self._log = log
+
+    def build(self, view: object) -> Sequence[MirrorStateRecord]:
+        """Return the next tombstones."""
+        del view
+        left = (GroupPartition(one, index) for one in self._topic_ids for index in self._states.get(one, ()))
+        return [MirrorStateRecord(partition, None) for partition in islice(left, PART_PARTITIONS)]
+
+    def on_result(self, error: PenstockError | None) -> bool:
+        """Go on while states are left. Return whether the write must be retried."""
+        if error is None and any(topic_id in self._states for topic_id in self._topic_ids):
+            self._log.submit_internal(self)
+        return error is not None
+
+
+class MirrorStateManager:
+    """The manager of the states in one partition of __offsets. `states`: of the table. `now_ms`: wall time."""
+
+    def __init__(
+        self, states: States, log: OffsetsLogWriter, image: Callable[[], MetadataImage], now_ms: Callable[[], int]
+    ) -> None:
+        self._states = states
+        self._log = log
+        self._image = image
+        self._now_ms = now_ms
+        self._has_written = False
+        self._delete(states)  # a former coordinator may have failed before it could
+
+    async def update(self, updates: Sequence[pb.MirrorStateUpdate], timeout_s: float) -> list[pb.MirrorStateResult]:
+        """Merge the updates, and return the states when they are committed. Raises OVERLOADED, OUTCOME_UNKNOWN."""
+        parts = (updates[first : first + PART_PARTITIONS] for first in range(0, len(updates), PART_PARTITIONS))
+        writes = [MirrorStateWrite(part, self._image, self._now_ms) for part in parts]
+        self._has_written = True
+        for write in writes:
+            self._log.submit(write)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return [result for write in writes for result in await write.results]
+        except TimeoutError:
+            text = "the replicas of __offsets did not acknowledge the mirror's state in time; try again"
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from None
+
+    def describe(self, topic: TopicInfo, *, with_partitions: bool = False) -> pb.MirroredTopic:
+        """Return status and lag of a mirrored topic."""
+        states = self._states.get(topic.topic_id, {})
+        return mirror_status(topic, states, self._now_ms(), with_partitions=with_partitions)
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """Delete the states of topics that were promoted or deleted, also those that are being written."""
+        if new.topics is not old.topics and (self._states or self._has_written):
+            self._delete(topic_id for topic_id, topic in old.topics.items() if topic.config.mirror)
+
+    def _delete(self, candidates: Iterable[bytes]) -> None:
+        image = self._image()
+        if ended := [topic_id for topic_id in candidates if not is_mirrored(image, topic_id)]:
+            self._log.submit_internal(_MirrorStateDeletion(ended, self._states, self._log))

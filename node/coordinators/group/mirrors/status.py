@@ -1,0 +1,66 @@
+"""Status and lag of a mirrored topic, from the reports of its mirror. Pure.
+
+ListMirrors, metrics, health and the console all show what `mirror_status` returns.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from penstock.node.coordinators.group.offsets.mirror_state import NO_STATE, MirrorReport, MirrorState, state_message
+from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.mirrors import mirror_of
+from penstock.v1 import mirror_service_pb2 as pb
+
+OVERDUE_MS = 15_000
+OVERDUE_INTERVALS = 3
+"""A report is overdue when it is older than both."""
+_LARGEST = 2**63 - 1
+
+
+def mirror_status(
+    topic: TopicInfo, states: Mapping[int, MirrorState], now_ms: int, *, with_partitions: bool = False
+) -> pb.MirroredTopic:
+    """Describe a mirrored topic. `states`: by the index of the partition. `now_ms`: wall time."""
+    origin = mirror_of(topic).origin
+    ordered = [states.get(index, NO_STATE) for index in range(len(topic.partitions))]
+    reports = [state.report for state in ordered if state.report is not None]
+    stopped = [report for report in reports if report.stop_cause]
+    return pb.MirroredTopic(
+        topic_id=topic.topic_id,
+        name=topic.name,
+        source_cluster=origin.cluster_id,
+        source_topic=origin.topic,
+        status=_status(topic, reports, now_ms),
+        behind_records=min(_LARGEST, sum(map(behind_records, reports))),
+        behind_ms=min(_LARGEST, max((behind_ms(report, now_ms) for report in reports), default=0)),
+        partition_count=len(ordered),
+        stopped_partitions=len(stopped),
+        problem=stopped[0].problem if stopped else next((report.problem for report in reports if report.problem), ""),
+        partitions=[state_message(state, now_ms) for state in ordered] if with_partitions else (),
+    )
+
+
+def _status(topic: TopicInfo, reports: Sequence[MirrorReport], now_ms: int) -> "pb.MirrorStatus.ValueType":
+    if mirror_of(topic).is_closing:
+        return pb.MIRROR_STATUS_PROMOTING
+    if any(report.stop_cause for report in reports):
+        return pb.MIRROR_STATUS_STOPPED
+    if len(reports) < len(topic.partitions) or any(is_overdue(report, now_ms) for report in reports):
+        return pb.MIRROR_STATUS_NOT_RUNNING
+    if all(report.has_caught_up for report in reports):
+        return pb.MIRROR_STATUS_FOLLOWING
+    return pb.MIRROR_STATUS_FIRST_COPY
+
+
+def is_overdue(report: MirrorReport, now_ms: int) -> bool:
+    """Return whether a running mirror would have reported again by now."""
+    return report.age_ms(now_ms) > max(OVERDUE_MS, OVERDUE_INTERVALS * report.interval_ms)
+
+
+def behind_records(report: MirrorReport) -> int:
+    """Return the number of offsets that the source had, and that are not here."""
+    return max(0, report.source_end_offset - max(report.end_offset, report.source_start_offset))
+
+
+def behind_ms(report: MirrorReport, now_ms: int) -> int:
+    """Return what was reported. Without a mirror that reports, the partition falls further behind."""
+    return report.behind_ms + (report.age_ms(now_ms) if is_overdue(report, now_ms) else 0)

@@ -1,0 +1,139 @@
+"""Appends a mirror's batches to the partitions that this node leads, moves their starts, and tells their ends.
+
+Invariant: there is no await between a check of the token and the append or the move that it allows (rule 63). Long
+requests are spread over turns of the event loop, so the token is checked for each step. Loop thread only.
+"""
+
+import asyncio
+from collections.abc import Sequence
+
+from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.partitions import AppendResult, Partition
+from penstock.node.process.clock import loop_s, monotonic_ms, wait_with_timeout
+from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.validation import admit_restored
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.mirrors import check_token
+from penstock.storage import LogBatch
+from penstock.v1 import mirror_service_pb2 as pb
+
+END_WAIT_S = 2.0
+"""How long a request without batches waits until the end of a log is certain."""
+LOOK_S = 0.2
+"""How often it looks meanwhile, if the partition reports no progress: a change of the ISR is none."""
+RUN_BATCHES = 256
+RUN_BYTES = 1024 * 1024
+"""A run is the batches of one write to the store. It ends when it has so many batches or bytes."""
+PARTITION_ITEMS, BATCH_ITEMS, ITEM_BYTES = 10, 2, 4096
+"""The work of each step for a partition and for a batch, in the items of LoopWorkBudget."""
+
+
+class CopiedBatchWriter:
+    """The writer of what CopyBatches brings."""
+
+    def __init__(self, locator: PartitionLocator) -> None:
+        self._locator = locator
+        self._pace = LoopWorkBudget()
+
+    async def copy(self, partitions: Sequence[twin.CopiedBatches], timeout_s: float) -> list[pb.CopiedBatchesResult]:
+        """Return the result of each partition, in order. None waits for another."""
+        deadline_s = loop_s() + timeout_s
+        if len(partitions) == 1:
+            return [await self._result(partitions[0], deadline_s)]
+        tasks = []
+        async with asyncio.TaskGroup() as group:
+            for asked in partitions:
+                await self._pace.admit(PARTITION_ITEMS)
+                tasks.append(group.create_task(self._result(asked, deadline_s)))
+        return [task.result() for task in tasks]
+
+    async def _result(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+        try:
+            if asked.batches:
+                return await self._append_and_trim(asked, deadline_s)
+            return await self._certain_end(asked, min(deadline_s, loop_s() + END_WAIT_S))
+        except PenstockError as error:
+            explained = self._locator.explain(error, asked.topic_id, asked.partition)
+            return pb.CopiedBatchesResult(error=to_status(explained))
+
+    def _writable(self, asked: twin.CopiedBatches) -> Partition:
+        """Return the partition, if this node leads it and the token holds at this moment."""
+        partition = self._locator.leader_of(asked.topic_id, asked.partition)
+        check_token(self._locator.topic_of(asked.topic_id), asked.token)
+        return partition
+
+    async def _append_and_trim(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+        runs = await self._admit(asked, self._writable(asked))
+        outcomes: asyncio.Queue[AppendResult | PenstockError] = asyncio.Queue()
+        deadline_ms = monotonic_ms() + int(1000 * (deadline_s - loop_s()))
+        for run in runs:
+            await self._pace.admit(PARTITION_ITEMS + BATCH_ITEMS * len(run))
+            self._writable(asked).copy_batches(run, deadline_ms, outcomes.put_nowait)
+        for _ in runs:
+            if isinstance(outcome := await outcomes.get(), PenstockError):
+                raise outcome
+        await self._pace.admit(PARTITION_ITEMS)
+        start = await self._trim(asked, deadline_s)
+        return pb.CopiedBatchesResult(end_offset=runs[-1][-1].last_offset + 1, log_start_offset=start)
+
+    async def _admit(self, asked: twin.CopiedBatches, partition: Partition) -> list[list[LogBatch]]:
+        """Check all batches before any is appended, and return them in runs."""
+        runs: list[list[LogBatch]] = [[]]
+        size, end = 0, asked.batches[0].base_offset
+        for stored in asked.batches:
+            if size >= RUN_BYTES or len(runs[-1]) >= RUN_BATCHES:
+                await self._pace.admit(BATCH_ITEMS * len(runs[-1]) + size // ITEM_BYTES)
+                runs.append([])
+                size = 0
+            batch = admit_restored(stored)
+            if batch.base_offset != end:
+                text = (
+                    f"partition {partition.name}: a batch begins at {batch.base_offset}, the one before ends at {end}"
+                )
+                details = {"log_end_offset": str(partition.log_end_offset)}
+                raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, text, details)
+            runs[-1].append(batch)
+            size, end = size + len(batch.payload), batch.last_offset + 1
+        await self._pace.admit(BATCH_ITEMS * len(runs[-1]) + size // ITEM_BYTES)
+        return runs
+
+    async def _trim(self, asked: twin.CopiedBatches, deadline_s: float) -> int:
+        """Move the start as far as is asked and committed. Return it when every in-sync replica has confirmed it."""
+        partition = self._writable(asked)
+        start = max(0, min(asked.log_start_offset, partition.high_watermark))
+        return await partition.trim(start, None, deadline_s - loop_s())
+
+    async def _certain_end(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+        """Answer at a moment when all of the log is committed, and no in-sync replica has more (rule 64).
+
+        A replica confirms the start only in this leadership, and only when its log is a prefix of the leader's.
+        """
+        await self._pace.admit(PARTITION_ITEMS)
+        partition, changed = self._writable(asked), asyncio.Event()
+        unsubscribe = partition.on_progress(changed.set)
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                while True:
+                    if self._writable(asked).is_all_committed:
+                        if (result := await self._confirmed(asked, deadline_s + END_WAIT_S)) is not None:
+                            return result
+                    else:
+                        changed.clear()
+                        await wait_with_timeout(changed, LOOK_S)
+        except TimeoutError:
+            text = f"partition {partition.name}: not enough in-sync replicas have confirmed its end yet; try again"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from None
+        finally:
+            unsubscribe()
+
+    async def _confirmed(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult | None:
+        """Return end and start when the replicas have confirmed the start. None: the log has changed meanwhile."""
+        before = self._writable(asked)
+        seen = before.leader_epoch, before.log_end_offset
+        start = await self._trim(asked, deadline_s)
+        partition = self._writable(asked)
+        if (partition.leader_epoch, partition.log_end_offset) != seen or not partition.is_all_committed:
+            return None
+        return pb.CopiedBatchesResult(end_offset=partition.log_end_offset, log_start_offset=start)
