@@ -1,5 +1,7 @@
 """The errors of a mirror. Their messages are for the operator: they give the cause and the next step."""
 
+from collections.abc import Sequence
+
 
 class MirrorError(Exception):
     """The mirror cannot go on until the operator acts."""
@@ -7,3 +9,15 @@ class MirrorError(Exception):
 
 class SourceUnavailableError(MirrorError):
     """The source did not answer, or could not. The same call may succeed later."""
+
+
+class MirrorReplacedError(MirrorError):
+    """A later process has taken over all topics. Starting this one again would take them back."""
+
+
+class PromotionRefusedError(MirrorError):
+    """No topic was promoted. `reasons` has a sentence for each obstacle."""
+
+    def __init__(self, reasons: Sequence[str]) -> None:
+        super().__init__("; ".join(reasons))
+        self.reasons = tuple(reasons)

@@ -1,0 +1,179 @@
+"""Forced promotion: makes mirrored topics writable without their source, and says what may be missing.
+
+Each partition is then a prefix of the source's. Groups may repeat records, but skip none that are here.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from penstock.client.backup.concurrency import for_each
+from penstock.client.errors import error_of
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.groups import GROUPS_AT_ONCE
+from penstock.client.mirror.promotion import TOPICS_AT_ONCE, close_topic, mirrored_topics
+from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
+from penstock.client.mirror.topics import TargetTopic
+from penstock.client.records import TopicPartition
+from penstock.internal.v1 import data_pb2
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import mirror_service_pb2 as pb
+
+RETRY_MS = 250
+
+
+@dataclass(frozen=True, slots=True)
+class ForcedPartition:
+    """A partition that was promoted by force, and what was last known of its source."""
+
+    partition: TopicPartition
+    end: int | None
+    """Records of the source from this offset on are not here. None: the partition has no leader that can tell."""
+    source_end: int | None
+    """When the source last answered the mirror. None, here and below: the mirror has never reported."""
+    complete_ms: int | None
+    """All that the source had committed so long ago is here. None also if the first copy was not complete."""
+    problem: str = ""
+    """Why it was stopped or delayed."""
+    may_lack_tombstones: bool = False
+    skipped_below: int = 0
+
+    @property
+    def missing_records(self) -> int:
+        """How many offsets are missing at least."""
+        return 0 if self.end is None or self.source_end is None else max(0, self.source_end - self.end)
+
+
+@dataclass(slots=True)
+class ForcedPromotion:
+    """What a forced promotion has done, or would do."""
+
+    partitions: list[ForcedPartition] = field(default_factory=list)
+    promoted: list[str] = field(default_factory=list)
+    not_mirrored: list[str] = field(default_factory=list)
+    """Topics that were writable already."""
+    notes: list[str] = field(default_factory=list)
+
+
+class ForcedPromotionJob:
+    """The job of `penstock mirror promote --force`. It goes on without partitions that do not answer in time."""
+
+    def __init__(self, target: MirrorTarget, patience_ms: int, tell: Callable[[str], None]) -> None:
+        self.result = ForcedPromotion()
+        """It also shows what was done before an error."""
+        self._target = target
+        self._patience_ms = patience_ms
+        self._tell = tell
+        self._topics: dict[str, TargetTopic] = {}
+        self._ends: dict[TopicPartition, int] = {}
+        self._starts: dict[TopicPartition, int] = {}
+
+    async def run(self, names: Sequence[str], *, validate_only: bool = False) -> ForcedPromotion:
+        """Promote the topics. Raises MirrorError and PenstockError. It may be repeated."""
+        topics, self.result.not_mirrored = await mirrored_topics(self._target, names)
+        self._topics = {topic.name: topic for topic in topics}
+        if not topics:
+            return self.result
+        if validate_only:
+            self._ends = await self._target.log_ends(topics)
+        else:
+            await for_each(topics, self._take, TOPICS_AT_ONCE)
+            await self._ask_ends()
+        await self._describe()
+        if not validate_only:
+            await self._raise_offsets()
+            await for_each(list(self._topics.values()), self._open, TOPICS_AT_ONCE)
+        return self.result
+
+    async def _take(self, topic: TargetTopic) -> None:
+        self._topics[topic.name] = await close_topic(self._target, topic)
+
+    async def _open(self, topic: TargetTopic) -> None:
+        await self._target.set_mirror(topic, None)
+        self.result.promoted.append(topic.name)
+
+    async def _ask_ends(self) -> None:
+        """Ask with the new token, so that the ends are committed and no former mirror adds to them (rule 64)."""
+        target = self._target
+        target.watch(self._topics)
+        deadline_ms = target.clock.monotonic_ms() + self._patience_ms
+        wanted = [TopicPartition(one.name, index) for one in self._topics.values() for index in range(one.partitions)]
+        while target.clock.monotonic_ms() < deadline_ms:
+            by_leader: dict[str, list[TopicPartition]] = {}
+            for partition in wanted:
+                if address := target.leader_address(self._topics[partition.topic], partition.partition):
+                    by_leader.setdefault(address, []).append(partition)
+            await for_each(by_leader.items(), lambda one: self._ask_leader(*one), max(1, len(by_leader)))
+            wanted = [partition for partition in wanted if partition not in self._ends]
+            if not wanted:
+                return
+            target.refresh_leaders()
+            await target.clock.sleep_ms(RETRY_MS)
+        self._tell(f"{len(wanted)} partitions have no leader with enough replicas in sync; going on without their ends")
+
+    async def _ask_leader(self, address: str, partitions: Sequence[TopicPartition]) -> None:
+        tokens = {name: topic.setting.token for name, topic in self._topics.items()}
+        for first in range(0, len(partitions), REQUEST_ITEMS):
+            some, request = partitions[first : first + REQUEST_ITEMS], data_pb2.CopyBatchesRequest()
+            for name, index in some:
+                request.partitions.add(topic_id=self._topics[name].topic_id, partition=index, token=tokens[name])
+            try:
+                results = await self._target.copy_batches(address, request)
+            except PenstockError as error:
+                if error.reason in {Reason.ACCESS_DENIED, Reason.UNAUTHENTICATED}:
+                    raise
+                return
+            for partition, result in zip(some, results, strict=True):
+                if not result.HasField("error"):
+                    self._ends[partition], self._starts[partition] = result.end_offset, result.log_start_offset
+                elif error_of(result.error).reason is Reason.MIRROR_FENCED:
+                    raise MirrorError(f"another promotion has taken topic {partition.topic}")
+
+    async def _describe(self) -> None:
+        try:
+            mirrors = await self._target.list_mirrors(self._topics, include_partitions=True)
+        except PenstockError as error:
+            mirrors = []
+            self.result.notes.append(f"the mirror's last reports cannot be read: {error.message}")
+        states = {
+            TopicPartition(one.name, index): state for one in mirrors for index, state in enumerate(one.partitions)
+        }
+        for topic in self._topics.values():
+            for partition in (TopicPartition(topic.name, index) for index in range(topic.partitions)):
+                state = states.get(partition, pb.MirrorPartitionState())
+                self.result.partitions.append(_forced(partition, self._ends.get(partition), state))
+
+    async def _raise_offsets(self) -> None:
+        """A copied offset is some seconds old. Below the log's start, it would send its group to the end."""
+        if not any(self._starts.values()):
+            return
+        try:
+            await for_each([one.group_id for one in await self._target.list_groups()], self._raise, GROUPS_AT_ONCE)
+        except PenstockError as error:
+            self.result.notes.append(f"groups may have offsets below the starts of logs: {error.message}")
+
+    async def _raise(self, group_id: str) -> None:
+        offsets = [
+            pb.CopiedOffset(
+                topic_id=self._topics[partition.topic].topic_id,
+                partition=partition.partition,
+                token=self._topics[partition.topic].setting.token,
+                offset=self._starts[partition],
+            )
+            for partition, committed in (await self._target.group_offsets(group_id)).items()
+            if committed.offset < self._starts.get(partition, 0)
+        ]
+        await self._target.copy_offsets(group_id, offsets, final=False)
+
+
+def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitionState) -> ForcedPartition:
+    progress = state.progress
+    return ForcedPartition(
+        partition,
+        end,
+        progress.source_end_offset if state.HasField("progress") else None,
+        progress.age_ms + progress.behind_ms if progress.has_caught_up else None,
+        progress.problem,
+        state.may_lack_tombstones,
+        state.skipped_below,
+    )

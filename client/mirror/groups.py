@@ -1,0 +1,280 @@
+"""Copies the committed offsets of consumer groups: regularly while they run at the source, and exactly to move one.
+
+An offset is copied only if its partition still has one history with the source after the offset was read (rule 61), and
+at most as the copy's end (rule 65). The target keeps what was committed there (rule 66).
+"""
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from penstock.client.backup.concurrency import for_each
+from penstock.client.errors import error_of, is_retriable, is_unknown
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.source import (
+    MirrorSource,
+    SourceBounds,
+    SourceFault,
+    SourceFaultKind,
+    SourceGroup,
+    SourceOffset,
+    SourcePosition,
+)
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TargetTopic
+from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import mirror_service_pb2 as pb
+
+GROUPS_AT_ONCE = 16
+RENEW_MS = 600_000
+"""An offset that has not changed is copied again after so long, or it would expire here."""
+MOVE_POLL_MS = 500
+
+
+class PartitionCopy(NamedTuple):
+    """A mirrored partition as both sides have it now."""
+
+    topic: TargetTopic
+    token: str
+    end: int
+    """The high watermark here."""
+    bounds: SourceBounds | None
+    """The source's. None: it could not show that it continues the copy, and `fault` says why."""
+    fault: SourceFault | None
+
+
+async def compare_partitions(
+    source: MirrorSource, target: MirrorTarget, topics: Collection[TargetTopic]
+) -> dict[TopicPartition, PartitionCopy]:
+    """Ask both sides about the partitions, by their names at the source. Those without a leader here are left out.
+
+    No two topics may be copies of the same one.
+    """
+    if not topics:
+        return {}
+    ends = await target.log_ends(topics)
+    mirrors = await target.list_mirrors([topic.name for topic in topics], include_partitions=True)  # after the ends
+    states = {one.topic_id: one.partitions for one in mirrors}
+    asked: dict[SourcePosition, tuple[TargetTopic, str]] = {}
+    for topic in topics:
+        setting = topic.setting
+        for index, state in enumerate(states.get(topic.topic_id, ())):
+            if (end := ends.get(TopicPartition(topic.name, index))) is not None:
+                epoch = state.source_epoch if state.HasField("source_epoch") else None
+                partition = TopicPartition(setting.origin.topic, index)
+                asked[SourcePosition(partition, setting.origin.topic_id, end, epoch)] = topic, setting.token
+    found = {}
+    for position, _, bounds, fault in await source.inspect(list(asked)) if asked else ():
+        continues = fault is None or fault.kind is SourceFaultKind.BELOW_START
+        found[position.partition] = PartitionCopy(
+            *asked[position], position.offset, bounds if continues else None, fault
+        )
+    return found
+
+
+@dataclass(frozen=True, slots=True)
+class GroupOffsetCopy:
+    """What has become of one offset of a group."""
+
+    group_id: str
+    partition: TopicPartition
+    """With the topic's name here."""
+    source: SourceOffset
+    offset: int
+    """What was sent: that of the source, or the end of the copy if that is lower."""
+    is_kept: bool = False
+    """The offset here stays, because the group has moved already."""
+    error: PenstockError | None = None
+
+
+async def copy_group(
+    target: MirrorTarget, group: SourceGroup, copies: dict[TopicPartition, PartitionCopy], *, final: bool
+) -> list[GroupOffsetCopy]:
+    """Copy the group's offsets of those partitions that the source continues. `copies` must be newer than `group`."""
+    chosen = [
+        (partition, committed, copy)
+        for partition, committed in sorted(group.offsets.items())
+        if (copy := copies.get(partition)) is not None and copy.bounds is not None
+    ]
+    offsets = [_clamped(partition, committed, copy) for partition, committed, copy in chosen]
+    outcomes: list[tuple[bool, PenstockError | None]]
+    try:
+        results = await target.copy_offsets(group.group_id, offsets, final=final)
+        outcomes = [(one.kept, error_of(one.error) if one.HasField("error") else None) for one in results]
+    except PenstockError as error:
+        outcomes = [(False, error)] * len(offsets)
+    return [
+        GroupOffsetCopy(
+            group.group_id, TopicPartition(copy.topic.name, sent.partition), committed, sent.offset, *outcome
+        )
+        for (_, committed, copy), sent, outcome in zip(chosen, offsets, outcomes, strict=True)
+    ]
+
+
+def _clamped(partition: TopicPartition, committed: SourceOffset, copy: PartitionCopy) -> pb.CopiedOffset:
+    """The metadata belongs to the offset, and does not go with a lower one."""
+    offset, metadata = committed if committed.offset <= copy.end else SourceOffset(copy.end)
+    return pb.CopiedOffset(
+        topic_id=copy.topic.topic_id, partition=partition.partition, token=copy.token, offset=offset, metadata=metadata
+    )
+
+
+async def copy_groups(
+    target: MirrorTarget, groups: Iterable[SourceGroup], copies: dict[TopicPartition, PartitionCopy], *, final: bool
+) -> list[GroupOffsetCopy]:
+    """Do the same for several groups."""
+    results: list[GroupOffsetCopy] = []
+
+    async def copy(group: SourceGroup) -> None:
+        results.extend(await copy_group(target, group, copies, final=final))
+
+    await for_each(groups, copy, GROUPS_AT_ONCE)
+    return results
+
+
+def may_pass(error: PenstockError) -> bool:
+    """Return whether the refusal of an offset may be gone at the next attempt."""
+    passing = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
+    return is_retriable(error) or is_unknown(error) or error.reason in passing
+
+
+class GroupOffsetFollower:
+    """The copier of all groups' offsets, which remembers what it has copied."""
+
+    def __init__(self, source: MirrorSource, target: MirrorTarget) -> None:
+        self._source = source
+        self._target = target
+        self._copied: dict[tuple[str, bytes, int], SourceOffset] = {}
+        """By group, the topic's id here, and partition."""
+        self._renew_ms = 0
+
+    async def follow(self, topics: Collection[TargetTopic]) -> list[GroupOffsetCopy]:
+        """Copy the offsets that have changed. Return those that were refused for good.
+
+        Raises the errors of both clusters.
+        """
+        if (now_ms := self._target.clock.monotonic_ms()) >= self._renew_ms:
+            self._copied, self._renew_ms = {}, now_ms + RENEW_MS
+        by_origin = {topic.setting.origin.topic: topic for topic in topics}
+        groups = [self._changed(group, by_origin) for group in await self._source.groups(None)] if topics else []
+        names = sorted({partition.topic for group in groups for partition in group.offsets})
+        copies = await compare_partitions(self._source, self._target, [by_origin[name] for name in names])
+        ids, refused = {topic.name: topic.topic_id for topic in topics}, []
+        for one in await copy_groups(self._target, groups, copies, final=False):
+            if one.error is None and one.offset == one.source.offset:
+                self._copied[one.group_id, ids[one.partition.topic], one.partition.partition] = one.source
+            elif one.error and not may_pass(one.error) and one.error.reason is not Reason.GROUP_NOT_EMPTY:
+                refused.append(one)
+        return refused
+
+    def _changed(self, group: SourceGroup, by_origin: dict[str, TargetTopic]) -> SourceGroup:
+        offsets = {
+            partition: committed
+            for partition, committed in group.offsets.items()
+            if (topic := by_origin.get(partition.topic)) is not None
+            and self._copied.get((group.group_id, topic.topic_id, partition.partition)) != committed
+        }
+        return SourceGroup(group.group_id, group.members, offsets)
+
+
+# ---- Moving one group
+
+
+@dataclass(frozen=True, slots=True)
+class MovedGroup:
+    """The offsets with which a group goes on here."""
+
+    group_id: str
+    offsets: Sequence[GroupOffsetCopy]
+    other_topics: Sequence[str]
+    """It also has offsets in these topics of the source, which are not mirrored, or no longer."""
+
+
+class _NotYetError(Exception):
+    """The group cannot move now. The message says why."""
+
+
+async def move_group(
+    source: MirrorSource, target: MirrorTarget, group_id: str, timeout_ms: int, tell: Callable[[str], None]
+) -> MovedGroup:
+    """Wait until the group has stopped at the source and the copy has reached its offsets. Then copy them exactly.
+
+    `tell` gets each new reason to wait. Raises MirrorError and PenstockError. It may be repeated.
+    """
+    deadline_ms, told = target.clock.monotonic_ms() + timeout_ms, ""
+    cluster = await source.describe(lambda _: False)
+    while True:
+        try:
+            return await _move(source, target, group_id, cluster.cluster_id)
+        except (_NotYetError, SourceUnavailableError) as error:
+            if target.clock.monotonic_ms() >= deadline_ms:
+                raise MirrorError(f"group {group_id!r} has not moved: {error}") from None
+            if str(error) != told:
+                tell(f"waiting: {(told := str(error))}")
+        await target.clock.sleep_ms(MOVE_POLL_MS)
+
+
+async def _move(source: MirrorSource, target: MirrorTarget, group_id: str, cluster_id: str) -> MovedGroup:
+    group = await _stopped_group(source, group_id)
+    names, present = {partition.topic for partition in group.offsets}, await target.topics()
+    mirrored = [
+        topic
+        for topic in present.values()
+        if topic.mirror and topic.setting.origin.cluster_id == cluster_id and topic.setting.origin.topic in names
+    ]
+    others = sorted(names - {topic.setting.origin.topic for topic in mirrored})
+    if not mirrored and present.keys().isdisjoint(names):
+        raise MirrorError(f"group {group_id!r} has no offsets in a mirrored topic")
+    offsets: list[GroupOffsetCopy] = []
+    for topics in with_distinct_origins(mirrored):
+        copies = await compare_partitions(source, target, topics)
+        origins = {topic.setting.origin.topic for topic in topics}
+        for partition, committed in sorted(group.offsets.items()):
+            if partition.topic in origins:
+                _check_reached(partition, committed, copies.get(partition))
+        offsets += await copy_group(target, group, copies, final=True)
+    for error in (one.error for one in offsets if one.error is not None):
+        raise _NotYetError(error.message) if may_pass(error) else MirrorError(f"in this cluster, {error.message}")
+    if await _stopped_group(source, group_id) != group:
+        raise _NotYetError("the group has committed at the source again")
+    return MovedGroup(group_id, offsets, others)
+
+
+def with_distinct_origins(topics: Iterable[TargetTopic]) -> list[list[TargetTopic]]:
+    """Split topics into as few lists as it takes for none to have two copies of the same topic."""
+    lists: list[dict[str, TargetTopic]] = []
+    for topic in topics:
+        origin = topic.setting.origin.topic
+        if all(origin in one for one in lists):
+            lists.append({})
+        next(one for one in lists if origin not in one)[origin] = topic
+    return [list(one.values()) for one in lists]
+
+
+async def _stopped_group(source: MirrorSource, group_id: str) -> SourceGroup:
+    found = await source.groups([group_id])
+    if not found:
+        raise MirrorError(f"the source has no consumer group {group_id!r}")
+    group = found[0]
+    if group.members:
+        raise _NotYetError(f"it has {group.members} member{'s' * (group.members > 1)} at the source; stop them")
+    if not group.is_settled:
+        raise _NotYetError("an open transaction at the source has offsets for it")
+    return group
+
+
+def _check_reached(partition: TopicPartition, committed: SourceOffset, copy: PartitionCopy | None) -> None:
+    name = f"partition {partition.partition} of {partition.topic}"
+    if copy is None:
+        raise _NotYetError(f"{name} is not here yet, or has no leader here")
+    if copy.bounds is None:
+        why = "" if copy.fault is None else copy.fault.message
+        if copy.fault is not None and copy.fault.kind is SourceFaultKind.DIVERGED:
+            raise MirrorError(f"{name} differs from its copy, so its offsets do not hold here ({why})")
+        raise _NotYetError(f"{name} cannot be read at the source: {why}")
+    if copy.end < min(committed.offset, copy.bounds.high_watermark):  # Kafka takes offsets beyond the end
+        raise _NotYetError(
+            f"the copy of {name} has not reached offset {committed.offset}; see `penstock mirror status`"
+        )

@@ -1,0 +1,43 @@
+"""How far a partition's copy is behind its source, in time. Pure.
+
+The timestamps of records cannot tell that: producers set them. So the source's end is sampled, and the copy is as far
+behind as the latest sample that it has reached is old.
+"""
+
+from collections import deque
+from typing import NamedTuple
+
+SAMPLES = 64
+"""Beyond so many, every second one is dropped."""
+
+
+class _EndSample(NamedTuple):
+    asked_ms: int
+    end: int
+
+
+class MirrorLagTracker:
+    """The samples of one partition that the copy has not reached yet. All times are monotonic."""
+
+    def __init__(self, since_ms: int, *, has_caught_up: bool) -> None:
+        self.since_ms = since_ms
+        """All that the source had committed then is copied. Before `has_caught_up`: when the copy began."""
+        self.has_caught_up = has_caught_up
+        self._samples: deque[_EndSample] = deque()
+
+    def on_source_end(self, asked_ms: int, end: int) -> None:
+        """The source's committed records ended here, at `asked_ms` or later."""
+        if self._samples and self._samples[-1].end >= end:
+            self._samples.pop()
+        if len(self._samples) >= SAMPLES:
+            self._samples = deque(list(self._samples)[::2])
+        self._samples.append(_EndSample(asked_ms, end))
+
+    def on_copied(self, end: int) -> None:
+        """The target has committed all below this offset."""
+        while self._samples and self._samples[0].end <= end:
+            self.since_ms, self.has_caught_up = max(self.since_ms, self._samples.popleft().asked_ms), True
+
+    def behind_ms(self, now_ms: int) -> int:
+        """Return the lag. It is never less than the true one."""
+        return max(0, now_ms - self.since_ms)

@@ -1,0 +1,346 @@
+"""The copy of one partition: what to read next, what to send to the target, and when to stop. A pure core.
+
+Invariants: the target's log and the queue together are a prefix of one history of the source (rule 61). The target
+has stored a source epoch before it gets a batch of it (rule 62). There is one request to the target at a time. After
+any failure the queue is dropped and the target is asked for its end again, so nothing depends on what a failed request
+has done.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import NamedTuple, TypeAlias
+
+from penstock.client.mirror.batches import RUN_BATCHES, EpochRun, lacks_records, run_of_nothing, runs_of
+from penstock.client.mirror.lag import MirrorLagTracker
+from penstock.client.mirror.source import NO_EPOCH, SourceBounds, SourceFaultKind, SourcePosition, SourceRead
+from penstock.client.records import TopicPartition
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.protocol.batch import InvalidBatchError
+from penstock.v1 import mirror_service_pb2 as pb
+
+APPEND_BYTES = 4 * 1024 * 1024
+"""Runs are joined up to this size."""
+PROBLEM_CHARACTERS = 1_000
+CAUSE_CHARACTERS = 500
+"""Of what the source has said, so that the next step is not cut off."""
+_START_OVER = "Delete the topic here to copy it anew, or keep what is here with `penstock mirror promote --force`"
+_NEXT_STEPS = {
+    pb.MIRROR_STOP_CAUSE_DIVERGED: _START_OVER,
+    pb.MIRROR_STOP_CAUSE_RECREATED: _START_OVER,
+    pb.MIRROR_STOP_CAUSE_DELETED: "Delete the topic here too, or keep it with `penstock mirror promote --force`",
+    pb.MIRROR_STOP_CAUSE_GAP: "To go on from the source's start, run the mirror with --accept-gap; "
+    "that deletes the older records here too",
+    pb.MIRROR_STOP_CAUSE_UNREADABLE: "Once the source has deleted that batch, run the mirror with --accept-gap",
+}
+TOMBSTONES_PROBLEM = (
+    "the copy was further behind than the source's delete.retention.ms, so deleted keys may have stayed here. "
+    "`penstock mirror check` tells, and so does `promote`"
+)
+
+
+class PartitionStop(NamedTuple):
+    """The reason why a partition is not copied any further. `problem` has the cause and the next step."""
+
+    cause: "pb.MirrorStopCause.ValueType"
+    problem: str
+
+
+def stop_of(cause: "pb.MirrorStopCause.ValueType", what_happened: str) -> PartitionStop:
+    """Add the next step to a cause."""
+    return PartitionStop(cause, f"{what_happened[:CAUSE_CHARACTERS]}. {_NEXT_STEPS[cause]}")
+
+
+class AppendBatches(NamedTuple):
+    """A request to the partition's leader in the target. Without batches it asks for the end."""
+
+    batches: Sequence[StoredBatch]
+    log_start_offset: int
+    size_bytes: int = 0
+
+
+class SaveState(NamedTuple):
+    """A request to store the partition's state in the target. None: only to read it."""
+
+    state: pb.MirrorPartitionState | None
+
+
+TargetRequest: TypeAlias = AppendBatches | SaveState
+
+
+class PartitionMirrorCore:
+    """The state of one partition's copy, under one token. All times are monotonic."""
+
+    def __init__(self, source: TopicPartition, source_topic_id: bytes, *, accepts_gap: bool = False) -> None:
+        self.source = source
+        self.tombstone_retention_ms: int | None = None
+        """The source's delete.retention.ms. None: it does not compact."""
+        self.topic_stop: PartitionStop | None = None
+        """Set while the source does not have the topic."""
+        self.start = 0
+        """Of the target's log."""
+        self.end = 0
+        """Of the target's log, as last answered. Committed (rule 64)."""
+        self.source_start = 0
+        self.source_end = 0
+        """The last stable offset at the last answer."""
+        self.queued_bytes = 0
+        self.skipped_below = 0
+        self.may_lack_tombstones = False
+        self.source_trouble = ""
+        self.schema_trouble = ""
+        self.target_trouble = ""
+        """Why the last request failed. Empty: it did not."""
+        self._source_topic_id = source_topic_id
+        self._accepts_gap = accepts_gap
+        self._knows_end = False
+        self._lag: MirrorLagTracker | None = None
+        """None: the stored state has not been read yet."""
+        self._stored = pb.MirrorPartitionState()
+        self._stop: PartitionStop | None = None
+        self._former_stop: PartitionStop | None = None
+        """What an earlier process has reported. It is reported on until the source answers."""
+        self._offset = 0
+        """Where the queue ends."""
+        self._epoch = NO_EPOCH
+        """The highest source epoch that was read or stored. It never falls."""
+        self._read_end = 0
+        """Batches below this offset have been read, and may be on their way to the target. It never falls."""
+        self._wanted_start = 0
+        self._schemas_end = 0
+        """The target has the schemas of the records below this offset."""
+        self._queue: deque[EpochRun] = deque()
+        self._sent_runs: int | None = None
+        """How many runs of the queue are in the request that is on its way. None: there is no request."""
+
+    # ---- state
+
+    @property
+    def stop(self) -> PartitionStop | None:
+        """Why nothing more is read."""
+        return self.topic_stop or self._stop
+
+    @property
+    def trouble(self) -> str:
+        """What delays the copy now. Empty: nothing."""
+        return self.target_trouble or self.source_trouble or self.schema_trouble
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the first copy is complete."""
+        return self._lag is not None and self._lag.has_caught_up
+
+    def behind_ms(self, now_ms: int) -> int:
+        """See MirrorProgress.behind_ms."""
+        return 0 if self._lag is None else self._lag.behind_ms(now_ms)
+
+    def has_reached(self, bounds: SourceBounds) -> bool:
+        """Return whether the target has committed all that the source had, and its log starts where that one does."""
+        is_idle = self.position is not None and self._sent_runs is None and not self._queue
+        return is_idle and self.end >= bounds.stable_end and self.start >= bounds.start
+
+    def state(self, now_ms: int, interval_ms: int) -> pb.MirrorPartitionState | None:
+        """Return what the target may store at any time. None: its present state has not been read yet."""
+        if self._lag is None:
+            return None
+        stop = self.stop or self._former_stop
+        problem = self.trouble or (TOMBSTONES_PROBLEM if self.may_lack_tombstones else "")
+        progress = pb.MirrorProgress(
+            end_offset=self.end,
+            source_start_offset=self.source_start,
+            source_end_offset=self.source_end,
+            behind_ms=self._lag.behind_ms(now_ms),
+            has_caught_up=self._lag.has_caught_up,
+            interval_ms=interval_ms,
+            stop_cause=pb.MIRROR_STOP_CAUSE_UNSPECIFIED if stop is None else stop.cause,
+            problem=(problem if stop is None else stop.problem)[:PROBLEM_CHARACTERS],
+        )
+        return pb.MirrorPartitionState(
+            may_lack_tombstones=self.may_lack_tombstones, skipped_below=self.skipped_below, progress=progress
+        )
+
+    # ---- the source
+
+    @property
+    def position(self) -> SourcePosition | None:
+        """Where to read on. None: that is not known now, or the partition is stopped."""
+        if not self._knows_end or self._lag is None or self.topic_stop or self._stop:
+            return None
+        epoch = None if self._epoch == NO_EPOCH else self._epoch
+        return SourcePosition(self.source, self._source_topic_id, self._offset, epoch)
+
+    def needs_schemas(self, read: SourceRead) -> bool:
+        """Return whether schemas must be copied before `on_fetched` gets this answer (rule 67)."""
+        if not read.batches:
+            return False
+        last = read.batches[-1]
+        return last.last_offset >= self._schemas_end or last.leader_epoch > self._epoch
+
+    def on_schemas_copied(self, read: SourceRead) -> None:
+        """Schemas were copied after this answer had arrived."""
+        self.schema_trouble = ""
+        if read.bounds is not None:
+            self._schemas_end = read.bounds.stable_end
+
+    def on_fetched(self, read: SourceRead, now_ms: int) -> None:
+        """Take an answer of `MirrorSource.fetch`. It is ignored if the position has changed meanwhile."""
+        if read.position != self.position or not self._is_readable(read) or not read.batches:
+            return
+        if (rewritten := self._rewritten_offset(read.batches)) is not None:
+            self._diverge(f"offset {rewritten} has another leader epoch than before")
+            return
+        try:
+            runs = runs_of(read.batches, self._offset)
+        except InvalidBatchError as error:
+            self.refuse_batch(f"the batch with offset {self._offset} cannot be read: {error}")
+            return
+        if self._is_overdue(now_ms) and lacks_records(runs):
+            self.may_lack_tombstones = True
+        self._enqueue(runs)
+        self._read_end = max(self._read_end, self._offset)
+
+    def on_inspected(self, read: SourceRead, asked_ms: int) -> None:
+        """Take an answer of `MirrorSource.inspect`, which was called at `asked_ms`."""
+        if self._lag is None or self.stop or not self._is_readable(read) or read.bounds is None:
+            return
+        self._lag.on_source_end(asked_ms, read.bounds.stable_end)
+        self._lag.on_copied(self.end)
+
+    def refuse_batch(self, what_happened: str) -> None:
+        """Stop at a batch that cannot be copied."""
+        self._stop = stop_of(pb.MIRROR_STOP_CAUSE_UNREADABLE, what_happened)
+
+    def _is_readable(self, read: SourceRead) -> bool:
+        """Act on the answer's bounds and fault. Return whether it has no fault."""
+        fault, bounds = read.fault, read.bounds
+        if bounds is not None:
+            self.source_start, self.source_end = bounds.start, bounds.stable_end
+        if fault is None:
+            self.source_trouble, self._former_stop = "", None
+            if bounds is not None:
+                self._wanted_start = max(self._wanted_start, min(bounds.start, read.position.offset))
+        elif fault.kind is SourceFaultKind.DIVERGED:
+            self._diverge(fault.message)
+        elif fault.kind is SourceFaultKind.UNREADABLE:
+            self.refuse_batch(f"the batch at offset {read.position.offset} cannot be copied: {fault.message}")
+        elif fault.kind is SourceFaultKind.BELOW_START and bounds is not None:
+            if read.position == self.position and bounds.start > self._offset:
+                self._on_start_passed(bounds.start)
+        else:
+            self.source_trouble = f"the source cannot be read: {fault.message}"
+        return fault is None
+
+    def _diverge(self, detail: str) -> None:
+        text = f"the source has lost records that were copied, and may have others at their offsets ({detail})"
+        self._stop = stop_of(pb.MIRROR_STOP_CAUSE_DIVERGED, text)
+
+    def _rewritten_offset(self, batches: Sequence[StoredBatch]) -> int | None:
+        """After a failed request the position goes back, and the source checks its log only up to there.
+
+        What was sent beyond may still arrive. So no newer epoch may begin below what was read (rule 61).
+        """
+        if self._offset >= self._read_end:
+            return None
+        newer = next((batch for batch in batches if batch.leader_epoch > self._epoch), None)
+        return newer.base_offset if newer is not None and newer.base_offset < self._read_end else None
+
+    def _on_start_passed(self, start: int) -> None:
+        """The source's log starts above the position (rule 60)."""
+        has_begun = self._epoch != NO_EPOCH or self.has_caught_up
+        if has_begun and start > self.skipped_below:
+            if not self._accepts_gap:
+                text = f"the source has deleted offsets {self._offset} to {start - 1} before they were copied"
+                self._stop = stop_of(pb.MIRROR_STOP_CAUSE_GAP, text)
+                return
+            self.skipped_below = start
+        self._enqueue([run_of_nothing(self._offset, start, NO_EPOCH)])
+        self._wanted_start = start
+
+    def _is_overdue(self, now_ms: int) -> bool:
+        """Whether the source may have removed a tombstone that was not read yet (rule 68)."""
+        retention_ms = self.tombstone_retention_ms
+        return retention_ms is not None and not self.may_lack_tombstones and self.behind_ms(now_ms) >= retention_ms
+
+    def _enqueue(self, runs: Sequence[EpochRun]) -> None:
+        self._queue.extend(runs)
+        self.queued_bytes += sum(run.size_bytes for run in runs)
+        self._offset = runs[-1].batches[-1].last_offset + 1
+        self._epoch = max(self._epoch, *(run.source_epoch for run in runs))
+
+    # ---- the target
+
+    def next_request(self, now_ms: int, interval_ms: int) -> TargetRequest | None:
+        """Return what to send now. Its outcome must be passed to `on_appended`, `on_saved` or `on_failed`."""
+        if self._sent_runs is not None:
+            return None
+        request, runs = self._choose_request(now_ms, interval_ms)
+        self._sent_runs = None if request is None else runs
+        return request
+
+    def _choose_request(self, now_ms: int, interval_ms: int) -> tuple[TargetRequest | None, int]:
+        if not self._knows_end:
+            return AppendBatches((), 0), 0
+        if self._lag is None:  # after the end: until the leader knew the token, another process could add an epoch
+            return SaveState(None), 0
+        if self._queue and not self._may_send(self._queue[0]):
+            state = self.state(now_ms, interval_ms)
+            if state is not None and self._queue[0].source_epoch != NO_EPOCH:
+                state.source_epoch = self._queue[0].source_epoch
+            return SaveState(state), 0
+        if not self._queue and self.start >= min(self._wanted_start, self.end):
+            return None, 0
+        batches: list[StoredBatch] = []
+        runs = size = 0
+        for run in self._queue:
+            is_full = size + run.size_bytes > APPEND_BYTES or len(batches) + len(run.batches) > RUN_BATCHES
+            if runs and (is_full or not self._may_send(run)):
+                break
+            batches += run.batches
+            runs, size = runs + 1, size + run.size_bytes
+        return AppendBatches(batches, self._wanted_start, size), runs
+
+    def _may_send(self, run: EpochRun) -> bool:
+        """Return whether the target has stored all that a later process must know of these batches (rule 62)."""
+        stored = self._stored
+        return (
+            run.source_epoch <= (stored.source_epoch if stored.HasField("source_epoch") else NO_EPOCH)
+            and self.may_lack_tombstones <= stored.may_lack_tombstones
+            and self.skipped_below <= stored.skipped_below
+        )
+
+    def on_appended(self, end: int, start: int) -> None:
+        """The target has answered AppendBatches."""
+        for _ in range(self._sent_runs or 0):
+            self.queued_bytes -= self._queue.popleft().size_bytes
+        self._sent_runs, self.target_trouble = None, ""
+        self.end, self.start, self._knows_end = end, start, True
+        if end != (self._queue[0].batches[0].base_offset if self._queue else self._offset):
+            self._drop_queue()
+            self._offset = end
+        if self._lag is not None:
+            self._lag.on_copied(end)
+
+    def on_saved(self, state: pb.MirrorPartitionState, now_ms: int) -> None:
+        """The target has answered SaveState."""
+        self._sent_runs, self.target_trouble = None, ""
+        self._stored.CopyFrom(state)
+        if self._lag is not None:
+            return
+        progress = state.progress
+        self._lag = MirrorLagTracker(
+            now_ms - progress.age_ms - progress.behind_ms, has_caught_up=progress.has_caught_up
+        )
+        self._epoch = state.source_epoch if state.HasField("source_epoch") else NO_EPOCH
+        self.may_lack_tombstones, self.skipped_below = state.may_lack_tombstones, state.skipped_below
+        self.source_start, self.source_end = progress.source_start_offset, progress.source_end_offset
+        if progress.stop_cause:
+            self._former_stop = PartitionStop(progress.stop_cause, progress.problem)
+
+    def on_failed(self, why: str) -> None:
+        """A request to the target has failed. It may have had an effect, or may still have one."""
+        self._sent_runs, self._knows_end = None, False
+        self.target_trouble = f"this cluster cannot be written to: {why}"
+        self._drop_queue()
+
+    def _drop_queue(self) -> None:
+        self._queue.clear()
+        self.queued_bytes = 0

@@ -1,0 +1,360 @@
+"""Promotion: makes mirrored topics writable, once they have all that the source has.
+
+It takes the topics from the running mirror with a token of its own, copies the rest and the groups' offsets, looks at
+the source a last time, and removes the setting. If it refuses, it gives the topics back. It may be repeated.
+"""
+
+import contextlib
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from penstock.client.backup.concurrency import for_each
+from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
+from penstock.client.mirror.errors import MirrorError, PromotionRefusedError, SourceUnavailableError
+from penstock.client.mirror.groups import compare_partitions, copy_groups, may_pass, with_distinct_origins
+from penstock.client.mirror.schema_barrier import SchemaBarrier
+from penstock.client.mirror.source import (
+    MirrorSource,
+    SchemaCopier,
+    SourceBounds,
+    SourceCluster,
+    SourceGroup,
+    SourcePosition,
+)
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TargetTopic, stop_of_topic
+from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
+from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.mirror_setting import MirrorSetting
+from penstock.protocol.reasons import Reason
+
+QUIET_MS = 10_000
+POLL_MS = 50
+LOOK_MS = 1_000
+TOPICS_AT_ONCE = 8
+Ends = dict[TopicPartition, SourceBounds]
+"""By the names at the source."""
+
+
+@dataclass(frozen=True, slots=True)
+class PromotionOptions:
+    """The operator's choices."""
+
+    quiet_ms: int = QUIET_MS
+    """For so long the source must not grow."""
+    patience_ms: int = 30_000
+    """How long to wait for a cluster that does not answer, or for a copy that makes no progress."""
+    records: CopyOptions = field(default_factory=CopyOptions)
+    with_groups: bool = True
+    validate_only: bool = False
+    """Only look for obstacles."""
+
+
+@dataclass(slots=True)
+class Promotion:
+    """What a promotion has done."""
+
+    ends: dict[str, list[int]] = field(default_factory=dict)
+    """For each promoted topic, the offsets at which writing goes on."""
+    not_mirrored: list[str] = field(default_factory=list)
+    """Topics that were writable already."""
+    groups: list[str] = field(default_factory=list)
+    """Their offsets were copied."""
+    notes: list[str] = field(default_factory=list)
+    late: list[str] = field(default_factory=list)
+    """A sentence for each topic that has records at the source which are not here, or may have."""
+
+
+async def mirrored_topics(target: MirrorTarget, names: Sequence[str]) -> tuple[list[TargetTopic], list[str]]:
+    """Return the named topics that are mirrored, and the names of the others. Raises MirrorError if one is unknown."""
+    await target.check_support()
+    present = await target.topics()
+    if unknown := [name for name in names if name not in present]:
+        raise MirrorError(f"this cluster has no topic {unknown[0]!r}")
+    topics = [present[name] for name in sorted(set(names))]
+    return [topic for topic in topics if topic.mirror], [topic.name for topic in topics if not topic.mirror]
+
+
+async def close_topic(target: MirrorTarget, topic: TargetTopic) -> TargetTopic:
+    """Take a topic from whoever has it."""
+    setting = MirrorSetting(topic.setting.origin, target.unique(), is_closing=True)
+    try:
+        return await target.set_mirror(topic, setting)
+    except PenstockError as error:
+        if error.reason is not Reason.MIRROR_FENCED:
+            raise
+        present = (await target.topics()).get(topic.name)  # a mirror may have started meanwhile
+        if present is None or present.topic_id != topic.topic_id or not present.mirror:
+            raise
+    return await target.set_mirror(present, setting)
+
+
+class PromotionJob:
+    """The job of `penstock mirror promote`. `tell` gets a sentence for each step."""
+
+    def __init__(
+        self,
+        source: MirrorSource,
+        target: MirrorTarget,
+        options: PromotionOptions,
+        tell: Callable[[str], None],
+        schemas: SchemaCopier | None = None,
+    ) -> None:
+        self.result = Promotion()
+        """It also shows what was done before an error."""
+        self._source = source
+        self._target = target
+        self._options = options
+        self._tell = tell
+        self._clock = target.clock
+        self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
+        self._topics: dict[str, TargetTopic] = {}
+        """Those that are not promoted yet."""
+        self._taken: dict[str, None] = {}
+        """Those of them to give back."""
+
+    async def run(self, names: Sequence[str]) -> Promotion:
+        """Promote the topics, or none of them. Raises PromotionRefusedError, MirrorError and PenstockError."""
+        topics, self.result.not_mirrored = await mirrored_topics(self._target, names)
+        if len(with_distinct_origins(topics)) > 1:
+            raise MirrorError("two of the topics are copies of the same one: promote them one after the other")
+        self._topics = {topic.name: topic for topic in topics}
+        if not topics:
+            return self.result
+        try:
+            await self._promote(topics)
+        except PromotionRefusedError:
+            self._taken |= {topic.name: None for topic in topics if topic.setting.is_closing}  # of an interrupted one
+            raise
+        finally:
+            if not self._options.validate_only:
+                await self._give_back()
+        return self.result
+
+    async def _promote(self, topics: Sequence[TargetTopic]) -> None:
+        await self._check_stops()
+        ends = await self._wait_for_quiet(topics)
+        if self._options.validate_only:
+            return
+        cluster = await self._describe(topics)
+        await for_each(topics, lambda topic: self._take(topic, cluster), TOPICS_AT_ONCE)
+        async with background_tasks() as tasks:
+            copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
+            for topic in self._topics.values():
+                copier.hold(topic, cluster.topics[topic.setting.origin.topic])
+            await self._copy_rest(copier, tasks, ends)
+            await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
+            if self._options.with_groups:
+                await self._copy_groups(ends)
+            await self._look_last(copier, ends)
+        await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
+        await self._look_for_late_records(topics, ends)
+
+    # ---- before
+
+    async def _check_stops(self) -> None:
+        mirrors = await self._target.list_mirrors(self._topics)
+        _refuse([f"topic {one.name} is stopped: {one.problem}" for one in mirrors if one.stopped_partitions])
+
+    async def _wait_for_quiet(self, topics: Sequence[TargetTopic]) -> Ends:
+        """Return the source's ends once they have not moved for a time. Refuses as soon as one does."""
+        first = ends = await self._source_ends(topics)
+        deadline_ms = self._clock.monotonic_ms() + self._options.quiet_ms
+        _refuse(list(_open_transactions(first)))
+        self._tell(f"making sure for {self._options.quiet_ms / 1000:g} s that nobody writes at the source")
+        while (left_ms := deadline_ms - self._clock.monotonic_ms()) > 0:
+            await self._clock.sleep_ms(min(left_ms, LOOK_MS))
+            ends = await self._source_ends(topics)
+            _refuse([f"{growth}: stop its producers there" for growth in _growth(first, ends)])
+        return ends
+
+    async def _describe(self, topics: Collection[TargetTopic]) -> SourceCluster:
+        origins = {topic.name: topic.setting.origin for topic in topics}
+        cluster = await self._source.describe({origin.topic for origin in origins.values()}.__contains__)
+        reasons = []
+        for name, origin in origins.items():
+            if origin.cluster_id != cluster.cluster_id:
+                reasons.append(f"topic {name} is copied from cluster {origin.cluster_id}, not {cluster.cluster_id}")
+            elif stop := stop_of_topic(cluster, origin):
+                reasons.append(f"topic {name}: {stop.problem}")
+        _refuse(reasons)
+        return cluster
+
+    async def _source_ends(self, topics: Collection[TargetTopic]) -> Ends:
+        """Ask the leaders of fresh metadata, also for new partitions: a deposed leader would give an old end."""
+        deadline_ms = self._clock.monotonic_ms() + self._options.patience_ms
+        while True:
+            try:
+                cluster = await self._describe(topics)
+                positions = [
+                    SourcePosition(TopicPartition(origin.topic, index), origin.topic_id, 0, None)
+                    for origin in (topic.setting.origin for topic in topics)
+                    for index in range(cluster.topics[origin.topic].partitions)
+                ]
+                reads = await self._source.inspect(positions)
+                why = next(
+                    (
+                        f"{_name(one.position.partition)}: {one.fault.message}"
+                        for one in reads
+                        if one.bounds is None and one.fault
+                    ),
+                    "",
+                )
+                if not why:
+                    return {one.position.partition: one.bounds for one in reads if one.bounds is not None}
+            except SourceUnavailableError as error:
+                why = str(error)
+            if self._clock.monotonic_ms() >= deadline_ms:
+                _refuse([f"the source does not tell where its logs end ({why}). If it is lost, use --force"])
+            await self._clock.sleep_ms(LOOK_MS)
+
+    # ---- while the topics are closing
+
+    async def _take(self, topic: TargetTopic, cluster: SourceCluster) -> None:
+        taken = self._topics[topic.name] = await close_topic(self._target, topic)
+        self._taken[topic.name] = None
+        self._topics[topic.name] = await self._target.grow(taken, cluster.topics[topic.setting.origin.topic].partitions)
+
+    async def _copy_rest(self, copier: RecordCopier, tasks: BackgroundTasks, ends: Ends) -> None:
+        self._tell("copying the rest")
+        reached, deadline_ms = -1, 0
+        while waiting := [one for one in copier.partitions() if not _has_reached(one, ends)]:
+            self._check_held(copier)
+            _refuse([f"{_name_here(one)} is stopped: {one.core.stop.problem}" for one in waiting if one.core.stop][:1])
+            if (total := sum(one.core.end for one in copier.partitions())) > reached:
+                reached, deadline_ms = total, self._clock.monotonic_ms() + self._options.patience_ms
+            if self._clock.monotonic_ms() >= deadline_ms:
+                first = waiting[0]
+                _refuse([f"{_name_here(first)} stays at offset {first.core.end}: {first.core.trouble or 'no answer'}"])
+            await tasks.pause(POLL_MS)
+        self._check_held(copier)
+
+    def _check_held(self, copier: RecordCopier) -> None:
+        lost = sorted(self._topics.keys() - copier.topics.keys())
+        _refuse([f"topic {name} was deleted, or another promotion has taken it" for name in lost])
+
+    async def _check_tombstones(self, partitions: Sequence[HeldPartition]) -> None:
+        """A partition that may lack tombstones is promoted only if each key has the source's value (rule 68)."""
+        _refuse([f"{_name_here(one)} may lack tombstones" for one in partitions])
+
+    async def _copy_groups(self, ends: Ends) -> None:
+        deadline_ms = self._clock.monotonic_ms() + self._options.patience_ms
+        while why := await self._try_groups(ends):
+            if self._clock.monotonic_ms() >= deadline_ms:
+                _refuse([f"the offsets of groups cannot be copied ({why}). --no-groups leaves them as they are"])
+            await self._clock.sleep_ms(LOOK_MS)
+
+    async def _try_groups(self, ends: Ends) -> str:
+        """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""
+        try:
+            groups = await self._source.groups(None)
+        except SourceUnavailableError as error:
+            return str(error)
+        copies = await compare_partitions(self._source, self._target, self._topics.values())
+        for partition in ends:
+            if (copy := copies.get(partition)) is None or copy.bounds is None:
+                return f"{_name(partition)} cannot be compared"
+        results = await copy_groups(self._target, groups, copies, final=False)
+        errors = {one.group_id: one.error for one in results if one.error is not None}
+        if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
+            return passing[0]
+        self.result.groups = sorted({one.group_id for one in results if not one.is_kept} - errors.keys())
+        self.result.notes += [
+            f"group {group_id!r} keeps its offsets here: {error.message}"
+            for group_id, error in sorted(errors.items())
+            if error.reason is not Reason.GROUP_NOT_EMPTY
+        ]
+        self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
+        return ""
+
+    async def _look_last(self, copier: RecordCopier, ends: Ends) -> None:
+        if self._schemas is not None:
+            await self._schemas.wait()
+        last = await self._source_ends(self._topics.values())
+        _refuse([f"{growth}: stop its producers there" for growth in _growth(ends, last)])
+        self._check_held(copier)
+        for one in copier.partitions():
+            end = ends[one.core.source].high_watermark
+            if one.core.stop is not None or one.core.end != end:
+                _refuse([f"{_name_here(one)} ends at {one.core.end}, but at {end} in the source"])
+            if one.core.skipped_below:
+                text = f"the source had deleted records below offset {one.core.skipped_below} before they were copied"
+                self.result.notes.append(f"{_name_here(one)}: {text}")
+
+    async def _open(self, topic: TargetTopic, ends: Ends) -> None:
+        await self._target.set_mirror(topic, None)
+        del self._topics[topic.name], self._taken[topic.name]
+        origin = topic.setting.origin.topic
+        self.result.ends[topic.name] = [
+            ends[TopicPartition(origin, index)].high_watermark for index in range(topic.partitions)
+        ]
+
+    async def _give_back(self) -> None:
+        """If this fails, the topics stay closed until the next promotion."""
+
+        async def give_back(name: str) -> None:
+            topic = self._topics[name]
+            with contextlib.suppress(PenstockError):
+                await self._target.set_mirror(topic, MirrorSetting(topic.setting.origin))
+
+        await for_each(list(self._taken), give_back, TOPICS_AT_ONCE)
+
+    # ---- afterwards
+
+    async def _look_for_late_records(self, topics: Sequence[TargetTopic], ends: Ends) -> None:
+        await self._clock.sleep_ms(min(LOOK_MS, self._options.quiet_ms))
+        try:
+            growth = list(_growth(ends, await self._source_ends(topics)))
+        except MirrorError as error:
+            self.result.late = [f"the source could not be asked for late records: {error}"]
+        else:
+            self.result.late = [f"{one} during the promotion: those records are not here" for one in growth]
+
+
+def _refuse(reasons: Sequence[str]) -> None:
+    if reasons:
+        raise PromotionRefusedError(reasons)
+
+
+def _name(partition: TopicPartition) -> str:
+    return f"partition {partition.partition} of {partition.topic}"
+
+
+def _name_here(partition: HeldPartition) -> str:
+    return _name(TopicPartition(partition.topic.present.name, partition.index))
+
+
+def _has_reached(partition: HeldPartition, ends: Ends) -> bool:
+    bounds = ends.get(partition.core.source)
+    if bounds is None:
+        raise PromotionRefusedError([f"{_name_here(partition)} was not at the source a moment ago"])
+    return partition.core.has_reached(bounds)
+
+
+def _open_transactions(ends: Ends) -> Iterator[str]:
+    undecided = {one.topic: one for one, bounds in reversed(ends.items()) if bounds.stable_end < bounds.high_watermark}
+    for _, partition in sorted(undecided.items()):
+        text = f"{_name(partition)} has an open transaction at the source, from offset {ends[partition].stable_end} on"
+        yield f"{text}: stop its producers there, and wait until it has ended"
+
+
+def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Iterator[str]:
+    """Yield a sentence for each topic whose ends or partitions have changed."""
+    changed: dict[str, str] = {}
+    for partition, bounds in after.items():
+        former = before.get(partition)
+        if former is None:
+            changed.setdefault(partition.topic, f"topic {partition.topic} has got new partitions at the source")
+        elif former.high_watermark != bounds.high_watermark:
+            text = f"{_name(partition)} has gone from offset {former.high_watermark} to {bounds.high_watermark}"
+            changed.setdefault(partition.topic, f"{text} at the source")
+    yield from changed.values()
+
+
+def _still_at_source(groups: Sequence[SourceGroup], ends: Ends) -> Iterator[str]:
+    for group in groups:
+        left = sum(max(0, ends[one].high_watermark - at.offset) for one, at in group.offsets.items() if one in ends)
+        if group.members or not group.is_settled:
+            repeats = f", and will get the last {left} offsets here too" if left else ""
+            yield f"group {group.group_id!r} still runs at the source: it gets no new records until it moves{repeats}"

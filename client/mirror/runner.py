@@ -1,0 +1,328 @@
+"""A running mirror: takes the wanted topics, and keeps their settings, partitions, schemas and offsets up to date.
+
+It takes a topic by replacing its token (rule 63), and only from nobody, from itself, or from the process that had it
+when this one started. So of two mirrors the later one wins, and the earlier one ends.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import count
+
+from penstock.client.backup.concurrency import for_each
+from penstock.client.errors import is_retriable, is_unknown
+from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
+from penstock.client.mirror.errors import MirrorError, MirrorReplacedError, SourceUnavailableError
+from penstock.client.mirror.groups import GroupOffsetFollower
+from penstock.client.mirror.schema_barrier import SchemaBarrier
+from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceTopic
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import (
+    TargetTopic,
+    TopicAction,
+    TopicPlan,
+    TopicSelection,
+    check_names,
+    config_of,
+    plan_topics,
+    replication_factor_of,
+)
+from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.protocol.reasons import Reason
+from penstock.v1 import topic_service_pb2
+
+TOPICS_MS = 30_000
+"""Between two looks at the topics of both clusters."""
+TOPICS_SOON_MS = 3_000
+"""The same after a failure, and while a promotion has a topic."""
+OFFSETS_MS = 5_000
+WATCH_MS = 1_000
+TOLD_TROUBLE_MS = 10_000
+"""What delays a topic is told when it has lasted for so long."""
+TOPICS_AT_ONCE = 8
+_OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorOptions:
+    """The operator's choices."""
+
+    topics: TopicSelection = field(default_factory=TopicSelection)
+    records: CopyOptions = field(default_factory=CopyOptions)
+    with_groups: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TopicProgress:
+    """How far the copy of a topic is. Offsets of aborted and compacted records count too."""
+
+    name: str
+    copied_records: int
+    """Of those that the source has."""
+    behind_records: int
+    behind_ms: int
+    has_caught_up: bool
+    """The first copy of all partitions is complete."""
+    stopped_partitions: int
+
+
+def progress_of(topic: HeldTopic, now_ms: int) -> TopicProgress:
+    """Sum up the partitions of a topic."""
+    cores = [partition.core for partition in topic.partitions]
+    return TopicProgress(
+        topic.present.name,
+        sum(max(0, core.end - core.source_start) for core in cores),
+        sum(max(0, core.source_end - max(core.end, core.source_start)) for core in cores),
+        max(core.behind_ms(now_ms) for core in cores),
+        all(core.has_caught_up for core in cores),
+        sum(core.stop is not None for core in cores),
+    )
+
+
+class _OperatorMessages:
+    """What the operator has been told about each subject, so that nothing is said twice in a row."""
+
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        self._tell = tell
+        self._told: dict[tuple[str, str], str] = {}
+
+    def say(self, kind: str, name: str, text: str) -> None:
+        """Empty: the subject is in order again."""
+        if text and self._told.get((kind, name)) != text:
+            self._tell(text)
+            self._told[kind, name] = text
+        elif not text:
+            self._told.pop((kind, name), None)
+
+    def was_told(self, kind: str, name: str) -> bool:
+        return (kind, name) in self._told
+
+
+class MirrorRunner:
+    """The job of `penstock mirror run`. `tell` gets sentences for the operator, with unescaped text of the source."""
+
+    def __init__(
+        self,
+        source: MirrorSource,
+        target: MirrorTarget,
+        options: MirrorOptions,
+        tell: Callable[[str], None],
+        schemas: SchemaCopier | None = None,
+    ) -> None:
+        self.has_started = False
+        """The topics that the source had at the start were taken."""
+        self._source = source
+        self._target = target
+        self._options = options
+        self._messages = _OperatorMessages(tell)
+        self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
+        self._copier: RecordCopier | None = None
+        self._prefix = target.unique() + "-"
+        self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
+        self._inherited: set[str] | None = None
+        """The tokens that topics had at the start."""
+        self._configs: dict[bytes, topic_service_pb2.TopicConfig] = {}
+        """By topic id: the settings that this process has given."""
+        self._troubled_ms: dict[str, int] = {}
+
+    def progress(self) -> list[TopicProgress]:
+        """Return how far the topics are that this process copies."""
+        now_ms = self._target.clock.monotonic_ms()
+        return [] if self._copier is None else [progress_of(one, now_ms) for one in self._copier.topics.values()]
+
+    @property
+    def copied_bytes(self) -> int:
+        """About how many bytes this process has copied."""
+        return 0 if self._copier is None else self._copier.copied_bytes
+
+    async def run(self) -> None:
+        """Copy until it is cancelled. Raises MirrorReplacedError and other MirrorErrors.
+
+        Once it has started, it waits for clusters that fail. Before, it raises their errors.
+        """
+        await self._target.check_support()
+        async with background_tasks() as tasks:
+            copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
+            self._copier, copier.on_doubt = copier, tasks.wake
+            if self._schemas is not None:
+                await self._schemas.wait()
+            is_settled = await self._follow_topics(copier)
+            self.has_started = True
+            tasks.spawn(self._watch(copier))
+            if self._options.with_groups:
+                tasks.spawn(self._follow_groups(copier))
+            while True:
+                await self._pause(tasks, TOPICS_MS if is_settled else TOPICS_SOON_MS)
+                is_settled = await self._look_again(copier)
+
+    async def _pause(self, tasks: BackgroundTasks, most_ms: int) -> None:
+        await self._target.clock.sleep_ms(WATCH_MS)  # however often it is woken
+        await tasks.pause(most_ms - WATCH_MS)
+
+    async def _look_again(self, copier: RecordCopier) -> bool:
+        try:
+            is_settled = await self._follow_topics(copier)
+            if self._schemas is not None:
+                await self._schemas.wait()
+        except (SourceUnavailableError, PenstockError) as error:
+            self._messages.say("topics", "", f"cannot look for new topics, settings and schemas; trying again: {error}")
+            return False
+        self._messages.say("topics", "", "")
+        return is_settled
+
+    # ---- topics
+
+    async def _follow_topics(self, copier: RecordCopier) -> bool:
+        """Make the target's topics follow those of the source. Return False if that must be done again soon."""
+        selection = self._options.topics
+        present = await self._target.topics()  # first: a copy that is newer than the source's list would seem gone
+        cluster = await self._source.describe(selection.wants)
+        plans = plan_topics(cluster, present, selection)
+        if self._inherited is None:
+            check_names(selection, plans, cluster)
+            self._inherited = {topic.setting.token for topic in present.values() if topic.mirror}
+        own = [plan for plan in plans if self._is_own(plan)]
+        self._let_go(copier, own, present)
+        self._tell_of_others(plans)
+        if not own and any(plan.action is TopicAction.CONTINUE for plan in plans):
+            raise MirrorReplacedError("another `penstock mirror run` has taken over all topics of this one")
+        is_creating = any(plan.action is TopicAction.CREATE for plan in own)
+        machines = await self._target.machine_count() if is_creating else 0
+        failures: list[PenstockError] = []
+
+        async def follow(plan: TopicPlan) -> None:
+            try:
+                await self._follow(copier, plan, cluster.cluster_id, machines)
+            except PenstockError as error:
+                failures.append(error)
+                if error.reason not in _OVERTAKEN:
+                    self._messages.say("failed", plan.name, f"topic {plan.name}: {error.message}; trying again")
+            else:
+                self._messages.say("failed", plan.name, "")
+
+        await for_each(own, follow, TOPICS_AT_ONCE)
+        passing = [
+            error for error in failures if is_retriable(error) or is_unknown(error) or error.reason in _OVERTAKEN
+        ]
+        if not self.has_started and failures and not passing and not copier.topics:
+            raise failures[0]
+        return not passing and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+
+    def _is_own(self, plan: TopicPlan) -> bool:
+        if plan.action is not TopicAction.CONTINUE or plan.present is None:
+            return plan.action is TopicAction.CREATE
+        token = plan.present.setting.token
+        return not token or token.startswith(self._prefix) or token in (self._inherited or ())
+
+    def _let_go(self, copier: RecordCopier, own: Sequence[TopicPlan], present: dict[str, TargetTopic]) -> None:
+        for name in sorted(copier.topics.keys() - {plan.name for plan in own if plan.present is not None}):
+            copier.drop(name)
+        ids = {topic.topic_id for topic in present.values()}
+        self._configs = {topic_id: config for topic_id, config in self._configs.items() if topic_id in ids}
+
+    def _tell_of_others(self, plans: Sequence[TopicPlan]) -> None:
+        for plan in plans:
+            text = plan.note
+            if plan.action is TopicAction.PROMOTING:
+                text = f"topic {plan.name} is being promoted. If that was interrupted, run it again"
+            elif plan.action is TopicAction.CONTINUE and not self._is_own(plan):
+                text = f"topic {plan.name} is copied by another `penstock mirror run` now"
+            elif plan.present is not None and not plan.present.mirror and plan.present.topic_id in self._configs:
+                text = f"topic {plan.name} was promoted, and is no longer copied"
+            self._messages.say("other", plan.name, text)
+        nothing = "no topic of the source is wanted; waiting for new ones"
+        self._messages.say("nothing", "", "" if plans else nothing)
+
+    async def _follow(self, copier: RecordCopier, plan: TopicPlan, cluster_id: str, machines: int) -> None:
+        topic, source = plan.present, plan.source
+        if topic is not None:
+            topic = await self._take(copier, topic)
+            copier.hold(topic, source, plan.stop)
+        if source is None:
+            return
+        if topic is None:
+            topic = await self._create(plan.name, source, cluster_id, machines)
+        topic = await self._target.grow(topic, source.partitions)
+        copier.hold(topic, source)
+        self._messages.say("notes", plan.name, "\n".join(f"topic {plan.name}: {note}" for note in source.notes))
+        config = config_of(source, self._options.topics, topic.replication_factor)
+        if self._configs.get(topic.topic_id) != config:
+            await self._target.set_config(topic, config)
+            self._configs[topic.topic_id] = config
+
+    async def _take(self, copier: RecordCopier, topic: TargetTopic) -> TargetTopic:
+        """Each hold has a token of its own, so that what an earlier one has sent is refused."""
+        held, setting = copier.topics.get(topic.name), topic.setting
+        if held is not None and held.token == setting.token:
+            return topic
+        return await self._target.set_mirror(topic, MirrorSetting(setting.origin, next(self._tokens)))
+
+    async def _create(self, name: str, source: SourceTopic, cluster_id: str, machines: int) -> TargetTopic:
+        factor = replication_factor_of(source, self._options.topics, machines)
+        config = config_of(source, self._options.topics, factor)
+        request = topic_service_pb2.CreateTopicRequest(
+            name=name, partitions=source.partitions, replication_factor=factor, config=config
+        )
+        origin = MirrorOrigin(cluster_id, source.name, source.topic_id)
+        topic = await self._target.create_copy(request, MirrorSetting(origin, next(self._tokens)))
+        self._configs[topic.topic_id] = config
+        if factor < source.replication_factor and self._options.topics.replication_factor is None:
+            self._messages.say(
+                "replicas",
+                name,
+                f"topic {name}: {factor} of the source's {source.replication_factor} replicas fit here",
+            )
+        return topic
+
+    # ---- groups
+
+    async def _follow_groups(self, copier: RecordCopier) -> None:
+        follower = GroupOffsetFollower(self._source, self._target)
+        await self._target.clock.sleep_ms(WATCH_MS)
+        while True:
+            try:
+                refused = await follower.follow([topic.present for topic in copier.topics.values()])
+            except (MirrorError, PenstockError) as error:
+                self._messages.say("groups", "", f"cannot copy the offsets of groups; trying again: {error}")
+            else:
+                self._messages.say("groups", "", "")
+                for group_id, why in {one.group_id: one.error for one in reversed(refused)}.items():
+                    self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")
+            await self._target.clock.sleep_ms(OFFSETS_MS)
+
+    # ---- problems
+
+    async def _watch(self, copier: RecordCopier) -> None:
+        while True:
+            await self._target.clock.sleep_ms(WATCH_MS)
+            for name, topic in copier.topics.items():
+                self._tell_of_stops(name, topic)
+                self._tell_of_trouble(name, topic)
+
+    def _tell_of_stops(self, name: str, topic: HeldTopic) -> None:
+        stopped = [(one.index, one.core.stop) for one in topic.partitions if one.core.stop is not None]
+        counts = Counter(stop.cause for _, stop in stopped)
+        first = {stop.cause: (index, stop.problem) for index, stop in reversed(stopped)}
+        lines = []
+        for cause, (index, problem) in first.items():
+            more = f" and {counts[cause] - 1} more" if counts[cause] > 1 else ""
+            lines.append(f"topic {name}, partition {index}{more}: stopped: {problem}")
+        self._messages.say("stopped", name, "\n".join(lines))
+        skipped = sum(one.core.skipped_below > 0 for one in topic.partitions)
+        text = f"topic {name}: in {skipped} of its partitions, the source has deleted records before they were copied"
+        self._messages.say("skipped", name, text if skipped else "")
+
+    def _tell_of_trouble(self, name: str, topic: HeldTopic) -> None:
+        now_ms = self._target.clock.monotonic_ms()
+        troubled = next((one for one in topic.partitions if one.core.trouble and one.core.stop is None), None)
+        if troubled is None:
+            self._troubled_ms.pop(name, None)
+            if self._messages.was_told("trouble", name):
+                self._messages.say("trouble", name, f"topic {name} is no longer delayed")
+                self._messages.say("trouble", name, "")
+            return
+        has_lasted = now_ms - self._troubled_ms.setdefault(name, now_ms) >= TOLD_TROUBLE_MS
+        if has_lasted and not self._messages.was_told("trouble", name):
+            self._messages.say("trouble", name, f"topic {name}, partition {troubled.index}: {troubled.core.trouble}")

@@ -1,0 +1,228 @@
+"""The calls of a mirror to the cluster that it copies to. Each write names the topic's token (rule 63)."""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any
+
+from penstock.client.admin.calls import PAGE_SIZE
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.clock import Clock
+from penstock.client.errors import is_unknown
+from penstock.client.mirror.topics import TargetTopic, resets_for
+from penstock.client.network.connection import BrokerConnection
+from penstock.client.network.failures import UnknownCallError
+from penstock.client.network.list_offsets import ask_leaders
+from penstock.client.network.retry import CallRetryPolicy
+from penstock.client.records import TopicPartition
+from penstock.internal.v1 import data_pb2
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.mirror_setting import MirrorSetting
+from penstock.protocol.reasons import Reason
+from penstock.protocol.topology import ClusterTopology
+from penstock.v1 import mirror_service_pb2 as pb
+from penstock.v1 import topic_service_pb2 as topic_pb
+from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
+
+COPY_METHOD = "/penstock.v1.MirrorService/CopyBatches"
+COPY_TIMEOUT_MS = 10_000
+STATE_TIMEOUT_MS = 10_000
+REQUEST_ITEMS = 1_000
+"""Partitions or offsets in one request."""
+
+
+class MirrorTarget(BackupAdmin):
+    """An `Admin` of the cluster that is copied to, with the calls that a mirror needs. Raises the errors of `Admin`."""
+
+    async def open(self) -> None:
+        """Start, and follow the leaders of the topics that are copied."""
+        await super().open()
+        self._caller.open_session().start()
+
+    @property
+    def clock(self) -> Clock:
+        """The client's clock."""
+        return self._caller.open_session().clock
+
+    def unique(self) -> str:
+        """Return a random text."""
+        return self._caller.open_session().unique()
+
+    # ---- topics
+
+    async def check_support(self) -> None:
+        """Raise UNSUPPORTED if the cluster knows no mirrors. It would create topics without their setting."""
+        try:
+            await self._mirror_page(pb.ListMirrorsRequest(page_size=1))
+        except UnknownCallError:
+            text = "this cluster knows no mirrors: upgrade its nodes to version 0.12 or newer"
+            raise UnknownCallError(Reason.UNSUPPORTED, text) from None
+
+    async def topics(self) -> dict[str, TargetTopic]:
+        """Return all topics by name."""
+        found: dict[str, TargetTopic] = {}
+        request = topic_pb.ListTopicsRequest(page_size=PAGE_SIZE)
+        while True:
+            request.min_metadata_version = self._caller.version
+            answer = await self._caller.read(lambda c: c.topics.ListTopics, request, topic_pb.ListTopicsResponse)
+            found |= {topic.name: TargetTopic.of(topic) for topic in answer.topics}
+            request.page_token = answer.next_page_token
+            if not request.page_token:
+                return found
+
+    async def machine_count(self) -> int:
+        """Return how many replicas a partition can have."""
+        brokers = await self.list_brokers()
+        return ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
+
+    async def create_copy(self, request: topic_pb.CreateTopicRequest, setting: MirrorSetting) -> TargetTopic:
+        """Create a mirrored topic. Raises UNSUPPORTED if nodes of an older version have dropped the setting."""
+        request.request_id, request.config.mirror = self.unique(), str(setting)
+        answer = await self._caller.change(
+            lambda c: c.topics.CreateTopic, request, topic_pb.CreateTopicResponse, repeatable=True
+        )
+        if not answer.topic.config.mirror and not request.validate_only:
+            text = f"topic {request.name} was created, but not as a mirror: upgrade all nodes, and delete it"
+            raise PenstockError(Reason.UNSUPPORTED, text)
+        return TargetTopic.of(answer.topic)
+
+    async def set_mirror(self, topic: TargetTopic, setting: MirrorSetting | None) -> TargetTopic:
+        """Replace the setting if it is still that of `topic`; else raise MIRROR_FENCED. None: remove it."""
+        wanted = "" if setting is None else str(setting)
+        request = topic_pb.AlterTopicRequest(name=topic.name, expected_mirror=topic.mirror)
+        if wanted:
+            request.config.mirror = wanted
+        else:
+            request.reset.append("mirror")
+        try:
+            return await self._alter(request)
+        except PenstockError as error:
+            if not is_unknown(error):
+                raise
+            present = (await self.topics()).get(topic.name)  # an attempt without an answer may have done it
+            if present is None or (present.topic_id, present.mirror) != (topic.topic_id, wanted):
+                raise
+            return present
+
+    async def set_config(self, topic: TargetTopic, config: topic_pb.TopicConfig) -> TargetTopic:
+        """Give a mirrored topic these settings, and the defaults for all others."""
+        request = topic_pb.AlterTopicRequest(
+            name=topic.name, config=config, reset=resets_for(config, topic), expected_mirror=topic.mirror
+        )
+        request.config.mirror = topic.mirror
+        return await self._alter(request)
+
+    async def _alter(self, request: topic_pb.AlterTopicRequest) -> TargetTopic:
+        answer = await self._caller.change(
+            lambda c: c.topics.AlterTopic, request, topic_pb.AlterTopicResponse, repeatable=True
+        )
+        return TargetTopic.of(answer.topic)
+
+    async def grow(self, topic: TargetTopic, partitions: int) -> TargetTopic:
+        """Give a mirrored topic at least so many partitions."""
+        if partitions <= topic.partitions:
+            return topic
+        request = topic_pb.AddPartitionsRequest(name=topic.name, partitions=partitions, expected_mirror=topic.mirror)
+        answer = await self._caller.change(
+            lambda c: c.topics.AddPartitions, request, topic_pb.AddPartitionsResponse, repeatable=False
+        )
+        return TargetTopic.of(answer.topic)
+
+    # ---- records
+
+    def watch(self, topics: Iterable[str]) -> None:
+        """Keep the leaders of these topics up to date from now on."""
+        self._caller.open_session().metadata.want(topics)
+
+    def leader_address(self, topic: TargetTopic, partition: int) -> str | None:
+        """Return the address of a partition's leader, for a topic that is watched. None: ask again soon."""
+        metadata = self._caller.open_session().metadata
+        known = metadata.catalog.topics.get(topic.name)
+        address = None
+        if known is not None and known.topic_id == topic.topic_id and partition < len(known.partitions):
+            address = metadata.catalog.leader_address(known.partitions[partition])
+        if address is None:
+            metadata.refresh_soon()
+        return address
+
+    def refresh_leaders(self) -> None:
+        """A leader has failed: look for its successor."""
+        self._caller.open_session().metadata.refresh_soon()
+
+    async def copy_batches(
+        self, address: str, request: data_pb2.CopyBatchesRequest
+    ) -> Sequence[pb.CopiedBatchesResult]:
+        """Make one attempt at a leader."""
+        request.min_metadata_version = self._caller.version
+        answer = await self._caller.open_session().caller.once(
+            _copy_batches, request, pb.CopyBatchesResponse, address, COPY_TIMEOUT_MS, write=True
+        )
+        return answer.results
+
+    async def log_ends(self, topics: Collection[TargetTopic]) -> dict[TopicPartition, int]:
+        """Return the high watermarks of the partitions whose leaders answer now."""
+        session = self._caller.open_session()
+        self.watch(topic.name for topic in topics)
+        await session.metadata.refresh(self._caller.timeout_ms)
+        asked = [
+            TopicPartition(topic.name, index)
+            for topic in topics
+            for index in range(topic.partitions)
+            if self.leader_address(topic, index) is not None
+        ]
+        answer = await ask_leaders(session, dict.fromkeys(asked, "latest"), "read_uncommitted")
+        return {partition: found.offset for partition, found in answer.found.items()}
+
+    # ---- state and offsets
+
+    async def update_state(self, updates: Sequence[pb.MirrorStateUpdate]) -> Sequence[pb.MirrorStateResult]:
+        """Store the state of up to REQUEST_ITEMS partitions."""
+        answer = await self._caller.open_session().caller.call(
+            lambda c: MirrorServiceStub(c.channel).UpdateMirrorState,
+            pb.UpdateMirrorStateRequest(partitions=updates, min_metadata_version=self._caller.version),
+            pb.UpdateMirrorStateResponse,
+            CallRetryPolicy(STATE_TIMEOUT_MS, attempt_timeout_ms=STATE_TIMEOUT_MS // 2, write=True),
+        )
+        return answer.results
+
+    async def copy_offsets(
+        self, group_id: str, offsets: Sequence[pb.CopiedOffset], *, final: bool
+    ) -> list[pb.CopiedOffsetResult]:
+        """Set offsets of a group. See CopyOffsets."""
+        results: list[pb.CopiedOffsetResult] = []
+        for first in range(0, len(offsets), REQUEST_ITEMS):
+            request = pb.CopyOffsetsRequest(
+                group_id=group_id,
+                offsets=offsets[first : first + REQUEST_ITEMS],
+                final=final,
+                min_metadata_version=self._caller.version,
+            )
+            answer = await self._caller.change(
+                lambda c: MirrorServiceStub(c.channel).CopyOffsets, request, pb.CopyOffsetsResponse, repeatable=True
+            )
+            results += answer.results
+        return results
+
+    async def list_mirrors(
+        self, topics: Iterable[str] = (), *, include_partitions: bool = False
+    ) -> list[pb.MirroredTopic]:
+        """Return these mirrored topics, or all, with how far behind they are."""
+        found: list[pb.MirroredTopic] = []
+        request = pb.ListMirrorsRequest(topics=topics, include_partitions=include_partitions, page_size=PAGE_SIZE)
+        while True:
+            answer = await self._mirror_page(request)
+            found += answer.topics
+            request.page_token = answer.next_page_token
+            if not request.page_token:
+                return found
+
+    async def _mirror_page(self, request: pb.ListMirrorsRequest) -> pb.ListMirrorsResponse:
+        request.min_metadata_version = self._caller.version
+        return await self._caller.read(
+            lambda c: MirrorServiceStub(c.channel).ListMirrors, request, pb.ListMirrorsResponse
+        )
+
+
+def _copy_batches(connection: BrokerConnection) -> Any:
+    """Call CopyBatches with messages that keep batches as bytes."""
+    return connection.channel.unary_unary(
+        COPY_METHOD, data_pb2.CopyBatchesRequest.SerializeToString, pb.CopyBatchesResponse.FromString
+    )

@@ -1,0 +1,203 @@
+"""Which topics are mirrored, under which names and with which settings, and what must be done for each. Pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from fnmatch import fnmatchcase
+
+from penstock.client.admin.topic_config import ConfigValue, config_message, names_of_none
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.partition import PartitionStop, stop_of
+from penstock.client.mirror.source import SourceCluster, SourceTopic
+from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.v1 import common_pb2, mirror_service_pb2
+from penstock.v1 import topic_service_pb2 as pb
+
+_OWN_SETTINGS = ("mirror", "restoring")
+_COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
+_WILDCARDS = frozenset("*?[")
+
+
+@dataclass(frozen=True, slots=True)
+class TopicSelection:
+    """The operator's choice of topics, by their names at the source, and of what differs in the copies."""
+
+    patterns: Sequence[str] = ()
+    """As a shell's. Empty: all."""
+    excluded: Sequence[str] = ()
+    renames: Mapping[str, str] = field(default_factory=dict)
+    """Names here. These topics are wanted whatever the patterns say."""
+    config: Mapping[str, ConfigValue] = field(default_factory=dict)
+    """Settings that replace those of the source."""
+    replication_factor: int | None = None
+    """None: the source's, or as many as this cluster can have."""
+
+    def __post_init__(self) -> None:
+        """Raises MirrorError and InvalidRequestError."""
+        changed = config_message(self.config)
+        if own := [name for name in _OWN_SETTINGS if getattr(changed, name)]:
+            raise MirrorError(f"the setting {own[0]} cannot be chosen")
+        for name in self.renames.values():
+            if problem := topic_name_problem(name):
+                raise MirrorError(problem)
+
+    def wants(self, name: str) -> bool:
+        """Return whether a topic of the source is to be copied."""
+        if name in self.renames:
+            return True
+        is_named = not self.patterns or any(fnmatchcase(name, pattern) for pattern in self.patterns)
+        return is_named and not any(fnmatchcase(name, pattern) for pattern in self.excluded)
+
+    def name_here(self, name: str) -> str:
+        """Return the name of a topic's copy."""
+        return self.renames.get(name, name)
+
+
+@dataclass(frozen=True, slots=True)
+class TargetTopic:
+    """A topic of the target."""
+
+    name: str
+    topic_id: bytes
+    partitions: int
+    replication_factor: int
+    mirror: str
+    """The setting as it is stored. Empty: the topic is not mirrored."""
+    explicit: Sequence[str] = ()
+    """See TopicConfig.explicit."""
+
+    @classmethod
+    def of(cls, topic: pb.Topic) -> "TargetTopic":
+        """Read a node's message."""
+        config = topic.config
+        return cls(
+            topic.name,
+            topic.topic_id,
+            len(topic.partitions),
+            topic.replication_factor,
+            config.mirror,
+            tuple(config.explicit),
+        )
+
+    @property
+    def setting(self) -> MirrorSetting:
+        """Raises ValueError if the topic is not mirrored."""
+        return MirrorSetting.parse(self.mirror)
+
+
+class TopicAction(Enum):
+    """What a mirror does with a topic."""
+
+    CREATE = auto()
+    CONTINUE = auto()
+    PROMOTING = auto()
+    """A promotion has it."""
+    SKIP = auto()
+    """Another topic has its name here."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopicPlan:
+    """A wanted topic as both sides have it."""
+
+    action: TopicAction
+    name: str
+    """Here."""
+    source: SourceTopic | None
+    """None: the source no longer has the topic that was copied."""
+    present: TargetTopic | None = None
+    stop: PartitionStop | None = None
+    """Set if `source` is None."""
+    note: str = ""
+    """Why it is skipped."""
+
+
+def plan_topics(
+    cluster: SourceCluster, present: Mapping[str, TargetTopic], selection: TopicSelection
+) -> list[TopicPlan]:
+    """Return a plan for each wanted topic of the source, and for each copy of one that is gone. Sorted by name."""
+    origins = {one.name: one.setting.origin for one in present.values() if one.mirror}
+    copied = {
+        origin.topic
+        for name, origin in origins.items()
+        if origin.cluster_id == cluster.cluster_id and selection.name_here(origin.topic) == name
+    }
+    renamed_to = {new: old for old, new in selection.renames.items()}
+    plans = []
+    for source_name in sorted(filter(selection.wants, cluster.topics.keys() | copied)):
+        name, source = selection.name_here(source_name), cluster.topics.get(source_name)
+        here = present.get(name)
+        if here is not None and source_name in copied:
+            stop = stop_of_topic(cluster, origins[name])
+            action = TopicAction.PROMOTING if here.setting.is_closing else TopicAction.CONTINUE
+            plans.append(TopicPlan(action, name, None if stop else source, here, stop))
+        elif here is not None:
+            plans.append(TopicPlan(TopicAction.SKIP, name, source, here, note=_name_taken(name, origins.get(name))))
+        elif renamed_to.get(name, source_name) != source_name:
+            note = f"topic {source_name} is left out: topic {renamed_to[name]} gets the name {name} here"
+            plans.append(TopicPlan(TopicAction.SKIP, name, source, note=note))
+        else:
+            plans.append(TopicPlan(TopicAction.CREATE, name, source))
+    return sorted(plans, key=lambda plan: plan.name)
+
+
+def _name_taken(name: str, origin: MirrorOrigin | None) -> str:
+    if origin is None:
+        return f"topic {name} is left out: it exists here and is not mirrored. If it was not promoted, use --rename"
+    return f"topic {name} is left out: here it is a copy of topic {origin.topic} of cluster {origin.cluster_id}"
+
+
+def stop_of_topic(cluster: SourceCluster, origin: MirrorOrigin) -> PartitionStop | None:
+    """Return why a copy cannot be continued from this cluster, which it is from (rule 61)."""
+    source = cluster.topics.get(origin.topic)
+    if source is None:
+        text = f"the source has no topic {origin.topic} any more, or the mirror's user may not see it"
+        return stop_of(mirror_service_pb2.MIRROR_STOP_CAUSE_DELETED, text)
+    if origin.topic_id and source.topic_id != origin.topic_id:
+        text = f"the source's topic {origin.topic} was deleted and created again"
+        return stop_of(mirror_service_pb2.MIRROR_STOP_CAUSE_RECREATED, text)
+    return None
+
+
+def check_names(selection: TopicSelection, plans: Sequence[TopicPlan], cluster: SourceCluster) -> None:
+    """Raise MirrorError for a topic that was asked for by its name, and that neither side has."""
+    planned = {plan.name for plan in plans}
+    for name in (*selection.patterns, *selection.renames):
+        is_exact = _WILDCARDS.isdisjoint(name) and selection.wants(name)
+        if is_exact and name not in cluster.topics and selection.name_here(name) not in planned:
+            raise MirrorError(f"the source has no topic {name!r}, or the mirror's user may not see it")
+
+
+def replication_factor_of(source: SourceTopic, selection: TopicSelection, machines: int) -> int:
+    """Return how many replicas a new copy gets."""
+    return selection.replication_factor or max(1, min(source.replication_factor, machines))
+
+
+def config_of(source: SourceTopic, selection: TopicSelection, replication_factor: int) -> pb.TopicConfig:
+    """Return the settings of a copy, without `mirror`."""
+    config, changes = pb.TopicConfig(), config_message(selection.config)
+    config.CopyFrom(source.config)
+    if config.HasField("min_insync_replicas"):
+        config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
+    for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)):
+        config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
+    config.MergeFrom(changes)
+    return config
+
+
+def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
+    """Yield what AlterTopic must reset, so that the topic has these settings and no others."""
+    named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS)
+    yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in named)
+    yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)
+
+
+def tombstone_retention_ms(source: SourceTopic) -> int | None:
+    """Return how long the source keeps a tombstone at least. None: it does not compact."""
+    config = source.config
+    if config.cleanup_policy not in _COMPACTING:
+        return None
+    is_set = config.HasField("delete_retention_time")
+    return config.delete_retention_time.ToMilliseconds() if is_set else DEFAULT_DELETE_RETENTION_MS
