@@ -1,0 +1,130 @@
+"""Asks leaders for the bounds of logs, and judges positions by them. Reads no records.
+
+The bounds are those of ListOffsets. A new leader answers that only when it knows what is committed (rule 12); the
+offsets in a Consume stream may be too low until then.
+"""
+
+import asyncio
+from collections.abc import Sequence
+
+from penstock.client.errors import error_of
+from penstock.client.mirror.penstock_source.epochs import DivergenceChecker, LedPosition
+from penstock.client.mirror.penstock_source.faults import fault_of, other_leadership, unavailable
+from penstock.client.mirror.penstock_source.leaders import PartitionLeader, SourceLeaders
+from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourcePosition, SourceRead
+from penstock.client.network.session import ClientSession
+from penstock.protocol.errors import PenstockError
+from penstock.v1 import common_pb2
+from penstock.v1 import consumer_service_pb2 as pb
+
+INSPECT_TIMEOUT_MS = 5_500
+"""A node waits 5 s for a partition whose end it does not know yet, and then answers for the others."""
+PARTITIONS_IN_CALL = 500
+"""A node does nothing else while it answers a call."""
+
+
+class PositionInspector:
+    """The inspection of positions."""
+
+    def __init__(self, session: ClientSession, leaders: SourceLeaders, checker: DivergenceChecker) -> None:
+        self._session = session
+        self._leaders = leaders
+        self._checker = checker
+
+    async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
+        """See MirrorSource. An answer counts only if metadata that is not older than the call names its leadership."""
+        clock, leaders = self._session.clock, self._leaders
+        deadline_ms = clock.monotonic_ms() + INSPECT_TIMEOUT_MS
+        leaders.use(position.partition.topic for position in positions)
+        asked = [(position, leaders.leader_for(position)) for position in positions]
+        reads, _ = await asyncio.gather(self._ask(asked, INSPECT_TIMEOUT_MS), leaders.renew())
+        present = ((position, leaders.leader_for(position)) for position in positions)
+        moved = {index: now for index, now in enumerate(present) if now[1] != asked[index][1]}
+        again = await self._ask(list(moved.values()), max(1, deadline_ms - clock.monotonic_ms()))
+        for index, read in zip(moved, again, strict=True):
+            reads[index] = read
+        return reads
+
+    async def _ask(
+        self, asked: Sequence[tuple[SourcePosition, PartitionLeader | SourceFault]], timeout_ms: int
+    ) -> list[SourceRead]:
+        reads: dict[int, SourceRead] = {}
+        by_address: dict[str, dict[int, LedPosition]] = {}
+        for index, (position, leader) in enumerate(asked):
+            if isinstance(leader, SourceFault):
+                reads[index] = SourceRead(position, fault=leader)
+            else:
+                by_address.setdefault(leader.address, {})[index] = position, leader.leader_epoch
+        calls = (self._ask_leader(address, list(led.values()), timeout_ms) for address, led in by_address.items())
+        for led, found in zip(by_address.values(), await asyncio.gather(*calls), strict=True):
+            reads.update(zip(led, found, strict=True))
+        return [reads[index] for index in range(len(asked))]
+
+    async def _ask_leader(self, address: str, led: Sequence[LedPosition], timeout_ms: int) -> list[SourceRead]:
+        portions = [led[first : first + PARTITIONS_IN_CALL] for first in range(0, len(led), PARTITIONS_IN_CALL)]
+        faults, found = await asyncio.gather(
+            self._checker.faults(address, led, timeout_ms),
+            asyncio.gather(*(self._bounds(address, portion, timeout_ms) for portion in portions)),
+        )
+        bounds = [one for portion in found for one in portion]
+        return [_judged(position, *said) for (position, _), *said in zip(led, faults, bounds, strict=True)]
+
+    async def _bounds(
+        self, address: str, led: Sequence[LedPosition], timeout_ms: int
+    ) -> list[SourceBounds | SourceFault]:
+        """The high watermark is asked for last: one that equals the stable end shows that no transaction is open."""
+        stable = pb.ListOffsetsRequest(isolation=common_pb2.ISOLATION_READ_COMMITTED)
+        for position, _ in led:
+            stable.queries.add(topic_id=position.topic_id, partition=position.partition.partition).latest.SetInParent()
+        rest = pb.ListOffsetsRequest(isolation=common_pb2.ISOLATION_READ_UNCOMMITTED, queries=stable.queries)
+        rest.queries.extend(stable.queries)
+        for query in rest.queries[: len(led)]:
+            query.earliest.SetInParent()
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                stables = await self._list(address, stable, timeout_ms)
+                for query, result in zip(rest.queries[len(led) :], stables, strict=True):
+                    if not result.HasField("found"):
+                        query.earliest.SetInParent()  # or the node would wait for this one again
+                others = await self._list(address, rest, timeout_ms)
+        except PenstockError as error:
+            return [unavailable(error.message)] * len(led)
+        except TimeoutError:
+            return [unavailable(f"its leader at {address} has not answered within {timeout_ms} ms")] * len(led)
+        results = zip(led, others[: len(led)], stables, others[len(led) :], strict=True)
+        return [_bounds_of(leader_epoch, three) for (_, leader_epoch), *three in results]
+
+    async def _list(self, address: str, request: pb.ListOffsetsRequest, timeout_ms: int) -> list[pb.OffsetResult]:
+        caller = self._session.caller
+        answer = await caller.once(
+            lambda c: c.consumer.ListOffsets, request, pb.ListOffsetsResponse, address, timeout_ms
+        )
+        return list(answer.results)
+
+
+def _bounds_of(leader_epoch: int, results: Sequence[pb.OffsetResult]) -> SourceBounds | SourceFault:
+    """`results`: for the start, the stable end and the high watermark."""
+    offsets: list[int] = []
+    for result in results:
+        if not result.HasField("found"):
+            return fault_of(error_of(result.error))
+        found = result.found
+        if found.leader_epoch != leader_epoch:
+            return other_leadership(found.leader_epoch, leader_epoch)
+        offsets.append(found.offset)
+    start, stable_end, high_watermark = offsets
+    return SourceBounds(start, max(start, stable_end), high_watermark)
+
+
+def _judged(position: SourcePosition, fault: SourceFault | None, bounds: SourceBounds | SourceFault) -> SourceRead:
+    if isinstance(bounds, SourceFault):
+        return SourceRead(position, fault=fault or bounds)
+    if fault is not None:
+        return SourceRead(position, fault=fault)
+    if position.offset < bounds.start:
+        text = f"offset {position.offset} is below the log start {bounds.start}"
+        return SourceRead(position, (), bounds, SourceFault(SourceFaultKind.BELOW_START, text))
+    if position.offset > bounds.high_watermark:
+        text = f"offset {position.offset} is above the end {bounds.high_watermark}"
+        return SourceRead(position, (), bounds, unavailable(text))
+    return SourceRead(position, (), bounds)

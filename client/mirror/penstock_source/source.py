@@ -1,0 +1,158 @@
+"""The MirrorSource for a Penstock cluster."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence, Sized
+from contextlib import asynccontextmanager
+
+from penstock.client.admin.access import Acl
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.errors import AccessDeniedError, TlsError, is_retriable, is_unknown
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.penstock_source.epochs import DivergenceChecker
+from penstock.client.mirror.penstock_source.groups import read_groups
+from penstock.client.mirror.penstock_source.inspection import PositionInspector
+from penstock.client.mirror.penstock_source.leaders import SourceLeaders
+from penstock.client.mirror.penstock_source.reader import LeaderReader
+from penstock.client.mirror.source import SourceCluster, SourceGroup, SourcePosition, SourceRead, SourceTopic
+from penstock.client.network.failures import UnknownCallError
+from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.v1.topic_service_pb2 import Topic, TopicConfig
+
+CALL_TIMEOUT_MS = 30_000
+METADATA_AGE_MS = 3_000
+"""Reading renews older metadata: a leader that is frozen reports no fault."""
+INTERNAL_PREFIX = "__"
+
+
+class PenstockSource:
+    """A Penstock cluster as a MirrorSource, which says what the methods do.
+
+    From now on the admin client stays with its cluster, even if another one takes all its addresses (ADR 46).
+    """
+
+    def __init__(self, admin: BackupAdmin) -> None:
+        """`admin` is open, and its owner closes it."""
+        self._admin = admin
+        self._caller = admin._caller  # noqa: SLF001 - its session is not for applications
+        self._session = self._caller.open_session()
+        self._session.connections.cluster.may_start_afresh = False
+        self._leaders = SourceLeaders(self._session)
+        self._checker = DivergenceChecker(self._session.connections)
+        self._inspector = PositionInspector(self._session, self._leaders, self._checker)
+        self._readers: dict[int, LeaderReader] = {}
+        self._described: dict[str, SourceTopic] = {}
+
+    async def describe(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
+        """See MirrorSource. A topic that is being restored is left out until it is complete.
+
+        One that the user may no longer see stays as it was: it was not deleted, and reading it names the right.
+        """
+        async with _reading("its topics"):
+            metadata = await self._leaders.describe(self._caller.timeout_ms)
+            seen = {topic.name for topic in metadata.topics}
+            vanished = [name for name in self._described if name not in seen]
+            hidden = await self._leaders.denied(vanished, self._caller.timeout_ms)
+        if not metadata.cluster_uuid:
+            raise MirrorError("the source cannot be told from other clusters: upgrade all its nodes to 0.8 or newer")
+        topics = {name: self._described[name] for name in hidden if name in self._described and is_wanted(name)}
+        for topic in metadata.topics:
+            if not topic.name.startswith(INTERNAL_PREFIX) and not topic.config.restoring and is_wanted(topic.name):
+                topics[topic.name] = _topic_of(topic)
+        self._described = {
+            name: one for name, one in self._described.items() if name in seen or name in hidden
+        } | topics
+        self._leaders.use(topics)
+        return SourceCluster(f"{metadata.cluster_id}/{metadata.cluster_uuid}", dict(sorted(topics.items())))
+
+    def leader_of(self, partition: TopicPartition) -> int | None:
+        """See MirrorSource."""
+        return self._leaders.node_of(partition)
+
+    async def fetch(
+        self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
+    ) -> list[SourceRead]:
+        """See MirrorSource. Between calls, the leader's stream holds about `max_bytes` more."""
+        if leader not in self._readers:
+            self._readers[leader] = LeaderReader(self._session, leader, self._leaders, self._checker)
+        reads = await self._readers[leader].fetch(positions, max_bytes, wait_ms)
+        has_faults = any(read.fault is not None for read in reads)
+        self._leaders.renew_soon(if_older_ms=0 if has_faults else METADATA_AGE_MS)
+        return reads
+
+    async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
+        """See MirrorSource. The answers are in the order of the positions."""
+        return await self._inspector.inspect(positions)
+
+    async def groups(self, group_ids: Collection[str] | None) -> list[SourceGroup]:
+        """See MirrorSource. "All" are those that the user may describe."""
+        async with _reading("its groups"):
+            return await read_groups(self._caller, group_ids)
+
+    async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """See MirrorSource. Nodes tell them only to a user who may describe the cluster."""
+        wanted = set(partitions)
+        async with _reading("the sizes of its logs"):
+            nodes = await self._admin.list_logs()
+        logs = (log for node in nodes for log in node.logs if log.leader)
+        sizes = {TopicPartition(log.topic or "", log.partition): log.size_bytes for log in logs}
+        return {partition: size for partition, size in sizes.items() if partition in wanted}
+
+    async def acls(self) -> tuple[list[Acl], list[str]]:
+        """See MirrorSource."""
+        async with _reading("its ACLs"):
+            return await self._admin.list_acls(), []
+
+    async def unmovable(self) -> list[str]:
+        """See MirrorSource."""
+        admin = self._admin
+        async with _reading("its queues, users and quotas"):
+            sentences = [
+                await _left_behind(admin.list_queues(), "queue", "; their topics are, but not which jobs are done"),
+                await _left_behind(admin.list_users(), "user", ", nor are passwords and tokens"),
+                await _left_behind(admin.list_quotas(), "quota", ""),
+            ]
+        return [sentence for sentence in sentences if sentence]
+
+    async def close(self) -> None:
+        """End the streams and tasks. The admin client stays open."""
+        await asyncio.gather(self._leaders.close(), *(reader.close() for reader in self._readers.values()))
+
+
+def _topic_of(topic: Topic) -> SourceTopic:
+    config = TopicConfig()
+    config.CopyFrom(topic.config)
+    config.ClearField("restoring")
+    config.ClearField("mirror")
+    config.explicit[:] = [name for name in config.explicit if name not in {"restoring", "mirror"}]
+    return SourceTopic(topic.name, topic.topic_id, len(topic.partitions), topic.replication_factor, config)
+
+
+async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:
+    """Return the sentence about things of one kind. Empty: the source has none."""
+    try:
+        count = len(await listing)
+    except AccessDeniedError as error:
+        return f"Whether the source has {noun}s is not known: {error.message}. A mirror does not copy them."
+    except UnknownCallError:  # its version has no such things
+        return ""
+    has = f"The source has {count:,} {noun}{'' if count == 1 else 's'}"
+    return f"{has}. {noun.capitalize()}s are not copied{more}. `penstock backup` carries them." if count else ""
+
+
+@asynccontextmanager
+async def _reading(what: str) -> AsyncIterator[None]:
+    """Limit the time of calls, and turn their errors into a mirror's."""
+    try:
+        async with asyncio.timeout(CALL_TIMEOUT_MS / 1000 + 1):  # a call that times out itself tells why
+            yield
+    except AccessDeniedError as error:
+        raise MirrorError(
+            f"the source does not tell {what}: {error.message}. Give the user this right there"
+        ) from error
+    except PenstockError as error:
+        may_pass = (is_retriable(error) or is_unknown(error)) and not isinstance(error, TlsError)
+        kind = SourceUnavailableError if may_pass else MirrorError
+        raise kind(f"the source does not tell {what}: {error.message}") from error
+    except TimeoutError:
+        raise SourceUnavailableError(f"the source has not told {what} within {CALL_TIMEOUT_MS // 1000} s") from None
