@@ -238,7 +238,7 @@ class BackupJob:
                 topic.name,
                 topic.topic_id.hex(),
                 topic.replication_factor,
-                asdict(topic.config),
+                {name: value for name, value in asdict(topic.config).items() if name != "mirror"},
                 tuple(saved[TopicPartition(topic.name, at)] for at in range(len(topic.partitions))),
             )
             for topic in topics

@@ -175,6 +175,7 @@ async def _create(
     admin: Admin, source: TopicDescription, name: str, partitions: int | None, *, validate_only: bool
 ) -> CopyTargetTopic:
     config = {setting: getattr(source.config, setting) for setting in TopicConfig.__dataclass_fields__}
+    del config["mirror"], config["restoring"]  # they say who fills the source, and would keep this copy out
     later = {setting: config.pop(setting) for setting in LATER if setting in config}
     notes = []
     if "delete" not in source.config.cleanup_policy and (source.config.retention_ms or source.config.retention_bytes):

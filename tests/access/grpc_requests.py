@@ -17,6 +17,7 @@ from penstock.v1 import cluster_service_pb2 as cluster
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import consumer_service_pb2 as consumer
 from penstock.v1 import group_service_pb2 as group
+from penstock.v1 import mirror_service_pb2 as mirror
 from penstock.v1 import producer_service_pb2 as producer
 from penstock.v1 import queue_service_pb2 as queue
 from penstock.v1 import quota_service_pb2 as quota
@@ -25,6 +26,7 @@ from penstock.v1 import schema_service_pb2 as schema
 from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
 from tests.access.world import RECORD, SCHEMA, World
+from tests.cluster.mirror_calls import stored
 from tests.cluster.transacting import transactional_batch
 
 Requests = Message | Sequence[Message]
@@ -53,8 +55,8 @@ def restore_user(world: World) -> Requests:
 def restore_batches(world: World) -> Requests:
     """The topic has one record."""
     batch = build([NewRecord(b"key", b"value", 1_700_000_000_000)])
-    stored = record.StoredBatch(base_offset=1, last_offset=1, batch=batch)
-    return backup.RestoreBatchesRequest(topic_id=world.topic_id, backup=world.is_restored(), batches=[stored])
+    restored = record.StoredBatch(base_offset=1, last_offset=1, batch=batch)
+    return backup.RestoreBatchesRequest(topic_id=world.topic_id, backup=world.is_restored(), batches=[restored])
 
 
 def consume(world: World) -> Requests:
@@ -143,6 +145,14 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "BackupService/ReadMetadata": lambda w: w.has_user() and backup.ReadMetadataRequest(),
     "BackupService/RestoreMetadata": restore_user,
     "BackupService/RestoreBatches": restore_batches,
+    "MirrorService/CopyBatches": lambda w: mirror.CopyBatchesRequest(
+        partitions=[{**w.has_mirror(), "batches": [stored(0)]}]
+    ),
+    "MirrorService/CopyOffsets": lambda w: mirror.CopyOffsetsRequest(group_id=w.group, offsets=[w.has_mirror()]),
+    "MirrorService/UpdateMirrorState": lambda w: mirror.UpdateMirrorStateRequest(
+        partitions=[{**w.has_mirror(), "state": {"source_epoch": 1}}]
+    ),
+    "MirrorService/ListMirrors": lambda w: w.has_mirror() and mirror.ListMirrorsRequest(page_size=1000),
     "ClusterService/GetMetadata": lambda _: cluster.GetMetadataRequest(),
     "ClusterService/GetMetadata by id": lambda w: cluster.GetMetadataRequest(
         topics=cluster.TopicSelection(topic_ids=[w.topic_id])

@@ -34,6 +34,10 @@ QuotaService/AlterQuotas                  | ALTER_CONFIGS cluster     | refused 
 BackupService/ReadMetadata                | ALTER cluster             | refused | refused | denied  | shows
 BackupService/RestoreMetadata             | ALTER cluster             | refused | refused | denied  | changes
 BackupService/RestoreBatches              | ALTER cluster, WRITE topic | refused | refused | denied | changes
+MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
+MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes
+MirrorService/UpdateMirrorState           | ALTER cluster, WRITE new topic | refused | refused | denied | changes
+MirrorService/ListMirrors                 | DESCRIBE new topic        | refused | refused | nothing | shows
 ClusterService/GetMetadata                | DESCRIBE topic            | refused | refused | nothing | shows
 ClusterService/GetMetadata by id          | DESCRIBE topic            | refused | refused | nothing | shows
 ClusterService/WatchMetadata              | DESCRIBE topic            | refused | refused | nothing | shows

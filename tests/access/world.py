@@ -9,6 +9,8 @@ from penstock.v1 import (
     common_pb2,
     consumer_service_pb2,
     group_service_pb2,
+    mirror_service_pb2,
+    mirror_service_pb2_grpc,
     producer_service_pb2,
     queue_service_pb2,
     queue_service_pb2_grpc,
@@ -21,6 +23,7 @@ from penstock.v1 import (
 from tests.access.callers import Caller
 from tests.access.grpc_call import GrpcCall
 from tests.access.http_caller import HttpCaller
+from tests.cluster.mirror_calls import setting
 
 RECORD = producer_service_pb2.PublishRecord(key=b"key", value=b"value")
 SCHEMA = '{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}'
@@ -35,6 +38,8 @@ class World:
         self._streams: list[GrpcCall] = []
         self._quotas = quota_service_pb2_grpc.QuotaServiceStub(root.channel)
         self._queues = queue_service_pb2_grpc.QueueServiceStub(root.channel)
+        self._mirrors = mirror_service_pb2_grpc.MirrorServiceStub(root.channel)
+        self._mirrored: dict[str, Any] | None = None
         self.mark = uuid.uuid4().hex[:12]
         self.topic, self.new_topic, self.group = f"t-{self.mark}", f"new-{self.mark}", f"g-{self.mark}"
         self.transactional_id, self.subject, self.user = f"x-{self.mark}", f"s-{self.mark}", f"u-{self.mark}"
@@ -171,6 +176,13 @@ class World:
         )
         return self.mark
 
+    def has_mirror(self) -> dict[str, Any]:
+        """The new topic is there, and mirrored. Return what a mirror says to write to its partition."""
+        request = topic_service_pb2.CreateTopicRequest(name=self.new_topic, config={"mirror": setting("token")})
+        created = self._root.call(self._root.topics.CreateTopic, request)
+        self._mirrored = {"topic_id": created.topic.topic_id, "token": "token"}
+        return self._mirrored
+
     # ---- what is there
 
     def state(self) -> dict[str, object]:
@@ -184,7 +196,16 @@ class World:
             "subjects": self._subjects(),
             "access": self._access(),
             "limits": self._limits(),
+            "mirror": self._mirror(),
         }
+
+    def _mirror(self) -> list[str]:
+        if self._mirrored is None:
+            return []
+        end = mirror_service_pb2.CopyBatchesRequest(partitions=[self._mirrored])
+        state = mirror_service_pb2.UpdateMirrorStateRequest(partitions=[self._mirrored])
+        calls = ((self._mirrors.CopyBatches, end), (self._mirrors.UpdateMirrorState, state))
+        return [str(self._root.persistently(method, request)) for method, request in calls]
 
     def _limits(self) -> list[str]:
         listed = self._root.call(self._quotas.ListQuotas, quota_service_pb2.ListQuotasRequest())

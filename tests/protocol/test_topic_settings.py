@@ -69,7 +69,7 @@ def test_fields_have_the_type_of_their_row(setting: TopicSetting) -> None:
 def test_a_value_is_stored_at_its_feature_level_and_comes_back(setting: TopicSetting) -> None:
     value = {
         SettingType.CHOICE: next((one.name for one in setting.choices if one.number != setting.default), None),
-        SettingType.TEXT: "x",
+        SettingType.TEXT: "state=copying&cluster=x&topic=x&topic_id=&token=",  # which `mirror` takes too
         SettingType.RATIO: 0.125,
         SettingType.BOOLEAN: not setting.default,
     }.get(setting.type, setting.least + 2)

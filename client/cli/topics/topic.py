@@ -35,6 +35,7 @@ from penstock.client.cli.common.reassignments import Wait, carry_out
 from penstock.client.cli.common.terminal import terminal
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.topics.keys import KeyRemappingWarning, moved_keys
+from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.printable import printable
 
 # ---- Says which nodes lack replicas of a topic, and why: for `topic create`, `add-partitions` and `describe`.
@@ -255,6 +256,7 @@ def describe(
         parts: list[OutputTable | str] = []
         for one in found:
             parts += _topic_parts(one, bounds.get(one.name), sizes)
+            parts += [f"  {_mirror_line(one.config.mirror)}"] if one.config.mirror else []
             parts += [f"  {lack.line()}" for lack in missing[one.topic_id]]
             parts += [sizes.replica_table(one)] if replicas else []
         show(settings, with_errors({"topics": documents}, errors), *parts)
@@ -438,13 +440,21 @@ def _topics_table(topics: Sequence[TopicDescription]) -> OutputTable:
     return OutputTable(("topic", "partitions", "replicas", "min_insync", "offline", "under_replicated"), rows)
 
 
+def _mirror_line(mirror: str) -> str:
+    setting = MirrorSetting.parse(mirror)
+    source = f"a mirror of {setting.origin.topic!r} in cluster {setting.origin.cluster_id!r}"
+    if setting.is_closing:
+        return f"{source}, which is being promoted; if that was interrupted, run `penstock mirror promote` again"
+    return f"{source}: producers are refused until `penstock mirror promote`; `penstock mirror status` shows its lag"
+
+
 def _topic_parts(
     topic: TopicDescription, bounds: Mapping[int, tuple[int, int]] | None, sizes: PartitionLogSizes
 ) -> list[OutputTable | str]:
     settings = "  ".join(
         f"{name}={'unlimited' if value is None else printable(str(value).lower())}"
         for name, value in config_document(topic.config).items()
-        if value != ""
+        if value != "" and name != "mirror"
     )
     columns: tuple[str, ...] = ("topic", "partition", "leader", "epoch", "replicas", "isr", "elr", "records", "bytes")
     rows: list[list[str | int | None]] = []

@@ -132,8 +132,9 @@ async def test_what_is_known_of_partitions_that_went_away_is_forgotten(store: St
     assert not bench.cleaner._known
 
 
-async def test_nothing_is_deleted_while_the_topic_is_being_restored(store: Store) -> None:
-    bench = Bench(store, TopicConfig(retention_time_ms=1_000, restoring="backup"))
+@pytest.mark.parametrize("setting", ["restoring", "mirror"])
+async def test_nothing_is_deleted_while_the_topic_is_being_restored_or_mirrored(store: Store, setting: str) -> None:
+    bench = Bench(store, TopicConfig(retention_time_ms=1_000, **{setting: "set"}))
     bench.replica.grow(committed=2)
     await bench.tick()
     assert bench.replica.looks == 0

@@ -430,6 +430,31 @@ def history_13() -> World:
     return world
 
 
+def history_14() -> World:
+    """A mirrored topic: too early; created, taken, with partitions planned before and after that, and promoted."""
+    world = World.with_nodes(3, level=13)
+    mirror = "state=copying&cluster=east&topic=t&topic_id=&token="
+    config = config_record(TopicConfig(2, mirror=f"{mirror}first"))
+    created = pb.CreateTopic(topic_id=id16("topic-t"), name="t", config=config, partitions=[placement((1, 2, 3))])
+    world.do(create_topic=created)
+    world.supported_level = 14
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=14))
+    world.do(create_topic=created)
+    former = world.topic("t").config_epoch
+    _configure(world, TopicConfig(2, mirror=f"{mirror}second"))
+    for epoch, replicas in ((former, (2, 3, 1)), (world.topic("t").config_epoch, (3, 1, 2))):
+        added = pb.AddPartitions(
+            topic_id=created.topic_id, present_partitions=1, partitions=[placement(replicas)], config_epoch=epoch
+        )
+        world.apply(encode(pb.MetadataCommand(add_partitions=added, feature_level=14)))
+    _configure(world, TopicConfig(2))
+    created.topic_id, created.name = id16("topic-kept"), "kept"
+    world.do(create_topic=created)
+    return world
+
+
 def _make_transactions(world: World) -> None:
     config = TopicConfig(min_insync_replicas=2, cleanup_policy=common.CLEANUP_POLICY_COMPACT)
     created = pb.CreateTopic(
@@ -456,6 +481,7 @@ HISTORIES = {
     11: history_11,
     12: history_12,
     13: history_13,
+    14: history_14,
 }
 
 

@@ -111,7 +111,8 @@ def test_every_setting_is_shown_set_and_reset() -> None:
     settings = 2, BOTH, 1, 2, 4096, common.TIMESTAMP_TYPE_APPEND, True, 3, 4, 5, 0.0, 0, 0, True, True, "b"
     config = TopicConfig(*settings, explicit=frozenset({"retention_time"}))
     back = TopicConfig()
-    assert all(getattr(config, field.name) != getattr(back, field.name) for field in fields(TopicConfig))
+    same = [field.name for field in fields(TopicConfig) if getattr(config, field.name) == getattr(back, field.name)]
+    assert same == ["mirror"]  # it excludes `restoring`
     shown = config.to_proto()
     assert {field.name for field, _ in shown.ListFields()} == {field.name for field in pb.TopicConfig.DESCRIPTOR.fields}
     assert initial(shown, 3) == config

@@ -7,13 +7,15 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import data_pb2
-from penstock.v1 import backup_service_pb2, consumer_service_pb2, producer_service_pb2, record_pb2
+from penstock.v1 import backup_service_pb2, consumer_service_pb2, mirror_service_pb2, producer_service_pb2, record_pb2
 
 TWINS: list[tuple[type[Message], type[Message]]] = [
     (data_pb2.ProduceRequest, producer_service_pb2.ProduceRequest),
     (data_pb2.PartitionBatch, producer_service_pb2.PartitionBatch),
     (data_pb2.StoredBatch, record_pb2.StoredBatch),
     (data_pb2.RestoreBatchesRequest, backup_service_pb2.RestoreBatchesRequest),
+    (data_pb2.CopyBatchesRequest, mirror_service_pb2.CopyBatchesRequest),
+    (data_pb2.CopiedBatches, mirror_service_pb2.CopiedBatches),
     (data_pb2.ConsumeResponse, consumer_service_pb2.ConsumeResponse),
     (data_pb2.ConsumedPartition, consumer_service_pb2.ConsumedPartition),
 ]

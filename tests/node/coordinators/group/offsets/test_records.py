@@ -33,6 +33,7 @@ COMMITS = st.builds(
     TEXTS,
     UNSIGNED,
     UNSIGNED,
+    st.sampled_from(pb.CommitOrigin.values()),
 )
 PARTITIONS = st.builds(GroupPartition, st.binary(min_size=16, max_size=16), st.integers(0, 2**32 - 1))
 REBALANCES = st.builds(
