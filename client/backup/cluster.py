@@ -31,6 +31,7 @@ from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
 from penstock.v1 import consumer_service_pb2 as consume_pb
 from penstock.v1 import queue_service_pb2 as queue_pb
+from penstock.v1 import schema_service_pb2 as schema_pb
 
 # ---- Reading a log.
 
@@ -300,6 +301,26 @@ class BackupAdmin(Admin):
             )
             kept += answer.kept
         return kept
+
+    async def export_schemas(self, request: schema_pb.ExportSchemasRequest) -> schema_pb.ExportSchemasResponse:
+        """Return a page of the subjects that have changed, with all that was registered before the call."""
+        return await self._caller.read(lambda c: c.schemas.ExportSchemas, request, schema_pb.ExportSchemasResponse)
+
+    async def import_schemas(self, request: schema_pb.ImportSchemasRequest) -> schema_pb.ImportSchemasResponse:
+        """Add versions of another registry with their ids."""
+        return await self._caller.change(
+            lambda c: c.schemas.ImportSchemas, request, schema_pb.ImportSchemasResponse, repeatable=True
+        )
+
+    async def release_schemas(self) -> bool:
+        """Let the registry give out ids again. Return whether a mirror had locked it."""
+        answer = await self._caller.change(
+            lambda c: c.schemas.ReleaseSchemas,
+            schema_pb.ReleaseSchemasRequest(),
+            schema_pb.ReleaseSchemasResponse,
+            repeatable=True,
+        )
+        return answer.was_locked
 
     async def read_queue_state(self, queue: str) -> list[queue_pb.QueueStatePage]:
         """Return the cursors and open jobs of a queue. Raises UnknownQueueError."""

@@ -23,6 +23,7 @@ from penstock.node.schemas.registry import (
     CompatibilityTarget,
     SubmittedSchema,
     check_subject,
+    check_unlocked,
     check_writable,
     comparisons,
     compatibility_of,
@@ -37,7 +38,8 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata.command import SCHEMA_LEVEL, check_level
-from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectVersionInfo
+from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectVersionInfo, is_same_content
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import schema_service_pb2 as v1
 
@@ -146,9 +148,14 @@ class SchemaRegistrar:
     @property
     def registry(self) -> SchemaRegistryImage:
         """The registry as this node knows it. Raises NOT_SERVING."""
+        return self.image.schemas
+
+    @property
+    def image(self) -> MetadataImage:
+        """The metadata as this node knows it. Raises NOT_SERVING."""
         if not self._is_current():
             raise PenstockError(Reason.NOT_SERVING, "this node is starting, and its metadata may be outdated")
-        return self._view.image.schemas
+        return self._view.image
 
     async def read(self, answer: Callable[[SchemaRegistryImage], Answer]) -> Answer:
         """Return an answer from the metadata. What is missing is looked for again after everything was applied."""
@@ -157,10 +164,10 @@ class SchemaRegistrar:
         except SchemaRegistryError as error:
             if error.refusal not in _MISSING:
                 raise
-        await self._catch_up()
+        await self.catch_up()
         return answer(self.registry)
 
-    async def _catch_up(self) -> None:
+    async def catch_up(self) -> None:
         """Apply everything that was committed before this call. Calls at the same time share a barrier."""
         if self._next is None:
             self._next = asyncio.get_running_loop().create_task(self._run_barrier(self._catching_up))
@@ -208,6 +215,12 @@ class SchemaRegistrar:
         if answer.invalid:
             raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, answer.invalid)
         return answer
+
+    async def parse(
+        self, registry: SchemaRegistryImage, draft: SubmittedSchema, references: Sequence[metadata.StoredReference]
+    ) -> metadata.StoredSchema:
+        """Return a schema as it would be stored. Raises SchemaRegistryError."""
+        return (await self._run(task_for(registry, draft, references))).schema
 
     async def serialized(self, schema: SchemaInfo) -> str:
         """Return a Protobuf schema as a FileDescriptorProto in base64, others as their text."""
@@ -280,7 +293,7 @@ class SchemaRegistrar:
             raise SchemaRegistryError(
                 RegistryErrorKind.TOO_LARGE, "the schema is too large, even when it is compressed"
             )
-        result = await self._alter(controller_pb2.AlterSchemasRequest(register=command), timeout_s)
+        result = await self.alter(controller_pb2.AlterSchemasRequest(register=command), timeout_s)
         if result is None:
             return None
         schema = self.registry.schemas.get(result.schema_id)
@@ -291,6 +304,7 @@ class SchemaRegistrar:
         self, registry: SchemaRegistryImage, asked: SchemaRegistration, references: Sequence[metadata.StoredReference]
     ) -> None:
         """Check mode and compatibility. An import copies what another registry has checked."""
+        check_unlocked(registry, asked.subject)
         check_writable(registry, asked.subject)
         is_import = mode_of(registry, asked.subject) == metadata.SCHEMA_MODE_IMPORT
         if is_import != bool(asked.schema_id):
@@ -316,15 +330,15 @@ class SchemaRegistrar:
             schema_ids=[version.schema_id for version in versions],
             permanent=permanent,
         )
-        await self._alter(controller_pb2.AlterSchemasRequest(delete=command), timeout_s)
+        await self.alter(controller_pb2.AlterSchemasRequest(delete=command), timeout_s)
 
     async def configure(self, command: metadata.ConfigureSchemas, timeout_s: float) -> None:
         """Set compatibility or mode of a subject, or of the registry. Raises SchemaRegistryError."""
         if command.subject:
             check_subject(command.subject)
-        await self._alter(controller_pb2.AlterSchemasRequest(configure=command), timeout_s)
+        await self.alter(controller_pb2.AlterSchemasRequest(configure=command), timeout_s)
 
-    async def _alter(
+    async def alter(
         self, request: controller_pb2.AlterSchemasRequest, timeout_s: float
     ) -> metadata.MetadataResult | None:
         """Submit a change and wait until this node has applied it. None: it was decided on outdated metadata."""
@@ -369,7 +383,8 @@ def _same(
     """Return the version that has the schema. If it was to be normalized, it may be written differently there."""
 
     def same(schema: SchemaInfo) -> bool:
-        return schema.fingerprint == stored.fingerprint or (asked.normalize and schema.normalized == stored.normalized)
+        is_equal = is_same_content(schema.fingerprint, stored.fingerprint)
+        return is_equal or (asked.normalize and schema.normalized == stored.normalized)
 
     version = find_version(registry, asked.subject, same, include_deleted=include_deleted)
     return VersionedSchema(version, registry.schemas[version.schema_id]) if version is not None else None

@@ -82,6 +82,16 @@ def check_writable(registry: SchemaRegistryImage, subject: str) -> None:
         raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, f"subject {subject!r} is read-only")
 
 
+def check_unlocked(registry: SchemaRegistryImage, subject: str) -> None:
+    """Refuse a new version while a mirror copies another registry, which may give its id or number to another one."""
+    if registry.locked:
+        text = (
+            f"subject {subject!r} does not have this schema, and the registry is a mirror, which gives out no ids: "
+            "register it at the source, or end that with `penstock mirror promote --schemas`"
+        )
+        raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, text)
+
+
 # ---- finding
 
 

@@ -33,6 +33,10 @@ from penstock.raft.metadata.schemas import (
 
 MAX_SCHEMA_ID = 2**31 - 1
 """Clients write it as a signed number of 4 bytes."""
+RELEASE_GAP = 1_000_000
+"""Ids that a released registry skips. They are left to the source, which may have given out more than were copied, and
+may go on to do so."""
+_MAX_RELEASE_EPOCH = 2**32 - 1
 _FINGERPRINT_BYTES = 32
 
 
@@ -205,6 +209,11 @@ def _without(
 
 def configure_schemas(draft: MetadataImageBuilder, command: pb.ConfigureSchemas, index: int) -> pb.MetadataResult:
     """Set the rules of a subject, or of the registry. Without an effect, nothing changes."""
+    if command.HasField("mirror"):
+        changed = after_mirror_change(draft.schemas, command.mirror)
+        if changed is not draft.schemas:  # the new epoch refuses a schema that was checked before the lock
+            draft.schemas = replace(changed, config_epoch=index)
+        return pb.MetadataResult()
     if len(command.subject) > MAX_SUBJECT_NAME:
         raise malformed(f"a subject must have at most {MAX_SUBJECT_NAME} characters, not {len(command.subject)}")
     rules = {name: getattr(command, name) for name in ("compatibility", "mode") if command.HasField(name)}
@@ -226,3 +235,18 @@ def configure_schemas(draft: MetadataImageBuilder, command: pb.ConfigureSchemas,
         del subjects[after.name]
     draft.schemas = replace(registry, subjects=subjects)
     return pb.MetadataResult()
+
+
+def after_mirror_change(registry: SchemaRegistryImage, change: pb.SchemaMirrorChange) -> SchemaRegistryImage:
+    """Return the registry after a mirror has locked or released it, or reserved ids. Without an effect: itself."""
+    locked, epoch, last_id = before = registry.locked, registry.release_epoch, registry.last_schema_id
+    if not change.release:
+        last_id = max(last_id, min(change.last_schema_id, MAX_SCHEMA_ID))
+        if change.lock and (not epoch or change.release_epoch > epoch):
+            locked, epoch = True, change.release_epoch
+    elif locked or not epoch:
+        locked, epoch = False, min(epoch + 1, _MAX_RELEASE_EPOCH)
+        last_id += min(RELEASE_GAP, (MAX_SCHEMA_ID - last_id) // 2)
+    if (locked, epoch, last_id) == before:
+        return registry
+    return replace(registry, locked=locked, release_epoch=epoch, last_schema_id=last_id)

@@ -128,6 +128,8 @@ def level_of(command: pb.MetadataCommand) -> int:
     known = _LEVELS.get(kind, 1) if kind else 0
     if kind in _WITH_CONFIG:
         known = _level_of_config(getattr(command, kind).config)
+    if kind == "configure_schemas" and command.configure_schemas.HasField("mirror"):
+        known = MIRROR_LEVEL
     return max(known, command.feature_level)
 
 

@@ -2,7 +2,8 @@
 
 Invariants (kept by `apply_schemas`): a schema (type, text and references) has one id, whatever subjects have it. An id
 is never used for another schema, and neither is a version of a subject as long as the subject exists. A schema exists
-while a version has it, deleted or not. What a schema refers to exists.
+while a version has it, deleted or not. What a schema refers to exists. Only a mirror brings a second id for a
+schema, because its source has two; that one has a fingerprint of its own (`fingerprint_for_id`).
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -13,6 +14,19 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import decompress
 from penstock.protocol.record_set import varint
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
+
+_CONTENT_BYTES = 28
+"""Of a fingerprint: those that depend on the content alone."""
+
+
+def fingerprint_for_id(fingerprint: bytes, schema_id: int) -> bytes:
+    """Return the fingerprint under which a schema is stored with a further id. Stored data depends on it."""
+    return fingerprint[:_CONTENT_BYTES] + schema_id.to_bytes(4, "big")
+
+
+def is_same_content(fingerprint: bytes, other: bytes) -> bool:
+    """Return whether two fingerprints are of the same type, text and references."""
+    return fingerprint[:_CONTENT_BYTES] == other[:_CONTENT_BYTES]
 
 
 class SubjectAndVersion(NamedTuple):
@@ -117,6 +131,11 @@ class SchemaRegistryImage:
     """Size of the records of all schemas."""
     versions: int = 0
     """Of all subjects, the deleted ones included."""
+    locked: bool = False
+    """A mirror copies another registry into this one, which takes no other new versions (rule 67)."""
+    release_epoch: int = 0
+    """Rises when the registry is released, and follows that of the source while it is locked. Of two registries that
+    were mirrored back and forth, the one with the higher epoch gives out the ids."""
 
     def referring(self, subject: str, versions: Collection[int]) -> Iterator[SchemaInfo]:
         """Yield the schemas that refer to one of these versions. Looks at every schema."""
@@ -146,6 +165,8 @@ def registry_of(record: pb.SchemaRegistryRecord) -> SchemaRegistryImage:
         config_epoch=record.config_epoch,
         compatibility=record.compatibility,
         mode=record.mode,
+        locked=record.locked,
+        release_epoch=record.release_epoch,
         schemas=schemas,
         schema_ids={schema.fingerprint: schema_id for schema_id, schema in schemas.items()},
         subjects=subjects,
@@ -215,6 +236,8 @@ class SchemaSnapshotEncoder:
             config_epoch=registry.config_epoch,
             compatibility=registry.compatibility,
             mode=registry.mode,
+            locked=registry.locked,
+            release_epoch=registry.release_epoch,
         )
         first = rules.SerializeToString(deterministic=True)
         schemas = [registry.schemas[schema_id].record for schema_id in sorted(registry.schemas)]

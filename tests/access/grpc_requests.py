@@ -252,6 +252,15 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "SchemaService/SetCompatibility of all": lambda w: schema.SetCompatibilityRequest(
         compatibility=schema.Compatibility.Value(f"COMPATIBILITY_{w.other_level()}")
     ),
+    "SchemaService/ExportSchemas": lambda w: w.registers() and schema.ExportSchemasRequest(),
+    "SchemaService/ImportSchemas": lambda w: schema.ImportSchemasRequest(
+        versions=[
+            schema.SchemaVersion(
+                subject=w.subject, version=2, id=w.registers() + 1000, schema=schema.Schema(text=SCHEMA)
+            )
+        ]
+    ),
+    "SchemaService/ReleaseSchemas": lambda w: schema.ReleaseSchemasRequest(),
     "SchemaService/DeleteSchemas": lambda w: registered(w, schema.DeleteSchemasRequest),
     "Health/Check": lambda _: health_pb2.HealthCheckRequest(),
     "Health/List": lambda _: health_pb2.HealthListRequest(),

@@ -111,6 +111,9 @@ SchemaService/ListSubjects                | DESCRIBE subject          | refused 
 SchemaService/CheckSchema                 | READ subject              | refused | refused | denied  | answers
 SchemaService/SetCompatibility            | ALTER_CONFIGS subject     | refused | refused | denied  | changes
 SchemaService/SetCompatibility of all     | ALTER_CONFIGS cluster     | refused | refused | denied  | changes
+SchemaService/ExportSchemas               | DESCRIBE cluster, READ subject | refused | refused | denied | shows
+SchemaService/ImportSchemas               | ALTER cluster             | refused | refused | denied  | changes
+SchemaService/ReleaseSchemas              | ALTER cluster             | refused | refused | denied  | answers
 SchemaService/DeleteSchemas               | DELETE subject            | refused | refused | denied  | changes
 Health/Check                              | -                         | answers | refused | answers | answers
 Health/Watch                              | -                         | answers | refused | answers | answers

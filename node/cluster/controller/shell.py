@@ -54,7 +54,6 @@ from penstock.raft.metadata.command import (
     QUEUE_LEVEL,
     REASSIGNMENT_LEVEL,
     REMOVAL_LEVEL,
-    SCHEMA_LEVEL,
     SUPPORTED_LEVEL,
     VOTERS_LEVEL,
     check_level,
@@ -646,7 +645,7 @@ class Controller:
             command = metadata.MetadataCommand(configure_schemas=request.configure)
         else:
             raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
-        await self._reach_level(SCHEMA_LEVEL, timeout_s)
+        await self._reach_level(level_of(command), timeout_s)
         outcome = await self.submit(command, timeout_s)
         return pb.AlterSchemasResponse(result=outcome.result, metadata_version=outcome.index)
 

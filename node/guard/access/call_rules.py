@@ -279,6 +279,9 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "CheckSchema": MethodAccessRule(_schema(READ)),
         "SetCompatibility": MethodAccessRule(_compatibility, is_change=True),
         "DeleteSchemas": MethodAccessRule(_field(DELETE, SUBJECT, "subject"), is_change=True),
+        "ExportSchemas": MethodAccessRule(_cluster(DESCRIBE)),  # the service leaves out what the caller may not read
+        "ImportSchemas": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "ReleaseSchemas": MethodAccessRule(_cluster(ALTER), is_change=True),
     },
     "grpc.health.v1.Health": {"Check": OPEN, "Watch": OPEN, "List": OPEN},
     "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo": OPEN},

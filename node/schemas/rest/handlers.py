@@ -251,6 +251,7 @@ class SubjectHandlers:
         schema = await self._by_id(request)
         message = schema_message(schema, await self._formatted(request, schema))
         if request.flag("fetchMaxId"):
+            await self._registrar.catch_up()  # a mirror takes it for proof that there is no newer schema
             message["maxId"] = self._registrar.registry.last_schema_id
         return message
 

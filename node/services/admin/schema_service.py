@@ -1,13 +1,15 @@
 """SchemaService: the schema registry for gRPC clients. Any node answers."""
 
+from functools import partial
+
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
-from penstock.node.schemas.authorization import check_schema, listed, readable_places
+from penstock.node.schemas.authorization import check_schema, listed, readable, readable_places
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
+from penstock.node.schemas.exporting import export_page, version_message
+from penstock.node.schemas.importing import SchemaImporter, draft_of
 from penstock.node.schemas.registrar import SchemaRegistrar, SchemaRegistration
 from penstock.node.schemas.registry import (
-    SubmittedSchema,
-    UnresolvedSchemaReference,
     schema_of,
     subject_of,
     to_delete,
@@ -30,18 +32,19 @@ class SchemaService(services.SchemaServiceServicer):
 
     def __init__(self, registrar: SchemaRegistrar) -> None:
         self._registrar = registrar
+        self._importer = SchemaImporter(registrar)
 
     async def RegisterSchema(self, request: pb.RegisterSchemaRequest, context: Context) -> pb.RegisterSchemaResponse:  # noqa: N802
         """Add a version, unless the subject has the schema."""
-        asked = SchemaRegistration(request.subject, _draft(request.schema), request.normalize)
+        asked = SchemaRegistration(request.subject, draft_of(request.schema), request.normalize)
         found = await self._registrar.register(asked, _timeout(context))
-        registered = _version_message(request.subject, found.version, found.schema, with_text=False)
+        registered = version_message(request.subject, found.version, found.schema, with_text=False)
         return pb.RegisterSchemaResponse(registered=registered)
 
     async def FindSchema(self, request: pb.FindSchemaRequest, context: Context) -> pb.FindSchemaResponse:  # noqa: N802
         """Find the version of a subject that has the schema."""
         del context
-        asked = SchemaRegistration(request.subject, _draft(request.schema), request.normalize)
+        asked = SchemaRegistration(request.subject, draft_of(request.schema), request.normalize)
         await self._registrar.read(
             lambda registry: subject_of(registry, request.subject, include_deleted=request.include_deleted)
         )
@@ -50,7 +53,7 @@ class SchemaService(services.SchemaServiceServicer):
             raise SchemaRegistryError(
                 RegistryErrorKind.UNKNOWN_SCHEMA, f"subject {request.subject!r} does not have this schema"
             )
-        return pb.FindSchemaResponse(found=_version_message(request.subject, found.version, found.schema))
+        return pb.FindSchemaResponse(found=version_message(request.subject, found.version, found.schema))
 
     async def GetSchema(self, request: pb.GetSchemaRequest, context: Context) -> pb.GetSchemaResponse:  # noqa: N802
         """Return a schema by id, or by subject and version."""
@@ -59,7 +62,7 @@ class SchemaService(services.SchemaServiceServicer):
         if request.subject:
             permissions.check(OPERATION_READ, RESOURCE_TYPE_SUBJECT, request.subject)
         subject, version, schema = await self._registrar.read(lambda registry: _asked(registry, request, permissions))
-        message = _version_message(subject, version, schema, with_text=not request.serialized)
+        message = version_message(subject, version, schema, with_text=not request.serialized)
         if request.serialized:
             message.schema.text = await self._registrar.serialized(schema)
         return pb.GetSchemaResponse(schema=message)
@@ -85,7 +88,7 @@ class SchemaService(services.SchemaServiceServicer):
     async def CheckSchema(self, request: pb.CheckSchemaRequest, context: Context) -> pb.CheckSchemaResponse:  # noqa: N802
         """Say what keeps a schema from being registered."""
         del context
-        asked = SchemaRegistration(request.subject, _draft(request.schema))
+        asked = SchemaRegistration(request.subject, draft_of(request.schema))
         problems, level = await self._registrar.check(asked, request.version or None)
         return pb.CheckSchemaResponse(
             incompatibilities=[
@@ -120,6 +123,21 @@ class SchemaService(services.SchemaServiceServicer):
         await self._registrar.delete(request.subject, versions, _timeout(context), permanent=request.permanent)
         return pb.DeleteSchemasResponse(versions=[version.version for version in versions])
 
+    async def ExportSchemas(self, request: pb.ExportSchemasRequest, context: Context) -> pb.ExportSchemasResponse:  # noqa: N802
+        """Return the subjects that have changed. Rule 67: a node that lags must not answer with less."""
+        del context
+        await self._registrar.catch_up()
+        return export_page(self._registrar.image, request, partial(readable, PERMISSIONS.get()))
+
+    async def ImportSchemas(self, request: pb.ImportSchemasRequest, context: Context) -> pb.ImportSchemasResponse:  # noqa: N802
+        """Add versions of another registry with their ids."""
+        return await self._importer.run(request, _timeout(context))
+
+    async def ReleaseSchemas(self, request: pb.ReleaseSchemasRequest, context: Context) -> pb.ReleaseSchemasResponse:  # noqa: N802
+        """Give out ids again."""
+        del request
+        return pb.ReleaseSchemasResponse(was_locked=await self._importer.release(_timeout(context)))
+
 
 def _asked(
     registry: SchemaRegistryImage, request: pb.GetSchemaRequest, permissions: CallerPermissions
@@ -148,23 +166,6 @@ def _first_place(
     if first is None:
         raise SchemaRegistryError(RegistryErrorKind.UNKNOWN_SCHEMA, f"no version has schema {schema.schema_id}")
     return first
-
-
-def _draft(schema: pb.Schema) -> SubmittedSchema:
-    references = tuple(UnresolvedSchemaReference(ref.name, ref.subject, ref.version) for ref in schema.references)
-    return SubmittedSchema(schema.type or pb.SCHEMA_TYPE_AVRO, schema.text, references)
-
-
-def _version_message(
-    subject: str, version: SubjectVersionInfo, schema: SchemaInfo, *, with_text: bool = True
-) -> pb.SchemaVersion:
-    references = [pb.SchemaReference(name=r.name, subject=r.subject, version=r.version) for r in schema.references]
-    content = pb.Schema(type=schema.type, references=references)  # type: ignore[arg-type]  # an enum's number
-    if with_text:
-        content.text = schema.text
-    return pb.SchemaVersion(
-        subject=subject, version=version.version, id=version.schema_id, schema=content, deleted=version.deleted
-    )
 
 
 def _subject_message(registry: SchemaRegistryImage, subject: SubjectInfo, include_deleted: bool) -> pb.Subject:

@@ -100,6 +100,8 @@ MAX_SCHEMAS_BYTES = 16 * 1024 * 1024
 """Bytes of all schemas of a cluster, compressed. Every node has them in memory and in its metadata snapshot."""
 MAX_SCHEMA_REFERENCES = 1_000
 """References of a schema, and schemas that it uses, directly or not."""
+MAX_SCHEMA_IMPORTS = 2_000
+"""Versions in one request of a mirror: some, and all that they refer to."""
 MAX_SCHEMA_SUBJECTS = 10_000
 MAX_SCHEMA_VERSIONS = 20_000
 """Versions of all subjects, those included that are not deleted for good."""

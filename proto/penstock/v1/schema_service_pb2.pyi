@@ -72,6 +72,31 @@ COMPATIBILITY_FULL: Compatibility.ValueType  # 6
 COMPATIBILITY_FULL_TRANSITIVE: Compatibility.ValueType  # 7
 Global___Compatibility: _TypeAlias = Compatibility  # noqa: Y015
 
+class _ImportOutcome:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ImportOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ImportOutcome.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    IMPORT_OUTCOME_UNSPECIFIED: _ImportOutcome.ValueType  # 0
+    IMPORT_OUTCOME_PRESENT: _ImportOutcome.ValueType  # 1
+    IMPORT_OUTCOME_ADDED: _ImportOutcome.ValueType  # 2
+    IMPORT_OUTCOME_LEFT_OUT: _ImportOutcome.ValueType  # 3
+    """this registry cannot store it"""
+    IMPORT_OUTCOME_CONFLICT: _ImportOutcome.ValueType  # 4
+    """its id or its version has other content here, or the registry is full"""
+
+class ImportOutcome(_ImportOutcome, metaclass=_ImportOutcomeEnumTypeWrapper): ...
+
+IMPORT_OUTCOME_UNSPECIFIED: ImportOutcome.ValueType  # 0
+IMPORT_OUTCOME_PRESENT: ImportOutcome.ValueType  # 1
+IMPORT_OUTCOME_ADDED: ImportOutcome.ValueType  # 2
+IMPORT_OUTCOME_LEFT_OUT: ImportOutcome.ValueType  # 3
+"""this registry cannot store it"""
+IMPORT_OUTCOME_CONFLICT: ImportOutcome.ValueType  # 4
+"""its id or its version has other content here, or the registry is full"""
+Global___ImportOutcome: _TypeAlias = ImportOutcome  # noqa: Y015
+
 @_typing.final
 class Schema(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -608,3 +633,256 @@ class DeleteSchemasResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeleteSchemasResponse: _TypeAlias = DeleteSchemasResponse  # noqa: Y015
+
+@_typing.final
+class ExportSchemasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGED_AFTER_FIELD_NUMBER: _builtins.int
+    AFTER_SUBJECT_FIELD_NUMBER: _builtins.int
+    AFTER_VERSION_FIELD_NUMBER: _builtins.int
+    changed_after: _builtins.int
+    """a metadata_version; 0: all subjects"""
+    after_subject: _builtins.str
+    """Where the page before has ended."""
+    after_version: _builtins.int
+    def __init__(
+        self,
+        *,
+        changed_after: _builtins.int = ...,
+        after_subject: _builtins.str = ...,
+        after_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_subject", b"after_subject", "after_version", b"after_version", "changed_after", b"changed_after"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExportSchemasRequest: _TypeAlias = ExportSchemasRequest  # noqa: Y015
+
+@_typing.final
+class ExportSchemasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class CompatibilityEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: Global___Compatibility.ValueType
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___Compatibility.ValueType = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    HAS_MORE_FIELD_NUMBER: _builtins.int
+    HIDDEN_SUBJECTS_FIELD_NUMBER: _builtins.int
+    LAST_ID_FIELD_NUMBER: _builtins.int
+    RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    has_more: _builtins.bool
+    """the next page begins after the last of the versions"""
+    hidden_subjects: _builtins.int
+    """left out, because the caller may not read them"""
+    last_id: _builtins.int
+    """the highest that a schema has ever had"""
+    release_epoch: _builtins.int
+    """rises with ReleaseSchemas, and follows that of a mirror's source"""
+    metadata_version: _builtins.int
+    cluster_uuid: _builtins.str
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
+        """by subject and version, the deleted ones included"""
+
+    @_builtins.property
+    def compatibility(self) -> _containers.ScalarMap[_builtins.str, Global___Compatibility.ValueType]:
+        """of these subjects, and under the empty name that of the cluster"""
+
+    def __init__(
+        self,
+        *,
+        versions: _abc.Iterable[Global___SchemaVersion] | None = ...,
+        compatibility: _abc.Mapping[_builtins.str, Global___Compatibility.ValueType] | None = ...,
+        has_more: _builtins.bool = ...,
+        hidden_subjects: _builtins.int = ...,
+        last_id: _builtins.int = ...,
+        release_epoch: _builtins.int = ...,
+        metadata_version: _builtins.int = ...,
+        cluster_uuid: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "compatibility", b"compatibility", "has_more", b"has_more", "hidden_subjects", b"hidden_subjects", "last_id", b"last_id", "metadata_version", b"metadata_version", "release_epoch", b"release_epoch", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExportSchemasResponse: _TypeAlias = ExportSchemasResponse  # noqa: Y015
+
+@_typing.final
+class ImportSchemasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class CompatibilityEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: Global___Compatibility.ValueType
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___Compatibility.ValueType = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    LOCK_FIELD_NUMBER: _builtins.int
+    RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
+    LAST_ID_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    lock: _builtins.bool
+    """First of all, lock the registry: it takes no other new versions than those of this call. After ReleaseSchemas this has an
+    effect only with a higher release_epoch than the registry's: the source has taken over from it since.
+    """
+    release_epoch: _builtins.int
+    """of the source"""
+    last_id: _builtins.int
+    """ids up to this one are never given out here"""
+    validate_only: _builtins.bool
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
+        """Each after those to which it refers. A deletion of a version that is here already is followed only while the registry is
+        locked.
+        """
+
+    @_builtins.property
+    def compatibility(self) -> _containers.ScalarMap[_builtins.str, Global___Compatibility.ValueType]:
+        """By subject; the empty name is the cluster. Unless the registry is locked, only subjects that are new here get theirs."""
+
+    def __init__(
+        self,
+        *,
+        versions: _abc.Iterable[Global___SchemaVersion] | None = ...,
+        compatibility: _abc.Mapping[_builtins.str, Global___Compatibility.ValueType] | None = ...,
+        lock: _builtins.bool = ...,
+        release_epoch: _builtins.int = ...,
+        last_id: _builtins.int = ...,
+        validate_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "last_id", b"last_id", "lock", b"lock", "release_epoch", b"release_epoch", "validate_only", b"validate_only", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportSchemasRequest: _TypeAlias = ImportSchemasRequest  # noqa: Y015
+
+@_typing.final
+class ImportSchemasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    LOCKED_FIELD_NUMBER: _builtins.int
+    RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
+    COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    locked: _builtins.bool
+    release_epoch: _builtins.int
+    compatibility: Global___Compatibility.ValueType
+    """of the cluster"""
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___ImportedVersion]:
+        """one for each of the request"""
+
+    def __init__(
+        self,
+        *,
+        versions: _abc.Iterable[Global___ImportedVersion] | None = ...,
+        locked: _builtins.bool = ...,
+        release_epoch: _builtins.int = ...,
+        compatibility: Global___Compatibility.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "locked", b"locked", "release_epoch", b"release_epoch", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportSchemasResponse: _TypeAlias = ImportSchemasResponse  # noqa: Y015
+
+@_typing.final
+class ImportedVersion(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    outcome: Global___ImportOutcome.ValueType
+    detail: _builtins.str
+    """why; with ADDED: what is wrong with a schema that was stored nevertheless"""
+    def __init__(
+        self,
+        *,
+        outcome: Global___ImportOutcome.ValueType = ...,
+        detail: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "outcome", b"outcome"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportedVersion: _TypeAlias = ImportedVersion  # noqa: Y015
+
+@_typing.final
+class ReleaseSchemasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseSchemasRequest: _TypeAlias = ReleaseSchemasRequest  # noqa: Y015
+
+@_typing.final
+class ReleaseSchemasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WAS_LOCKED_FIELD_NUMBER: _builtins.int
+    was_locked: _builtins.bool
+    def __init__(
+        self,
+        *,
+        was_locked: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["was_locked", b"was_locked"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseSchemasResponse: _TypeAlias = ReleaseSchemasResponse  # noqa: Y015

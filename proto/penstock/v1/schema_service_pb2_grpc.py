@@ -71,6 +71,21 @@ class SchemaServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_schema__service__pb2.DeleteSchemasRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_schema__service__pb2.DeleteSchemasResponse.FromString,
                 _registered_method=True)
+        self.ExportSchemas = channel.unary_unary(
+                '/penstock.v1.SchemaService/ExportSchemas',
+                request_serializer=penstock_dot_v1_dot_schema__service__pb2.ExportSchemasRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_schema__service__pb2.ExportSchemasResponse.FromString,
+                _registered_method=True)
+        self.ImportSchemas = channel.unary_unary(
+                '/penstock.v1.SchemaService/ImportSchemas',
+                request_serializer=penstock_dot_v1_dot_schema__service__pb2.ImportSchemasRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_schema__service__pb2.ImportSchemasResponse.FromString,
+                _registered_method=True)
+        self.ReleaseSchemas = channel.unary_unary(
+                '/penstock.v1.SchemaService/ReleaseSchemas',
+                request_serializer=penstock_dot_v1_dot_schema__service__pb2.ReleaseSchemasRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_schema__service__pb2.ReleaseSchemasResponse.FromString,
+                _registered_method=True)
 
 
 class SchemaServiceServicer(object):
@@ -124,6 +139,29 @@ class SchemaServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportSchemas(self, request, context):
+        """The calls of mirrors: docs/schemas.md.
+
+        Returns the subjects that have changed, with everything that was registered before the call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ImportSchemas(self, request, context):
+        """Adds versions of another registry with their ids, whatever the modes are. It may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReleaseSchemas(self, request, context):
+        """Lets a registry that a mirror has locked give out ids again. They begin far above the copied ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_SchemaServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -161,6 +199,21 @@ def add_SchemaServiceServicer_to_server(servicer, server):
                     servicer.DeleteSchemas,
                     request_deserializer=penstock_dot_v1_dot_schema__service__pb2.DeleteSchemasRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_schema__service__pb2.DeleteSchemasResponse.SerializeToString,
+            ),
+            'ExportSchemas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportSchemas,
+                    request_deserializer=penstock_dot_v1_dot_schema__service__pb2.ExportSchemasRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_schema__service__pb2.ExportSchemasResponse.SerializeToString,
+            ),
+            'ImportSchemas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ImportSchemas,
+                    request_deserializer=penstock_dot_v1_dot_schema__service__pb2.ImportSchemasRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_schema__service__pb2.ImportSchemasResponse.SerializeToString,
+            ),
+            'ReleaseSchemas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReleaseSchemas,
+                    request_deserializer=penstock_dot_v1_dot_schema__service__pb2.ReleaseSchemasRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_schema__service__pb2.ReleaseSchemasResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -354,6 +407,87 @@ class SchemaService(object):
             '/penstock.v1.SchemaService/DeleteSchemas',
             penstock_dot_v1_dot_schema__service__pb2.DeleteSchemasRequest.SerializeToString,
             penstock_dot_v1_dot_schema__service__pb2.DeleteSchemasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportSchemas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.SchemaService/ExportSchemas',
+            penstock_dot_v1_dot_schema__service__pb2.ExportSchemasRequest.SerializeToString,
+            penstock_dot_v1_dot_schema__service__pb2.ExportSchemasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ImportSchemas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.SchemaService/ImportSchemas',
+            penstock_dot_v1_dot_schema__service__pb2.ImportSchemasRequest.SerializeToString,
+            penstock_dot_v1_dot_schema__service__pb2.ImportSchemasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReleaseSchemas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.SchemaService/ReleaseSchemas',
+            penstock_dot_v1_dot_schema__service__pb2.ReleaseSchemasRequest.SerializeToString,
+            penstock_dot_v1_dot_schema__service__pb2.ReleaseSchemasResponse.FromString,
             options,
             channel_credentials,
             insecure,

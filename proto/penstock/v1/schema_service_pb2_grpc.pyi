@@ -46,6 +46,15 @@ class SchemaServiceStub:
     SetCompatibility: _grpc.UnaryUnaryMultiCallable[_schema_service_pb2.SetCompatibilityRequest, _schema_service_pb2.SetCompatibilityResponse]
     DeleteSchemas: _grpc.UnaryUnaryMultiCallable[_schema_service_pb2.DeleteSchemasRequest, _schema_service_pb2.DeleteSchemasResponse]
     """Deletes versions of a subject. Their ids stay readable until they are deleted for good."""
+    ExportSchemas: _grpc.UnaryUnaryMultiCallable[_schema_service_pb2.ExportSchemasRequest, _schema_service_pb2.ExportSchemasResponse]
+    """The calls of mirrors: docs/schemas.md.
+
+    Returns the subjects that have changed, with everything that was registered before the call.
+    """
+    ImportSchemas: _grpc.UnaryUnaryMultiCallable[_schema_service_pb2.ImportSchemasRequest, _schema_service_pb2.ImportSchemasResponse]
+    """Adds versions of another registry with their ids, whatever the modes are. It may be repeated."""
+    ReleaseSchemas: _grpc.UnaryUnaryMultiCallable[_schema_service_pb2.ReleaseSchemasRequest, _schema_service_pb2.ReleaseSchemasResponse]
+    """Lets a registry that a mirror has locked give out ids again. They begin far above the copied ones."""
 
 @_typing.type_check_only
 class SchemaServiceAsyncStub(SchemaServiceStub):
@@ -65,6 +74,15 @@ class SchemaServiceAsyncStub(SchemaServiceStub):
     SetCompatibility: _aio.UnaryUnaryMultiCallable[_schema_service_pb2.SetCompatibilityRequest, _schema_service_pb2.SetCompatibilityResponse]  # type: ignore[assignment]
     DeleteSchemas: _aio.UnaryUnaryMultiCallable[_schema_service_pb2.DeleteSchemasRequest, _schema_service_pb2.DeleteSchemasResponse]  # type: ignore[assignment]
     """Deletes versions of a subject. Their ids stay readable until they are deleted for good."""
+    ExportSchemas: _aio.UnaryUnaryMultiCallable[_schema_service_pb2.ExportSchemasRequest, _schema_service_pb2.ExportSchemasResponse]  # type: ignore[assignment]
+    """The calls of mirrors: docs/schemas.md.
+
+    Returns the subjects that have changed, with everything that was registered before the call.
+    """
+    ImportSchemas: _aio.UnaryUnaryMultiCallable[_schema_service_pb2.ImportSchemasRequest, _schema_service_pb2.ImportSchemasResponse]  # type: ignore[assignment]
+    """Adds versions of another registry with their ids, whatever the modes are. It may be repeated."""
+    ReleaseSchemas: _aio.UnaryUnaryMultiCallable[_schema_service_pb2.ReleaseSchemasRequest, _schema_service_pb2.ReleaseSchemasResponse]  # type: ignore[assignment]
+    """Lets a registry that a mirror has locked give out ids again. They begin far above the copied ones."""
 
 class SchemaServiceServicer(metaclass=_abc_1.ABCMeta):
     """The schema registry: subjects with numbered versions of a schema, and rules for what the next version may change. Any
@@ -123,5 +141,32 @@ class SchemaServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_schema_service_pb2.DeleteSchemasResponse, _abc.Awaitable[_schema_service_pb2.DeleteSchemasResponse]]:
         """Deletes versions of a subject. Their ids stay readable until they are deleted for good."""
+
+    @_abc_1.abstractmethod
+    def ExportSchemas(
+        self,
+        request: _schema_service_pb2.ExportSchemasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_schema_service_pb2.ExportSchemasResponse, _abc.Awaitable[_schema_service_pb2.ExportSchemasResponse]]:
+        """The calls of mirrors: docs/schemas.md.
+
+        Returns the subjects that have changed, with everything that was registered before the call.
+        """
+
+    @_abc_1.abstractmethod
+    def ImportSchemas(
+        self,
+        request: _schema_service_pb2.ImportSchemasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_schema_service_pb2.ImportSchemasResponse, _abc.Awaitable[_schema_service_pb2.ImportSchemasResponse]]:
+        """Adds versions of another registry with their ids, whatever the modes are. It may be repeated."""
+
+    @_abc_1.abstractmethod
+    def ReleaseSchemas(
+        self,
+        request: _schema_service_pb2.ReleaseSchemasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_schema_service_pb2.ReleaseSchemasResponse, _abc.Awaitable[_schema_service_pb2.ReleaseSchemasResponse]]:
+        """Lets a registry that a mirror has locked give out ids again. They begin far above the copied ones."""
 
 def add_SchemaServiceServicer_to_server(servicer: SchemaServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1641,22 +1641,28 @@ class ConfigureSchemas(_message.Message):
     SUBJECT_FIELD_NUMBER: _builtins.int
     COMPATIBILITY_FIELD_NUMBER: _builtins.int
     MODE_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
     subject: _builtins.str
     """empty: all"""
     compatibility: _builtins.int
     """penstock.v1.Compatibility; 0: none of its own"""
     mode: _builtins.int
     """SchemaMode; 0: none of its own"""
+    @_builtins.property
+    def mirror(self) -> Global___SchemaMirrorChange:
+        """instead of the others; feature level 14"""
+
     def __init__(
         self,
         *,
         subject: _builtins.str = ...,
         compatibility: _builtins.int | None = ...,
         mode: _builtins.int | None = ...,
+        mirror: Global___SchemaMirrorChange | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_compatibility", b"_compatibility", "_mode", b"_mode", "compatibility", b"compatibility", "mode", b"mode"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_compatibility", b"_compatibility", "_mode", b"_mode", "compatibility", b"compatibility", "mirror", b"mirror", "mode", b"mode"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compatibility", b"_compatibility", "_mode", b"_mode", "compatibility", b"compatibility", "mode", b"mode", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compatibility", b"_compatibility", "_mode", b"_mode", "compatibility", b"compatibility", "mirror", b"mirror", "mode", b"mode", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__compatibility: _TypeAlias = _typing.Literal["compatibility"]  # noqa: Y015
     _WhichOneofArgType__compatibility: _TypeAlias = _typing.Literal["_compatibility", b"_compatibility"]  # noqa: Y015
@@ -1670,6 +1676,40 @@ class ConfigureSchemas(_message.Message):
 Global___ConfigureSchemas: _TypeAlias = ConfigureSchemas  # noqa: Y015
 
 @_typing.final
+class SchemaMirrorChange(_message.Message):
+    """What a mirror changes of the schema registry as a whole."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCK_FIELD_NUMBER: _builtins.int
+    RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
+    LAST_SCHEMA_ID_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    lock: _builtins.bool
+    """unless it was released, and the source's release_epoch is not above its own"""
+    release_epoch: _builtins.int
+    """of the source"""
+    last_schema_id: _builtins.int
+    """raises the registry's to this one"""
+    release: _builtins.bool
+    """instead of the others"""
+    def __init__(
+        self,
+        *,
+        lock: _builtins.bool = ...,
+        release_epoch: _builtins.int = ...,
+        last_schema_id: _builtins.int = ...,
+        release: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_schema_id", b"last_schema_id", "lock", b"lock", "release", b"release", "release_epoch", b"release_epoch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SchemaMirrorChange: _TypeAlias = SchemaMirrorChange  # noqa: Y015
+
+@_typing.final
 class SchemaRegistryRecord(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1679,6 +1719,8 @@ class SchemaRegistryRecord(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     SCHEMAS_FIELD_NUMBER: _builtins.int
     SUBJECTS_FIELD_NUMBER: _builtins.int
+    LOCKED_FIELD_NUMBER: _builtins.int
+    RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
     last_schema_id: _builtins.int
     config_epoch: _builtins.int
     """index of the last change of the rules"""
@@ -1686,6 +1728,9 @@ class SchemaRegistryRecord(_message.Message):
     """penstock.v1.Compatibility; 0: the default"""
     mode: _builtins.int
     """SchemaMode; 0: the default"""
+    locked: _builtins.bool
+    """by a mirror"""
+    release_epoch: _builtins.int
     @_builtins.property
     def schemas(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredSchema]:
         """by schema_id"""
@@ -1703,10 +1748,12 @@ class SchemaRegistryRecord(_message.Message):
         mode: _builtins.int = ...,
         schemas: _abc.Iterable[Global___StoredSchema] | None = ...,
         subjects: _abc.Iterable[Global___SubjectRecord] | None = ...,
+        locked: _builtins.bool = ...,
+        release_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "config_epoch", b"config_epoch", "last_schema_id", b"last_schema_id", "mode", b"mode", "schemas", b"schemas", "subjects", b"subjects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "config_epoch", b"config_epoch", "last_schema_id", b"last_schema_id", "locked", b"locked", "mode", b"mode", "release_epoch", b"release_epoch", "schemas", b"schemas", "subjects", b"subjects"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

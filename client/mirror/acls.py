@@ -1,0 +1,257 @@
+"""Copies the ACLs of a mirror's source, once. Nobody may do more with the mirrored topics here than at the source.
+
+ACLs of topics follow the mirror's names, and those of topics that are not mirrored are left out. An ACL that denies is
+never left out while one that it limits is copied. Nothing is removed here, and nobody becomes an administrator.
+"""
+
+import ipaddress
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import astuple, dataclass, replace
+from typing import NamedTuple
+
+from penstock.client.admin import Admin
+from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.source import MirrorSource
+from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME
+from penstock.protocol.printable import command_line, printable
+
+ACLS_IN_REQUEST = 200
+NAMED = 10
+"""Of the principals or resources in one note."""
+ANY, ANYONE = "*", "User:*"
+_COMMON_NAME = re.compile(r'User:CN=([^,+=\\"*]+)')
+_IMPLIED_BY = {"describe": {"read", "write", "delete", "alter"}, "describe_configs": {"alter_configs"}}
+
+
+@dataclass(frozen=True, slots=True)
+class AclCopy:
+    """What copying the ACLs did, or would do."""
+
+    added: int
+    """ACLs that are new here. One of the source may become several."""
+    present: int
+    """ACLs that were here already."""
+    left_out: int
+    """ACLs of the source that are not copied."""
+    notes: Sequence[str] = ()
+    """Sentences that the operator must see, the most urgent first."""
+
+
+class AclPlan(NamedTuple):
+    """The ACLs that the target needs. Those that deny come first, so that an interrupted copy allows no more."""
+
+    acls: list[Acl]
+    left_out: int
+    notes: list[str]
+
+
+async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str], *, validate_only: bool) -> AclCopy:
+    """Add the source's ACLs. It may be repeated. Raises MirrorError and PenstockError.
+
+    `names`: the mirrored topics of the source, and their names here. With `validate_only` nothing is changed.
+    """
+    found, without_equal = await source.acls()
+    plan = plan_acls(found, names)
+    here = set(await target.list_acls())
+    new = [acl for acl in plan.acls if acl not in here]
+    if new and len(here) + len(new) > MAX_ACLS:
+        text = f"this cluster would have {len(here) + len(new)} ACLs, the limit is {MAX_ACLS}"
+        raise MirrorError(f"{text}: replace some at the source with prefixed ones, or mirror fewer topics")
+    notes = [*plan.notes, *without_equal, *(await _target_notes(target, plan.acls) if plan.acls else ())]
+    if not validate_only:
+        for first in range(0, len(new), ACLS_IN_REQUEST):
+            await target.add_acls(new[first : first + ACLS_IN_REQUEST])
+    left_out = plan.left_out + len(without_equal)
+    return AclCopy(len(new), len(plan.acls) - len(new), left_out, tuple(map(printable, notes)))
+
+
+async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
+    notes = []
+    users = await target.list_users()
+    known = {ANYONE, "User:ANONYMOUS", *(f"User:{user.name}" for user in users)}
+    known |= {f"Role:{role}" for user in users for role in user.roles}
+    unknown = {acl.principal for acl in acls} - known
+    if missing := {name for name in unknown if name.startswith("User:")}:
+        notes.append(
+            f"users and passwords are not copied, and these do not exist here: {_some(missing)}. Create them, unless "
+            "they have certificates or tokens of an identity provider"
+        )
+    if roles := unknown - missing:
+        notes.append(f"no user here has these roles, so their ACLs neither allow nor deny anything yet: {_some(roles)}")
+    if not (await target.identity()).access_control:
+        notes.append("this cluster has no access control, so ACLs have no effect yet")
+    return notes
+
+
+# ---- Which ACLs the target needs. Pure.
+
+
+def plan_acls(found: Iterable[Acl], names: Mapping[str, str]) -> AclPlan:
+    """Return the ACLs that give everybody the same rights to the mirrored topics under their names here."""
+    source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
+    withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
+    allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
+    patterns = {one for made in allowing.values() for one in made if _is_pattern(one)}
+    denying = {acl: renaming.denying(acl, patterns) for acl in source if acl.denies}
+    for acl, made in denying.items():
+        if problem := next(filter(None, map(_problem, made)), None):
+            withheld[acl] = problem
+            limited = [other for other, ours in allowing.items() if any(_limits(a, b) for a in made for b in ours)]
+            withheld |= dict.fromkeys(limited, f"{_text(acl)} limits it, and cannot be copied")
+    withheld |= {acl: problem for acl, made in allowing.items() for problem in map(_problem, made) if problem}
+    copied = {acl: made for acl, made in (denying | allowing).items() if made and acl not in withheld}
+    acls = [one for made in copied.values() for one in made]
+    acls = list(dict.fromkeys(one for acl in acls for one in _for_certificates(acl)))
+    notes = [
+        *_fence_notes(copied, names),
+        *(f"{_text(acl)} is not copied: {why}" for acl, why in withheld.items()),
+        *_other_notes(copied, [acl for acl in source if acl not in copied and acl not in withheld], renaming),
+    ]
+    return AclPlan(acls, len(source) - len(copied), notes)
+
+
+class TopicRenaming:
+    """What ACLs become under the names that the mirrored topics have here."""
+
+    def __init__(self, names: Mapping[str, str]) -> None:
+        self._names = names
+        self._names_here = set(names.values())
+        prefixes = {here.removesuffix(name) if here.endswith(name) else None for name, here in names.items()}
+        self.prefix = prefixes.pop() if len(prefixes) == 1 else None
+        """What all names get in front, which may be nothing. None: they are renamed in other ways."""
+
+    def allowing(self, acl: Acl) -> list[Acl]:
+        """Return the ACLs that concern those mirrored topics here which this one concerns at the source."""
+        if acl.resource_type != "topic":
+            return [acl]
+        if not _is_pattern(acl):
+            here = self._names.get(acl.resource_name)
+            return [] if here is None else [replace(acl, resource_name=here)]
+        meant = {here for name, here in self._names.items() if _concerns(acl, name)}
+        if meant and self.prefix is not None:
+            return [self._with_prefix(acl)]
+        if meant and meant == {here for here in self._names_here if _concerns(acl, here)}:
+            return [acl]
+        return [replace(acl, resource_name=here, prefixed=False) for here in sorted(meant)]
+
+    def denying(self, acl: Acl, allowed: Collection[Acl]) -> list[Acl]:
+        """Return the same, and what limits the `allowed` patterns, which also concern topics that are not mirrored."""
+        made, whole = self.allowing(acl), self._with_prefix(acl)
+        is_replaced = not _is_pattern(acl) and (
+            acl.resource_name in self._names or whole.resource_name in self._names_here
+        )
+        if acl.resource_type != "topic" or whole in made or is_replaced:
+            return made
+        return [*made, whole] if any(_limits(whole, other) for other in allowed) else made
+
+    def _with_prefix(self, acl: Acl) -> Acl:
+        if not self.prefix:
+            return acl
+        if acl.resource_name == ANY and not acl.prefixed:
+            return replace(acl, resource_name=self.prefix, prefixed=True)
+        return replace(acl, resource_name=self.prefix + acl.resource_name)
+
+
+def _is_pattern(acl: Acl) -> bool:
+    return acl.prefixed or acl.resource_name == ANY
+
+
+def _concerns(acl: Acl, name: str) -> bool:
+    return name.startswith(acl.resource_name) if acl.prefixed else acl.resource_name in {name, ANY}
+
+
+def _limits(denying: Acl, allowing: Acl) -> bool:
+    """Whether the first may deny somebody something that the second allows. Any user may be in a role or a group."""
+    principals = {denying.principal, allowing.principal} - {ANYONE}
+    are_others = len(principals) > 1 and all(one.startswith("User:") for one in principals)
+    if denying.resource_type != allowing.resource_type or are_others:
+        return False
+    operations = {"all", denying.operation, *_IMPLIED_BY.get(denying.operation, ())}
+    meet = _concerns(denying, allowing.resource_name) or _concerns(allowing, denying.resource_name)
+    return meet and (denying.operation == "all" or allowing.operation in operations)
+
+
+def _why_not_allowed(acl: Acl) -> str | None:
+    if acl.resource_type == "cluster" and acl.operation in {"all", "alter"}:
+        return (
+            "here it lets a user change users and ACLs, which makes it an administrator. If that is meant, add it with "
+            "`penstock acl add`"
+        )
+    if acl.resource_type == "cluster" and acl.operation == "cluster_action":
+        return "it is for the source's brokers"
+    return None
+
+
+def _problem(acl: Acl) -> str | None:
+    """Return why a node would refuse the ACL."""
+    if not acl.principal.startswith(("User:", "Role:")) or not len("User:") < len(acl.principal) <= MAX_USER_NAME:
+        return f"principals here are User:NAME or Role:NAME, with at most {MAX_USER_NAME} characters"
+    if acl.operation not in OPERATIONS or acl.resource_type not in RESOURCE_TYPES:
+        return "its operation or its type of resource does not exist here"
+    if not 0 < len(acl.resource_name) <= MAX_USER_NAME:
+        return f"names of resources here have 1 to {MAX_USER_NAME} characters"
+    if acl.resource_type == "cluster" and (acl.prefixed or acl.resource_name != CLUSTER_NAME):
+        return f"the only name of the cluster here is {CLUSTER_NAME!r}"
+    try:
+        if acl.host != ANY:
+            ipaddress.ip_address(acl.host.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        return "a host here is one IP address"
+    return None
+
+
+def _for_certificates(acl: Acl) -> Iterator[Acl]:
+    """Kafka calls the owner of the certificate `CN=alice` so; here it is `alice`, unless rules say otherwise."""
+    yield acl
+    if (named := _COMMON_NAME.fullmatch(acl.principal)) and named[1] != "ANONYMOUS":
+        yield replace(acl, principal=f"User:{named[1]}")
+
+
+def _fence_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:
+    """Before a promotion, producers are denied at the source. No ACL says whether it was made for that."""
+    for acl, made in copied.items():
+        is_fence = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
+        if is_fence and any(_concerns(acl, name) for name in names):
+            command = command_line("penstock acl remove", acl.principal, options=f"--deny --{acl.operation} topic:NAME")
+            too = ", and the mirror's user unless it is an administrator" if acl.principal == ANYONE else ""
+            resources = _some(one.resource_name + ANY * one.prefixed for one in made)
+            yield (
+                f"{_text(acl)} is copied, so it stops these producers here too{too}. If it was meant to stop them "
+                f"only at the source, run `{command}` here for {resources}"
+            )
+
+
+def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: TopicRenaming) -> Iterator[str]:
+    wide = [
+        acl for acl in copied if acl.resource_name == ANY and not (acl.resource_type == "topic" and renaming.prefix)
+    ]
+    if wide:
+        principals = _some(acl.principal for acl in wide)
+        yield f"ACLs for `*` also concern what this cluster has of its own; these have some: {principals}"
+    if strong := [
+        acl for acl in copied if acl.resource_type == "cluster" and acl.operation == "alter_configs" and not acl.denies
+    ]:
+        yield f"these may change quotas and the schema registry's rules here: {_some(acl.principal for acl in strong)}"
+    if subjects := [acl.principal for acl in copied if acl.principal.startswith("User:") and "=" in acl.principal]:
+        yield (
+            f"these are subjects of certificates: {_some(subjects)}. Here `CN=alice` is the user `alice`, who gets its "
+            "ACLs too; other subjects are used whole, unless `certificate_names` has rules for them"
+        )
+    if unrelated:
+        resources = _some(acl.resource_name + ANY * acl.prefixed for acl in unrelated)
+        yield f"ACLs of topics that are not mirrored are left out: {resources}"
+
+
+def _text(acl: Acl) -> str:
+    resource = f"{acl.resource_type} {acl.resource_name + ANY * acl.prefixed!r}"
+    host = "" if acl.host == ANY else f" from {acl.host!r}"
+    verb = "denies" if acl.denies else "allows"
+    return f"the ACL that {verb} {acl.principal!r} {acl.operation.upper()} on {resource}{host}"
+
+
+def _some(names: Iterable[str]) -> str:
+    ordered = sorted(set(names))
+    more = len(ordered) - NAMED
+    return ", ".join(map(repr, ordered[:NAMED])) + (f" and {more} more" if more > 0 else "")

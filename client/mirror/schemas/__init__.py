@@ -1,0 +1,8 @@
+"""Copies the schemas of a mirror's source with their ids, before the records that name them (rule 67)."""
+
+from penstock.client.mirror.schemas.from_penstock import PenstockSchemaCopier
+from penstock.client.mirror.schemas.from_registry import RegistrySchemaCopier
+from penstock.client.mirror.schemas.registry_settings import RegistrySettings
+from penstock.client.mirror.schemas.writer import SchemaPlan, release_schemas
+
+__all__ = ["PenstockSchemaCopier", "RegistrySchemaCopier", "RegistrySettings", "SchemaPlan", "release_schemas"]

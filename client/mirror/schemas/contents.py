@@ -1,0 +1,88 @@
+"""What a mirror has read of a registry, and the order and the portions in which it is sent. Pure."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from penstock.client.mirror.errors import MirrorError
+from penstock.protocol.limits import MAX_SCHEMA_VERSIONS
+from penstock.v1 import schema_service_pb2 as pb
+
+MAX_SOURCE_SCHEMA_BYTES = 256 * 1024 * 1024
+"""Of all versions of a source. The mirror has them in memory."""
+PORTION_VERSIONS = 50
+"""In a request, not counting what they refer to. Each is a command of the target's metadata."""
+PORTION_BYTES = 2 * 1024 * 1024
+
+
+class VersionKey(NamedTuple):
+    """A version of a subject."""
+
+    subject: str
+    version: int
+
+
+def key_of(named: pb.SchemaVersion | pb.SchemaReference) -> VersionKey:
+    """Return which version it is, or refers to."""
+    return VersionKey(named.subject, named.version)
+
+
+@dataclass(slots=True)
+class RegistryContents:
+    """The versions and settings of a source's registry. It may keep some that the source has deleted for good."""
+
+    versions: dict[VersionKey, pb.SchemaVersion] = field(default_factory=dict)
+    """Changed by `put` alone. The messages never change."""
+    compatibility: "dict[str, pb.Compatibility.ValueType]" = field(default_factory=dict)
+    """By subject. The empty name: that of the registry."""
+    last_id: int = 0
+    """The highest id that the source is known to have given out."""
+    release_epoch: int = 0
+    notes: dict[str, None] = field(default_factory=dict)
+    """Sentences about what cannot move as it is."""
+    size: int = 0
+
+    def put(self, version: pb.SchemaVersion) -> None:
+        """Add or replace a version. Raises MirrorError above the limits."""
+        former = self.versions.get(key_of(version))
+        self.size += version.ByteSize() - (former.ByteSize() if former is not None else 0)
+        self.versions[key_of(version)] = version
+        self.last_id = max(self.last_id, version.id)
+        if len(self.versions) > MAX_SCHEMA_VERSIONS or self.size > MAX_SOURCE_SCHEMA_BYTES:
+            raise MirrorError(
+                f"the source has more than {MAX_SCHEMA_VERSIONS} versions of schemas, or more than "
+                f"{MAX_SOURCE_SCHEMA_BYTES >> 20} MiB of them: delete those for good that no record needs"
+            )
+
+
+def with_references(
+    key: VersionKey, versions: Mapping[VersionKey, pb.SchemaVersion], seen: set[VersionKey]
+) -> Iterator[VersionKey]:
+    """Yield a version after all that it refers to, directly or not. Leaves out those in `seen`, and adds to it."""
+    steps = [(key, False)]
+    while steps:
+        key, is_ready = steps.pop()
+        if is_ready:
+            yield key
+        elif key in versions and key not in seen:
+            seen.add(key)
+            steps.append((key, True))
+            steps += [(key_of(reference), False) for reference in reversed(versions[key].schema.references)]
+
+
+def portions(
+    keys: Iterable[VersionKey], versions: Mapping[VersionKey, pb.SchemaVersion]
+) -> Iterator[list[pb.SchemaVersion]]:
+    """Yield these versions for requests. Each portion has all that it refers to, so it can be judged by itself."""
+    portion: list[pb.SchemaVersion] = []
+    seen: set[VersionKey] = set()
+    count = size = 0
+    for key in keys:
+        added = [versions[one] for one in with_references(key, versions, seen)]
+        portion += added
+        count, size = count + 1, size + sum(version.ByteSize() for version in added)
+        if count >= PORTION_VERSIONS or size >= PORTION_BYTES or len(portion) >= 10 * PORTION_VERSIONS:
+            yield portion
+            portion, seen, count, size = [], set(), 0, 0
+    if portion:
+        yield portion

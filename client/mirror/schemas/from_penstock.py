@@ -1,0 +1,116 @@
+"""Copies the schemas of another Penstock cluster. It needs no clock and no thread."""
+
+from collections.abc import Callable
+
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.errors import is_retriable, is_unknown
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.schemas.contents import RegistryContents
+from penstock.client.mirror.schemas.writer import SchemaPlan, SchemaWriter
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1 import schema_service_pb2 as pb
+
+ROUNDS = 20
+"""Of reading several pages, while so much changes at the source that the changes again have several."""
+
+
+class PenstockSchemaCopier:
+    """The `SchemaCopier` of a Penstock cluster. If nothing is new, `copy` is one call to the source.
+
+    The source's user needs DESCRIBE on the cluster and READ on all subjects; the target's needs ALTER on the cluster.
+    """
+
+    def __init__(self, source: BackupAdmin, target: BackupAdmin, *, tell: Callable[[str], None] | None = None) -> None:
+        """`tell` gets sentences about what cannot be copied as it is. None: they are logged."""
+        self._source = source
+        self._writer = SchemaWriter(target, tell)
+        self._contents = RegistryContents()
+        self._version = 0
+        """Of the source's metadata: `_contents` has all changes up to it."""
+        self._is_written = True
+        self._cluster_uuid = ""
+
+    async def plan(self) -> SchemaPlan:
+        """Return what `copy` would do. Changes nothing. Raises what `copy` raises, but not for conflicts."""
+        await self._read()
+        return await self._writer.plan(self._contents)
+
+    async def copy(self) -> None:
+        """See SchemaCopier."""
+        try:
+            await self._read()
+            if not self._is_written:
+                await self._writer.write(self._contents)
+                self._is_written = True
+        except SourceUnavailableError:
+            raise
+        except MirrorError:  # the operator may mend it by deleting at the source, which no later answer would show
+            self._contents, self._version = RegistryContents(), 0
+            raise
+
+    async def _read(self) -> None:
+        try:
+            await self._read_changes()
+        except PenstockError as error:
+            if error.reason is not Reason.UNSUPPORTED:
+                raise _source_error(error) from error
+            await self._check_old_source()
+
+    async def _read_changes(self) -> None:
+        """Read until one page has all changes: several pages are of several moments, and may lack a reference."""
+        for _ in range(ROUNDS):
+            first = page = await self._read_page(pb.ExportSchemasRequest(changed_after=self._version))
+            while page.has_more:
+                last = page.versions[-1]
+                page = await self._read_page(
+                    pb.ExportSchemasRequest(
+                        changed_after=self._version, after_subject=last.subject, after_version=last.version
+                    )
+                )
+            self._version = first.metadata_version
+            if not first.has_more:
+                return
+        raise SourceUnavailableError("the source's schemas change faster than they can be read")
+
+    async def _read_page(self, request: pb.ExportSchemasRequest) -> pb.ExportSchemasResponse:
+        page = await self._source.export_schemas(request)
+        if self._cluster_uuid not in {"", page.cluster_uuid}:
+            raise MirrorError("another cluster answers at the source's address: check the address")
+        self._cluster_uuid = page.cluster_uuid
+        if page.hidden_subjects:
+            raise MirrorError(
+                f"the mirror's user may not read {page.hidden_subjects} of the source's subjects, whose schemas "
+                "records may name: allow it READ on `subject:*` there"
+            )
+        contents = self._contents
+        is_same = (page.last_id, page.release_epoch) == (contents.last_id, contents.release_epoch)
+        if page.versions or not is_same or not page.compatibility.items() <= contents.compatibility.items():
+            self._is_written = False
+        for version in page.versions:
+            contents.put(version)
+        contents.compatibility.update(page.compatibility)
+        contents.last_id, contents.release_epoch = page.last_id, page.release_epoch
+        return page
+
+    async def _check_old_source(self) -> None:
+        """Accept a source without ExportSchemas for as long as it has no schemas."""
+        try:
+            try:
+                await self._source.get_schema(1)  # a node catches up before it says that an id is unknown
+            except PenstockError as error:
+                if error.reason is not Reason.UNKNOWN_SCHEMA:
+                    raise
+                if not (await self._source.list_subjects(include_deleted=True)).subjects:
+                    return
+        except PenstockError as error:
+            raise _source_error(error) from error
+        raise MirrorError(
+            "the source has schemas, and a version before 0.12, which cannot give them to a mirror: upgrade it, or "
+            "give the mirror the address of its HTTP port for schemas as that of a schema registry"
+        )
+
+
+def _source_error(error: PenstockError) -> MirrorError:
+    kind = SourceUnavailableError if is_retriable(error) or is_unknown(error) else MirrorError
+    return kind(f"the source's schemas cannot be read: {error}")

@@ -1,0 +1,198 @@
+"""Writes what was read of a source's registry to the target, for both kinds of source.
+
+The target judges everything that is new before anything is changed. A subject with a conflict stays as it is. A
+registry that no mirror has written to yet stays as it is altogether, and is not locked.
+"""
+
+import logging
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.schemas.contents import (
+    PORTION_VERSIONS,
+    RegistryContents,
+    VersionKey,
+    key_of,
+    portions,
+    with_references,
+)
+from penstock.protocol.printable import printable
+from penstock.v1 import schema_service_pb2 as pb
+
+log = logging.getLogger("penstock.client")
+
+NAMED_CONFLICTS = 3
+"""In the message of an error."""
+_Outcomes = dict[VersionKey, pb.ImportedVersion]
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaPlan:
+    """What copying the schemas would do."""
+
+    subjects: int
+    """Of the source, as are the next two. Deleted ones count."""
+    versions: int
+    schemas: int
+    """Different ids."""
+    new_versions: int
+    """Those that would be added here."""
+    conflicts: Sequence[str] = ()
+    """A sentence for each version that would stop the mirror."""
+    notes: Sequence[str] = ()
+    """A sentence for each other thing that the operator should know."""
+
+
+async def release_schemas(target: BackupAdmin) -> bool:
+    """Let the target's registry give out ids, far above the copied ones. Return whether a mirror had locked it.
+
+    It needs no source, and may be repeated. A mirror that goes on, or starts again, does not lock the registry again.
+    Raises PenstockError.
+    """
+    return await target.release_schemas()
+
+
+class SchemaWriter:
+    """The writer of one source's schemas. It remembers what the target has taken, and sends only the rest."""
+
+    def __init__(self, target: BackupAdmin, tell: Callable[[str], None] | None) -> None:
+        """`tell` gets each sentence for the operator once. None: they are logged as warnings."""
+        self._target = target
+        self._tell = tell or log.warning
+        self._versions: dict[VersionKey, pb.SchemaVersion] = {}
+        self._levels: dict[str, int] = {}
+        self._header = pb.ImportSchemasRequest()
+        self._told: set[str] = set()
+
+    async def plan(self, source: RegistryContents) -> SchemaPlan:
+        """Return what `write` would do. Changes nothing."""
+        outcomes, target = await self._judge(sorted(source.versions), source)
+        notes = [*source.notes, *_notes(outcomes, source)]
+        if target is not None:
+            notes += _registry_notes(source, target)
+        return SchemaPlan(
+            subjects=len({key.subject for key in source.versions}),
+            versions=len(source.versions),
+            schemas=len({version.id for version in source.versions.values()}),
+            new_versions=sum(one.outcome == pb.IMPORT_OUTCOME_ADDED for one in outcomes.values()),
+            conflicts=tuple(_conflicts(outcomes, source).values()),
+            notes=tuple(map(printable, notes)),
+        )
+
+    async def write(self, source: RegistryContents) -> None:
+        """Give the target what it lacks. Raises PenstockError, and MirrorError after copying what has no conflict."""
+        changed = sorted(key for key, version in source.versions.items() if self._versions.get(key) != version)
+        judged, target = await self._judge(changed, source)
+        conflicts = _conflicts(judged, source)
+        if conflicts and target is not None and not (target.locked or target.release_epoch):
+            raise _conflict_error(conflicts.values())
+        blocked = {key.subject for key in conflicts}
+        await self._write_settings(source, blocked)
+        allowed = [key for key in changed if key.subject not in blocked]
+        outcomes = await self._write_versions(allowed, _usable(source, judged, blocked), source)
+        for note in (*source.notes, *_notes(outcomes, source)):
+            if note not in self._told:
+                self._told.add(note)
+                self._tell(printable(note))
+        if conflicts := conflicts | _conflicts(outcomes, source):
+            raise _conflict_error(conflicts.values())
+
+    async def _judge(
+        self, keys: Iterable[VersionKey], source: RegistryContents
+    ) -> tuple[_Outcomes, pb.ImportSchemasResponse | None]:
+        """Return what would become of these versions, and the last answer."""
+        outcomes: _Outcomes = {}
+        answer = None
+        for portion in portions(keys, source.versions):
+            answer = await self._target.import_schemas(pb.ImportSchemasRequest(versions=portion, validate_only=True))
+            outcomes.update(zip(map(key_of, portion), answer.versions, strict=True))
+        return outcomes, answer
+
+    async def _write_settings(self, source: RegistryContents, blocked: Collection[str]) -> None:
+        """Lock the registry and reserve the source's ids, then set levels. A source without schemas only reserves."""
+        header = pb.ImportSchemasRequest(last_id=source.last_id)
+        if source.versions:
+            header.lock, header.release_epoch = True, source.release_epoch
+        if header != self._header:
+            await self._target.import_schemas(header)
+            self._header = header
+        wanted = source.compatibility.items() if source.versions else ()
+        left = iter(
+            [(name, level) for name, level in wanted if self._levels.get(name) != level and name not in blocked]
+        )
+        while levels := dict(islice(left, PORTION_VERSIONS)):
+            await self._target.import_schemas(pb.ImportSchemasRequest(compatibility=levels))
+            self._levels.update(levels)
+
+    async def _write_versions(
+        self, keys: Iterable[VersionKey], usable: Mapping[VersionKey, pb.SchemaVersion], source: RegistryContents
+    ) -> _Outcomes:
+        outcomes: _Outcomes = {}
+        whole = [key for key in keys if all(one in usable for one in with_references(key, source.versions, set()))]
+        for portion in portions(whole, usable):
+            answer = await self._target.import_schemas(pb.ImportSchemasRequest(versions=portion))
+            for version, imported in zip(portion, answer.versions, strict=True):
+                outcomes.setdefault(key_of(version), imported)
+                if imported.outcome != pb.IMPORT_OUTCOME_CONFLICT:
+                    self._versions[key_of(version)] = version
+        return outcomes
+
+
+def _usable(
+    source: RegistryContents, judged: _Outcomes, blocked: Collection[str]
+) -> dict[VersionKey, pb.SchemaVersion]:
+    """Return the versions that may be sent. Of a subject with a conflict: only those that would change nothing."""
+    return {
+        key: version
+        for key, version in source.versions.items()
+        if key.subject not in blocked
+        or (key in judged and judged[key].outcome == pb.IMPORT_OUTCOME_PRESENT and not version.deleted)
+    }
+
+
+def _name(key: VersionKey, source: RegistryContents) -> str:
+    return f"version {key.version} of subject {key.subject!r} (schema {source.versions[key].id})"
+
+
+def _conflicts(outcomes: _Outcomes, source: RegistryContents) -> dict[VersionKey, str]:
+    return {
+        key: printable(f"{_name(key, source)} of the source cannot be copied: {imported.detail}")
+        for key, imported in outcomes.items()
+        if imported.outcome == pb.IMPORT_OUTCOME_CONFLICT
+    }
+
+
+def _conflict_error(conflicts: Collection[str]) -> MirrorError:
+    more = len(conflicts) - NAMED_CONFLICTS
+    named = "; ".join(islice(conflicts, NAMED_CONFLICTS)) + (f"; and {more} more" if more > 0 else "")
+    return MirrorError(
+        f"{named}. If no record here needs what is in the way, remove it with `penstock schema delete`, then again "
+        "with `--permanent`, and start the mirror again. Otherwise mirror into a cluster that has no schemas"
+    )
+
+
+def _notes(outcomes: _Outcomes, source: RegistryContents) -> Iterable[str]:
+    for key, imported in outcomes.items():
+        if imported.outcome == pb.IMPORT_OUTCOME_LEFT_OUT:
+            yield f"{_name(key, source)} is left out, so readers here may not find its id: {imported.detail}"
+        elif imported.outcome == pb.IMPORT_OUTCOME_ADDED and imported.detail:
+            yield (
+                f"{_name(key, source)} is copied unchecked, and no new version can be compared with it: "
+                f"{imported.detail}"
+            )
+
+
+def _registry_notes(source: RegistryContents, target: pb.ImportSchemasResponse) -> Iterable[str]:
+    if not target.locked and 0 < target.release_epoch >= source.release_epoch:
+        yield "the registry here was promoted: it gives out its own ids, and takes only new versions from the source"
+        return
+    yield "the registry here takes no new schemas from programs until `penstock mirror promote --schemas`"
+    level = source.compatibility.get("", target.compatibility)
+    if level != target.compatibility:
+        before, after = (
+            pb.Compatibility.Name(one).removeprefix("COMPATIBILITY_") for one in (target.compatibility, level)
+        )
+        yield f"the compatibility of all subjects here that have none of their own changes from {before} to {after}"

@@ -1,0 +1,291 @@
+"""Adds the versions of another registry with their ids, for a mirror (rule 67).
+
+No id and no version that is here ever gets other content. Modes and compatibility do not restrict an import: the source
+has checked its schemas, and records name them. For the same reason a text that this registry cannot parse is stored as
+it is. Every step may be repeated, also by two mirrors at once.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from penstock.internal.v1 import controller_pb2
+from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.schemas.checking import fingerprint
+from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
+from penstock.node.schemas.formats import NAMES
+from penstock.node.schemas.registrar import ATTEMPTS, SchemaRegistrar
+from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, check_subject, resolve
+from penstock.protocol.compression import compress
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_IMPORTS
+from penstock.protocol.reasons import Reason
+from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata import apply_schemas
+from penstock.raft.metadata.command import FRAME_BYTES, MIRROR_LEVEL, CommandRefused, check_level
+from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.schemas import SchemaRegistryImage, fingerprint_for_id, is_same_content
+from penstock.v1 import schema_service_pb2 as pb
+from penstock.v1.record_pb2 import COMPRESSION_ZSTD
+
+_PRESENT, _ADDED = pb.IMPORT_OUTCOME_PRESENT, pb.IMPORT_OUTCOME_ADDED
+_LEFT_OUT, _CONFLICT = pb.IMPORT_OUTCOME_LEFT_OUT, pb.IMPORT_OUTCOME_CONFLICT
+
+
+def draft_of(schema: pb.Schema) -> SubmittedSchema:
+    """Read a schema of the gRPC API."""
+    references = tuple(UnresolvedSchemaReference(ref.name, ref.subject, ref.version) for ref in schema.references)
+    return SubmittedSchema(schema.type or pb.SCHEMA_TYPE_AVRO, schema.text, references)
+
+
+class ImportDestination(Protocol):
+    """The registry into which versions are imported."""
+
+    @property
+    def registry(self) -> SchemaRegistryImage:
+        """What it has now."""
+        ...
+
+    async def register(self, command: metadata.RegisterSchema) -> bool:
+        """Add a version. False: the command was made for outdated metadata. Raises SchemaRegistryError."""
+        ...
+
+
+class ClusterRegistry:
+    """The `ImportDestination` that is the cluster's registry."""
+
+    def __init__(self, registrar: SchemaRegistrar, timeout_s: float) -> None:
+        self._registrar = registrar
+        self._timeout_s = timeout_s
+
+    @property
+    def registry(self) -> SchemaRegistryImage:
+        """See ImportDestination."""
+        return self._registrar.registry
+
+    async def register(self, command: metadata.RegisterSchema) -> bool:
+        """See ImportDestination."""
+        request = controller_pb2.AlterSchemasRequest(register=command)
+        return await self._registrar.alter(request, self._timeout_s) is not None
+
+
+class TrialRegistry:
+    """The `ImportDestination` of `validate_only`: commands are applied to a copy of the metadata."""
+
+    def __init__(self, image: MetadataImage) -> None:
+        self._draft = MetadataImageBuilder(image)
+        self._index = image.version + 1
+
+    @property
+    def registry(self) -> SchemaRegistryImage:
+        """See ImportDestination."""
+        return self._draft.schemas
+
+    async def register(self, command: metadata.RegisterSchema) -> bool:
+        """See ImportDestination."""
+        try:
+            apply_schemas.register_schema(self._draft, command, self._index)
+        except CommandRefused as refused:
+            is_full = refused.refusal == metadata.REFUSAL_LIMIT
+            kind = RegistryErrorKind.FULL if is_full else RegistryErrorKind.INVALID_SCHEMA
+            raise SchemaRegistryError(kind, refused.detail) from None
+        return True
+
+
+class SchemaImporter:
+    """The handler of ImportSchemas and ReleaseSchemas. Every method raises PenstockError."""
+
+    def __init__(self, registrar: SchemaRegistrar) -> None:
+        self._registrar = registrar
+
+    async def run(self, request: pb.ImportSchemasRequest, timeout_s: float) -> pb.ImportSchemasResponse:
+        """Import, or say what would happen. `timeout_s` is for each command."""
+        _check_form(request)
+        await self._registrar.catch_up()
+        check_level(self._registrar.image, MIRROR_LEVEL)
+        if request.validate_only:
+            outcomes = await self._add_all(TrialRegistry(self._registrar.image), request.versions, None)
+        else:
+            change = metadata.SchemaMirrorChange(
+                lock=request.lock, release_epoch=request.release_epoch, last_schema_id=request.last_id
+            )
+            await self._change(change, timeout_s)
+            await self._set_levels(request.compatibility, timeout_s)
+            outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request.versions, timeout_s)
+            for version, imported in reversed(list(zip(request.versions, outcomes, strict=True))):
+                if imported.outcome == _PRESENT and self._registrar.registry.locked:
+                    await self._follow_deletion(version, timeout_s)
+        registry = self._registrar.registry
+        return pb.ImportSchemasResponse(
+            versions=outcomes,
+            locked=registry.locked,
+            release_epoch=registry.release_epoch,
+            compatibility=registry.compatibility or pb.COMPATIBILITY_BACKWARD,  # type: ignore[arg-type]  # an enum's number
+        )
+
+    async def release(self, timeout_s: float) -> bool:
+        """Let the registry give out ids, whatever a mirror does later. Return whether it was locked."""
+        await self._registrar.catch_up()
+        check_level(self._registrar.image, MIRROR_LEVEL)
+        was_locked = self._registrar.registry.locked
+        await self._change(metadata.SchemaMirrorChange(release=True), timeout_s)
+        return was_locked
+
+    async def _change(self, change: metadata.SchemaMirrorChange, timeout_s: float) -> None:
+        registry = self._registrar.registry
+        if apply_schemas.after_mirror_change(registry, change) is not registry:
+            await self._registrar.configure(metadata.ConfigureSchemas(mirror=change), timeout_s)
+
+    async def _set_levels(self, levels: Mapping[str, int], timeout_s: float) -> None:
+        for name, level in sorted(levels.items()):
+            registry = self._registrar.registry
+            known = registry.subjects.get(name) if name else registry
+            differs = level != (known.compatibility if known is not None else 0)
+            if differs and (registry.locked or known is None):
+                try:
+                    await self._registrar.configure(
+                        metadata.ConfigureSchemas(subject=name, compatibility=level), timeout_s
+                    )
+                except SchemaRegistryError as error:  # the subject's versions meet the same, and report it
+                    if error.refusal not in {RegistryErrorKind.INVALID_SUBJECT, RegistryErrorKind.FULL}:
+                        raise
+
+    async def _add_all(
+        self, into: ImportDestination, versions: Sequence[pb.SchemaVersion], timeout_s: float | None
+    ) -> list[pb.ImportedVersion]:
+        """`timeout_s`: for deleting what arrives as deleted. None: nothing is changed."""
+        outcomes: list[pb.ImportedVersion] = []
+        in_conflict: set[tuple[str, int]] = set()
+        for version in versions:
+            used = next((ref for ref in version.schema.references if (ref.subject, ref.version) in in_conflict), None)
+            if used is not None:
+                detail = f"it refers to version {used.version} of subject {used.subject!r}, which cannot be copied"
+                imported = pb.ImportedVersion(outcome=_CONFLICT, detail=detail)
+            else:
+                imported = await self._add(into, version)
+            if imported.outcome == _CONFLICT:
+                in_conflict.add((version.subject, version.version))
+            if imported.outcome == _ADDED and timeout_s is not None:
+                await self._follow_deletion(version, timeout_s)  # now: later, others may refer to it
+            outcomes.append(imported)
+            await asyncio.sleep(0)
+        return outcomes
+
+    async def _add(self, into: ImportDestination, version: pb.SchemaVersion) -> pb.ImportedVersion:
+        for _ in range(ATTEMPTS):
+            try:
+                command, flaw = await self._command_for(into.registry, version)
+                if command is None:
+                    return pb.ImportedVersion(outcome=_PRESENT)
+                if await into.register(command):
+                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw)
+            except ContentConflictError as error:
+                return pb.ImportedVersion(outcome=_CONFLICT, detail=error.message)
+            except SchemaRegistryError as error:
+                if error.refusal is not RegistryErrorKind.ID_TAKEN:  # that was taken meanwhile: look by what
+                    outcome = _CONFLICT if error.refusal is RegistryErrorKind.FULL else _LEFT_OUT
+                    return pb.ImportedVersion(outcome=outcome, detail=error.message)
+        raise PenstockError(Reason.OVERLOADED, "others change the schemas all the time; try again")
+
+    async def _command_for(
+        self, registry: SchemaRegistryImage, version: pb.SchemaVersion
+    ) -> tuple[metadata.RegisterSchema | None, str]:
+        """Return the command that adds a version (None: it is there), and why its text cannot be parsed."""
+        subject = registry.subjects.get(version.subject)
+        present = subject.version(version.version) if subject is not None else None
+        if present is not None and present.schema_id != version.id:
+            raise ContentConflictError(f"this version has schema {present.schema_id} here")
+        if version.id in registry.schemas:
+            await self._check_same(registry, version)
+            stored, flaw = registry.schemas[version.id].stored, ""
+        else:
+            stored, flaw = await self._stored(registry, draft_of(version.schema))
+            if stored.fingerprint in registry.schema_ids:
+                stored.fingerprint = fingerprint_for_id(stored.fingerprint, version.id)
+        if present is not None:
+            return None, ""
+        check_subject(version.subject)
+        command = metadata.RegisterSchema(
+            subject=version.subject,
+            schema=stored,
+            subject_epoch=subject.subject_epoch if subject is not None else 0,
+            config_epoch=registry.config_epoch,
+            schema_id=version.id,
+            version=version.version,
+        )
+        if command.ByteSize() > MAX_COMMAND_BYTES - FRAME_BYTES:
+            raise SchemaRegistryError(RegistryErrorKind.TOO_LARGE, "it is too large, even when it is compressed")
+        return command, flaw
+
+    async def _check_same(self, registry: SchemaRegistryImage, version: pb.SchemaVersion) -> None:
+        """Check that the schema which has the version's id here is the version's. It is parsed only if need be."""
+        known, draft = registry.schemas[version.id], draft_of(version.schema)
+        try:
+            verbatim = fingerprint(draft.type, draft.text, _references(registry, draft))
+            if is_same_content(known.fingerprint, verbatim):
+                return
+            if known.normalized == (await self._stored(registry, draft))[0].normalized:
+                return
+        except SchemaRegistryError:
+            pass  # what cannot be stored is not what is stored
+        subject, number = known.places[0]
+        raise ContentConflictError(f"this id has another schema here, version {number} of subject {subject!r}")
+
+    async def _stored(self, registry: SchemaRegistryImage, draft: SubmittedSchema) -> tuple[metadata.StoredSchema, str]:
+        """Return a schema as serializers will look for it. If it cannot be parsed: as it is, and why."""
+        references = _references(registry, draft)
+        try:
+            return await self._registrar.parse(registry, draft, references), ""
+        except SchemaRegistryError as error:
+            data, digest = draft.text.encode(), fingerprint(draft.type, draft.text, references)
+            verbatim = metadata.StoredSchema(
+                type=draft.type,
+                fingerprint=digest,
+                normalized=digest,
+                text=compress(data, COMPRESSION_ZSTD),
+                text_bytes=len(data),
+                references=references,
+            )
+            return verbatim, error.message
+
+    async def _follow_deletion(self, version: pb.SchemaVersion, timeout_s: float) -> None:
+        """Delete a version that is deleted at the source. It stays if a version that is not deleted refers to it."""
+        subject = self._registrar.registry.subjects.get(version.subject)
+        present = subject.version(version.version) if subject is not None else None
+        if not version.deleted or present is None or present.deleted:
+            return
+        command = metadata.DeleteSchemas(subject=version.subject, versions=[version.version], schema_ids=[version.id])
+        try:
+            await self._registrar.alter(controller_pb2.AlterSchemasRequest(delete=command), timeout_s)
+        except SchemaRegistryError as error:
+            if error.refusal is not RegistryErrorKind.IN_USE:
+                raise
+
+
+class ContentConflictError(SchemaRegistryError):
+    """An id or a version has other content here."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(RegistryErrorKind.ID_TAKEN, message)
+
+
+def _references(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[metadata.StoredReference]:
+    """Return the references of a schema that can be stored. Raises SchemaRegistryError for another one."""
+    if draft.type not in NAMES or not 0 < len(draft.text.encode()) <= MAX_SCHEMA_BYTES:
+        text = f"it is not of type {', '.join(NAMES.values())}, or its text is empty or above {MAX_SCHEMA_BYTES} bytes"
+        raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, text)
+    return resolve(registry, draft)
+
+
+def _check_form(request: pb.ImportSchemasRequest) -> None:
+    most = apply_schemas.MAX_SCHEMA_ID
+    if max(len(request.versions), len(request.compatibility)) > MAX_SCHEMA_IMPORTS:
+        text = f"the request has more than {MAX_SCHEMA_IMPORTS} versions or levels: send several requests"
+    elif request.last_id > most or not all(0 < one.id <= most and 0 < one.version <= most for one in request.versions):
+        text = f"an id or a version is not from 1 to {most}"
+    elif not set(request.compatibility.values()) <= set(pb.Compatibility.values()):
+        text = "a level of compatibility is unknown"
+    else:
+        return
+    raise PenstockError(Reason.INVALID_ARGUMENT, text)
