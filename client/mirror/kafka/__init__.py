@@ -1,0 +1,30 @@
+"""A Kafka cluster as the source of a mirror.
+
+The messages and SCRAM are kafka-python's. Its connections are not used: it has one for each broker, on which a waiting
+Fetch would hold up all else, it does not check the cluster behind an address, and it logs the bytes of passwords.
+"""
+
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from penstock._extras import install_command
+from penstock.client.mirror.errors import MirrorError
+
+if TYPE_CHECKING:
+    from penstock.client.mirror.kafka.source import KafkaSource
+
+
+async def open_kafka_source(bootstrap: str, properties: Path | None, *, unverified: bool = False) -> "KafkaSource":
+    """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError for what trying again cannot mend.
+
+    `bootstrap`: addresses, with commas; if empty, those of the file. `properties`: the file that Kafka's tools take
+    with --command-config. `unverified`: use neither ids of topics nor leader epochs, and so give up rule 61. Sources
+    before Kafka 3.1 need this.
+    """
+    if find_spec("kafka") is None or find_spec("cryptography") is None:
+        raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")
+    from penstock.client.mirror.kafka.settings import read_settings  # noqa: PLC0415  it needs the extra
+    from penstock.client.mirror.kafka.source import KafkaSource  # noqa: PLC0415  it needs the extra
+
+    return await KafkaSource.open(read_settings(bootstrap, properties), unverified=unverified)

@@ -1,0 +1,170 @@
+"""Turns a partition's part of a Fetch response into the batches that a mirror stores (rule 59). Pure.
+
+Every batch of the first copy passes here. The records are neither decompressed nor parsed.
+"""
+
+import struct
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from google_crc32c import extend as extend_crc
+from google_crc32c import value as crc_of
+
+from penstock.client.mirror.source import SourceFault, SourceFaultKind
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.protocol.batch import NO_PRODUCER
+from penstock.protocol.empty_batch import EMPTY_PAYLOAD
+from penstock.protocol.kafka_batch import HEADER_BYTES, MAGIC, PREFIX_BYTES
+from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS
+from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
+
+# base offset, length, leader epoch, magic, CRC, attributes, last offset delta, largest timestamp, producer id, count
+_HEADER = struct.Struct(">qiiBIHi8xqq6xi")
+_COVERED = struct.Struct(">H20s14si")  # attributes, offset delta and timestamps, the producer's fields, count
+_SEAL = struct.Struct(">BI")  # magic, CRC
+_NOT_STAMPED = b"\xff" * 14
+_LENGTH_END = 12
+_CRC_END = PREFIX_BYTES + _SEAL.size
+_RECORDS_BEGIN = PREFIX_BYTES + HEADER_BYTES
+_CODEC, _APPEND_TIME, _TRANSACTIONAL, _CONTROL = 0x07, 0x08, 0x10, 0x20  # attributes
+_MAX_CODEC = 4
+
+
+class AbortedTransaction(NamedTuple):
+    """An entry of a response's list of aborted transactions. It may begin before the first batch."""
+
+    producer_id: int
+    first_offset: int
+
+
+class CommittedBatches(NamedTuple):
+    """What can be copied of a response."""
+
+    batches: list[StoredBatch]
+    fault: SourceFault | None = None
+    """Of the first batch. That of a later one is found when it is the first."""
+
+
+class _BatchError(Exception):
+    def __init__(self, offset: int, problem: str, kind: SourceFaultKind = SourceFaultKind.UNREADABLE) -> None:
+        self.fault = SourceFault(kind, f"the batch at offset {offset} {problem}")
+
+
+def abort_filter(aborted: Iterable[AbortedTransaction]) -> Callable[[int, int, bool], bool]:
+    """Return a function that says whether a batch is of an aborted transaction. It must see those of all transactions.
+
+    It takes, in the order of the log: producer id, last offset, and whether the batch is a marker. A producer's first
+    marker after a listed offset is the one that aborts. So its type is not read, which the cleaner may have removed.
+    """
+    ahead = sorted(aborted, key=lambda entry: entry.first_offset, reverse=True)
+    aborting: set[int] = set()
+
+    def is_aborted(producer_id: int, last_offset: int, is_marker: bool) -> bool:
+        while ahead and ahead[-1].first_offset <= last_offset:
+            aborting.add(ahead.pop().producer_id)
+        if is_marker:
+            aborting.discard(producer_id)
+        return producer_id in aborting
+
+    return is_aborted
+
+
+def committed_batches(
+    records: bytes, aborted: Iterable[AbortedTransaction], offset: int, stable_end: int, now_ms: int
+) -> CommittedBatches:
+    """Return the batches that end at `offset` or above, and below `stable_end`, as `SourceRead.batches` describes."""
+    batches: list[StoredBatch] = []
+    try:
+        _read(batches, records, abort_filter(aborted), range(offset, stable_end), now_ms)
+    except _BatchError as error:
+        if not batches:
+            return CommittedBatches([], error.fault)
+    return CommittedBatches(batches)
+
+
+def _read(  # noqa: C901  one loop, because a call for each step would cost more than the step
+    batches: list[StoredBatch], data: bytes, is_aborted: Callable[[int, int, bool], bool], wanted: range, now_ms: int
+) -> None:
+    view, size, end, next_offset, stable_end = memoryview(data), len(data), 0, wanted.start, wanted.stop
+    while size - end >= _RECORDS_BEGIN:
+        begin = end
+        base, length, epoch, magic, crc, attributes, delta, time_ms, producer, count = _HEADER.unpack_from(data, begin)
+        end += _LENGTH_END + length
+        if magic != MAGIC or end - begin < _RECORDS_BEGIN:
+            raise _format_error(base, magic)
+        if end > size:  # the response ends within it
+            return
+        if crc_of(view[begin + _CRC_END : end]) != crc:
+            raise _BatchError(base, "has a wrong CRC", SourceFaultKind.UNAVAILABLE)
+        last = base + delta
+        if last >= stable_end:
+            return
+        is_marker = attributes & _CONTROL != 0
+        is_empty = (attributes & _TRANSACTIONAL and is_aborted(producer, last, is_marker)) or is_marker or not count
+        # Penstock's port puts a marker at the last offset of a batch that has lost its last record.
+        if last < next_offset and delta >= 0 and (is_marker or not batches):
+            continue
+        if delta < 0 or base < (next_offset if batches else 0):
+            raise _BatchError(base, f"ends at {last}, which is out of order")
+        next_offset = last + 1
+        if is_empty:
+            batches.append(_empty(base, last, epoch, min(time_ms, now_ms)))
+            continue
+        if (
+            length > MAX_BATCH_BYTES
+            or not 0 < count <= delta + 1
+            or count > MAX_BATCH_RECORDS
+            or attributes & _CODEC > _MAX_CODEC
+        ):
+            _check_content(base, end - begin - PREFIX_BYTES, count, delta, attributes)
+        is_plain = producer == NO_PRODUCER and not attributes & _TRANSACTIONAL
+        batch = StoredBatch(
+            base_offset=base,
+            last_offset=last,
+            leader_epoch=epoch,
+            # Kafka does not keep the time of an append. Retention uses this one for records without timestamps.
+            append_time_ms=time_ms if 0 <= time_ms <= now_ms else now_ms,
+            kafka_batch=data[begin + PREFIX_BYTES : end] if is_plain else _without_producer(view, begin, end),
+        )
+        if attributes & _APPEND_TIME:
+            batch.timestamp_type, batch.append_time_ms = TIMESTAMP_TYPE_APPEND, time_ms
+        batches.append(batch)
+    _check_rest(data[end:])
+
+
+def _empty(base: int, last: int, epoch: int, time_ms: int) -> StoredBatch:
+    """Its time must not keep retention from the batches after it."""
+    return StoredBatch(
+        base_offset=base, last_offset=last, leader_epoch=epoch, append_time_ms=max(0, time_ms), batch=EMPTY_PAYLOAD
+    )
+
+
+def _without_producer(view: memoryview, begin: int, end: int) -> bytes:
+    """Do what `payload.plain` does, with one copy of the records instead of two."""
+    attributes, unchanged, _, count = _COVERED.unpack_from(view, begin + _CRC_END)
+    head = _COVERED.pack(attributes & ~_TRANSACTIONAL, unchanged, _NOT_STAMPED, count)
+    records = view[begin + _RECORDS_BEGIN : end]
+    return b"".join((_SEAL.pack(MAGIC, extend_crc(crc_of(head), records)), head, records))
+
+
+def _check_content(base: int, size: int, count: int, delta: int, attributes: int) -> None:
+    if size > MAX_BATCH_BYTES:
+        raise _BatchError(base, f"has {size} bytes, the limit is {MAX_BATCH_BYTES}")
+    if count > MAX_BATCH_RECORDS:
+        raise _BatchError(base, f"has {count} records, the limit is {MAX_BATCH_RECORDS}")
+    if not 0 < count <= delta + 1:
+        raise _BatchError(base, f"has {count} records for {delta + 1} offsets")
+    if attributes & _CODEC > _MAX_CODEC:
+        raise _BatchError(base, f"has the unknown compression {attributes & _CODEC}")
+
+
+def _check_rest(rest: bytes) -> None:
+    """Less than a header is an incomplete batch, or a whole message of an older format."""
+    if len(rest) > PREFIX_BYTES and rest[PREFIX_BYTES] != MAGIC:
+        raise _format_error(int.from_bytes(rest[:8], signed=True), rest[PREFIX_BYTES])
+
+
+def _format_error(base: int, magic: int) -> _BatchError:
+    if magic == MAGIC:
+        return _BatchError(base, "is shorter than its header")
+    return _BatchError(base, f"has format {magic}; only format {MAGIC}, of Kafka 0.11 and later, can be copied")

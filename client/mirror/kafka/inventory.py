@@ -1,0 +1,162 @@
+"""What a Kafka cluster has besides records and groups: the sizes of logs, ACLs, and what a mirror does not copy."""
+
+import contextlib
+from collections.abc import Awaitable, Collection, Iterable
+from typing import Any, TypeVar
+
+from penstock.client.admin.access import Acl
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.kafka.cluster import Cluster, time_limit, together
+from penstock.client.mirror.kafka.groups import SHARE, list_groups
+from penstock.client.mirror.kafka.messages import (
+    DESCRIBE_ACLS,
+    DESCRIBE_CLIENT_QUOTAS,
+    DESCRIBE_LOG_DIRS,
+    DESCRIBE_USER_SCRAM_CREDENTIALS,
+    LIST_TRANSACTIONS,
+    ErrorCode,
+    error_text,
+    shown,
+)
+from penstock.client.records import TopicPartition
+from penstock.protocol.address import Address
+
+OPTIONAL_TIMEOUT_S = 10.0
+"""For an answer that the mirror can do without."""
+MAX_SHOWN_NAMES = 5
+_T = TypeVar("_T")
+
+# Kafka's numbers
+_ANY, _DENY, _ALLOW, _LITERAL, _PREFIXED = 1, 2, 3, 3, 4
+_RESOURCE_TYPES = {2: "topic", 3: "group", 4: "cluster", 5: "transactional_id"}
+_OTHER_RESOURCE_TYPES = {6: "delegation_token", 7: "user"}
+_OPERATIONS = {
+    2: "all",
+    3: "read",
+    4: "write",
+    5: "create",
+    6: "delete",
+    7: "alter",
+    8: "describe",
+    9: "cluster_action",
+    10: "describe_configs",
+    11: "alter_configs",
+    12: "idempotent_write",
+}
+_OTHER_OPERATIONS = {13: "create_tokens", 14: "describe_tokens", 15: "two_phase_commit"}
+
+
+async def _if_told(call: Awaitable[list[_T]]) -> list[_T]:
+    with contextlib.suppress(MirrorError):
+        async with time_limit(OPTIONAL_TIMEOUT_S):
+            return await call
+    return []
+
+
+async def log_sizes(cluster: Cluster, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+    """See `MirrorSource.sizes`. It needs DESCRIBE on the cluster, and does not count tiered storage."""
+    await cluster.renew({partition.topic for partition in partitions})
+    led: dict[Address, set[TopicPartition]] = {}
+    for partition in partitions:
+        if (leader := cluster.leader(partition)) is not None:
+            led.setdefault(cluster.addresses[leader.node_id], set()).add(partition)
+    found = await together(_if_told(_sizes_at(cluster, address, some)) for address, some in led.items())
+    return {partition: size for some in found for partition, size in some}
+
+
+async def _sizes_at(cluster: Cluster, address: Address, led: set[TopicPartition]) -> list[tuple[TopicPartition, int]]:
+    indexes: dict[str, list[int]] = {}
+    for name, index in sorted(led):
+        indexes.setdefault(name, []).append(index)
+    topics = [{"topic": name, "partitions": some} for name, some in indexes.items()]
+    response = await cluster.brokers.call(address, DESCRIBE_LOG_DIRS, {"topics": topics})
+    return [
+        (TopicPartition(topic.name, one.partition_index), one.partition_size)
+        for folder in response.results
+        for topic in folder.topics
+        for one in topic.partitions
+        if not one.is_future_key and one.partition_size >= 0 and (topic.name, one.partition_index) in led
+    ]
+
+
+async def read_acls(cluster: Cluster) -> tuple[list[Acl], list[str]]:
+    """See `MirrorSource.acls`. A cluster without an authorizer has none."""
+    await cluster.metadata(())
+    numbers = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY)
+    names = dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
+    response = await cluster.call_any(DESCRIBE_ACLS, {**numbers, **names})
+    if response.error_code == ErrorCode.SECURITY_DISABLED:
+        return [], []
+    if response.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+        raise MirrorError(
+            "the mirror cannot read the ACLs: give its user the permission DESCRIBE on the source cluster"
+        )
+    if response.error_code:
+        cause = error_text(response.error_code, response.error_message)
+        raise SourceUnavailableError(f"the source did not tell its ACLs: {cause}")
+    found = [_acl(resource, entry) for resource in response.resources for entry in resource.acls]
+    acls = sorted((one for one in found if isinstance(one, Acl)), key=repr)
+    return acls, sorted(one for one in found if isinstance(one, str))
+
+
+def _acl(resource: Any, entry: Any) -> Acl | str:
+    """Return the ACL, or a sentence."""
+    kind = (_RESOURCE_TYPES | _OTHER_RESOURCE_TYPES).get(resource.resource_type, f"resource {resource.resource_type}")
+    operation = (_OPERATIONS | _OTHER_OPERATIONS).get(entry.operation, f"operation {entry.operation}")
+    denies = entry.permission_type == _DENY
+    if resource.resource_type not in _RESOURCE_TYPES:
+        lacking = "type of resource"
+    elif entry.operation not in _OPERATIONS:
+        lacking = "operation"
+    elif not entry.principal.startswith(("User:", "Role:")):
+        lacking = "type of principal"
+    elif resource.pattern_type not in {_LITERAL, _PREFIXED} or entry.permission_type not in {_DENY, _ALLOW}:
+        lacking = "kind of ACL"
+    else:
+        prefixed, name = resource.pattern_type == _PREFIXED, resource.resource_name
+        return Acl(entry.principal, operation, kind, name, prefixed=prefixed, denies=denies, host=entry.host)
+    what = f"{'denies' if denies else 'allows'} {shown(entry.principal)} {operation} on {kind}"
+    return f"The ACL that {what} {shown(resource.resource_name)} is not copied: Penstock has no such {lacking}."
+
+
+async def find_unmovable(cluster: Cluster) -> list[str]:
+    """See `MirrorSource.unmovable`. What the user may not see, or the source does not tell, is left out."""
+    await cluster.metadata(())
+    finders = (_share_groups, _scram_users, _quotas, _transactional_ids)
+    return [sentence for some in await together(_if_told(find(cluster)) for find in finders) for sentence in some]
+
+
+def _sentence(what: str, names: Iterable[str], advice: str) -> list[str]:
+    ordered = sorted(set(names))
+    more = f" and {len(ordered) - MAX_SHOWN_NAMES} more" if len(ordered) > MAX_SHOWN_NAMES else ""
+    listed = ", ".join(shown(name) for name in ordered[:MAX_SHOWN_NAMES])
+    return [f"{what} are not copied ({listed}{more}): {advice}."] if ordered else []
+
+
+async def _share_groups(cluster: Cluster) -> list[str]:
+    names = [name for name, group in (await list_groups(cluster)).items() if group.protocol_type == SHARE]
+    return _sentence("Share groups", names, "let them finish their records at the source before they move")
+
+
+async def _scram_users(cluster: Cluster) -> list[str]:
+    response = await cluster.call_any(DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
+    names = [one.user for one in response.results if one.credential_infos]
+    return _sentence("SCRAM passwords", names, "Kafka does not give them out, so set them again at the target")
+
+
+async def _quotas(cluster: Cluster) -> list[str]:
+    response = await cluster.call_any(DESCRIBE_CLIENT_QUOTAS, {"components": [], "strict": False})
+    names = [
+        " with ".join(f"{part.entity_type} {part.entity_name or '<default>'}" for part in entry.entity)
+        for entry in response.entries or ()
+    ]
+    return _sentence("Quotas", names, "set them again at the target")
+
+
+async def _transactional_ids(cluster: Cluster) -> list[str]:
+    fields = {"state_filters": [], "producer_id_filters": []}
+    responses = await together(
+        cluster.brokers.call(one, LIST_TRANSACTIONS, fields) for one in cluster.addresses.values()
+    )
+    names = [one.transactional_id for response in responses for one in response.transaction_states]
+    return _sentence("Transactional ids", names, "their producers must end their transactions, and begin anew here")

@@ -1,0 +1,206 @@
+"""Reads the partitions of a Kafka cluster: `fetch` and `inspect` of a MirrorSource."""
+
+import asyncio
+import itertools
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.kafka.batches import AbortedTransaction, committed_batches
+from penstock.client.mirror.kafka.cluster import METADATA_TIMEOUT_S, Cluster, time_limit, together
+from penstock.client.mirror.kafka.inspection import READ_COMMITTED, Query, fault_of, inspect_at, query_for, unavailable
+from penstock.client.mirror.kafka.messages import FETCH, FETCH_BY_NAME, ErrorCode, Fields, Response, error_text
+from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourcePosition, SourceRead
+from penstock.client.records import TopicPartition
+from penstock.protocol.address import Address
+
+MAX_FETCH_BYTES = 64 << 20
+MIN_PARTITION_BYTES = 1 << 20
+"""Kafka cuts a partition's bytes within a batch, and that part is sent in vain."""
+FETCH_TIMEOUT_S = 120.0
+"""For a response that keeps coming, on a slow link. A silent broker is given up much sooner."""
+EMPTY_PAUSE_S = 0.05
+"""Before a Fetch is repeated that came back early and empty, as one above the last stable offset does."""
+RENEWAL_WAIT_S = 1.0
+"""A call that has nothing but faults waits so long for new metadata, so that the next one goes to the right leader."""
+_PASSING = {SourceFaultKind.UNAVAILABLE, SourceFaultKind.UNKNOWN_TOPIC}
+
+
+@dataclass(slots=True)
+class _Progress:
+    turn: int = 0
+    """When the partition last got records."""
+    is_behind: bool = True
+    unreadable: SourceRead | None = None
+
+
+class PartitionReader:
+    """Reads committed batches, without fetch sessions."""
+
+    def __init__(self, cluster: Cluster, *, verifies: bool) -> None:
+        self._cluster = cluster
+        self._verifies = verifies
+        self._progress: dict[TopicPartition, _Progress] = {}
+        self._turns = itertools.count(1)
+
+    async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
+        """See MirrorSource. The answers are in the order of the positions."""
+        if not positions:
+            return []
+        try:
+            async with time_limit(METADATA_TIMEOUT_S + 1):
+                await self._cluster.renew({position.partition.topic for position in positions})
+        except MirrorError as error:
+            return [SourceRead(position, fault=unavailable(str(error))) for position in positions]
+        queries, reads = self._queries(positions)
+        # Kafka refuses a request that has a partition twice.
+        requests: dict[tuple[Address, int], list[Query]] = {}
+        seen: dict[TopicPartition, int] = {}
+        for query in queries:
+            repeat = seen[query.position.partition] = seen.get(query.position.partition, 0) + 1
+            requests.setdefault((self._cluster.addresses[query.leader], repeat), []).append(query)
+        answers = await together(inspect_at(self._cluster, address, some) for (address, _), some in requests.items())
+        found = {read.position: self._with_unreadable(read) for read in itertools.chain(reads, *answers)}
+        return [found[position] for position in positions]
+
+    def _with_unreadable(self, read: SourceRead) -> SourceRead:
+        """Only a fetch sees batches. What the last one could not read at this position is still there."""
+        known = self._progress.get(read.position.partition, _Progress()).unreadable
+        is_same = known is not None and known.position[:3] == read.position[:3]
+        return read._replace(fault=known.fault) if known is not None and is_same and read.fault is None else read
+
+    def _queries(self, positions: Sequence[SourcePosition]) -> tuple[list[Query], list[SourceRead]]:
+        queries, faults = [], []
+        for position in positions:
+            found = query_for(self._cluster, position, verifies=self._verifies)
+            if isinstance(found, Query):
+                queries.append(found)
+            else:
+                faults.append(SourceRead(position, fault=found))
+        return queries, faults
+
+    async def fetch(
+        self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
+    ) -> list[SourceRead]:
+        """See MirrorSource."""
+        queries, reads = self._queries(positions)
+        moved = unavailable(f"broker {leader} is not the leader any more")
+        reads += [SourceRead(query.position, fault=moved) for query in queries if query.leader != leader]
+        if queries := [query for query in queries if query.leader == leader]:
+            wait_s = 0 if reads else wait_ms / 1000
+            try:
+                async with time_limit(wait_s + FETCH_TIMEOUT_S):
+                    reads += await self._poll(self._cluster.addresses[leader], queries, max_bytes, wait_s)
+            except MirrorError as error:
+                reads += [SourceRead(query.position, fault=unavailable(str(error))) for query in queries]
+        elif not reads:
+            await asyncio.sleep(wait_ms / 1000)
+        failed = {read.position.partition.topic for read in reads if read.fault and read.fault.kind in _PASSING}
+        renewals = {task for name in failed if (task := self._cluster.renew_soon(name)) is not None}
+        if renewals and all(read.fault for read in reads):
+            await asyncio.wait(renewals, timeout=RENEWAL_WAIT_S)
+        return reads
+
+    async def _poll(self, address: Address, queries: list[Query], max_bytes: int, wait_s: float) -> list[SourceRead]:
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + wait_s
+        while True:
+            async with self._cluster.brokers.connection(address, fetches=True) as connection:
+                if connection.throttled_until_s > max(deadline_s, loop.time()):
+                    await asyncio.sleep(max(deadline_s - loop.time(), EMPTY_PAUSE_S))
+                    return []
+                left_s = max(0.0, deadline_s - max(loop.time(), connection.throttled_until_s))
+                fields = self._request(queries, max_bytes, left_s)
+                response = await connection.call(FETCH if self._verifies else FETCH_BY_NAME, fields, left_s)
+            reads = await self._reads(address, queries, response)
+            left_s = deadline_s - loop.time()
+            if any(read.batches or read.fault for read in reads):
+                return reads
+            await asyncio.sleep(max(0.0, min(left_s, EMPTY_PAUSE_S)))
+            if left_s <= EMPTY_PAUSE_S:
+                return reads
+
+    def _request(self, queries: list[Query], max_bytes: int, wait_s: float) -> Fields:
+        """Kafka fills a response in the order of the request, and only its first batch may exceed the limits.
+
+        So the partition that has waited longest comes first, even if its topic has to be named twice for that.
+        """
+        progress = {one.position.partition: self._progress_of(one.position.partition) for one in queries}
+        max_bytes = max(1, min(max_bytes, MAX_FETCH_BYTES))
+        behind = sum(one.is_behind for one in progress.values())
+        share = min(max_bytes, max(MIN_PARTITION_BYTES, max_bytes // max(1, behind)))
+        topics: list[dict[str, Any]] = []
+        for query in sorted(queries, key=lambda one: progress[one.position.partition].turn):
+            name, index = query.position.partition
+            if not topics or topics[-1]["topic"] != name:
+                topic_id = UUID(bytes=query.topic_id) if query.topic_id else None
+                topics.append({"topic": name, "topic_id": topic_id, "partitions": []})
+            topics[-1]["partitions"].append(
+                {
+                    "partition": index,
+                    "current_leader_epoch": query.current_epoch,
+                    "fetch_offset": query.position.offset,
+                    "last_fetched_epoch": query.last_epoch,
+                    "partition_max_bytes": share,
+                }
+            )
+        limits = {"max_wait_ms": round(wait_s * 1000), "min_bytes": 1, "max_bytes": max_bytes}
+        return {**limits, "isolation_level": READ_COMMITTED, "topics": topics}
+
+    def _progress_of(self, partition: TopicPartition) -> _Progress:
+        return self._progress.get(partition) or self._progress.setdefault(partition, _Progress())
+
+    async def _reads(self, address: Address, queries: list[Query], response: Response) -> list[SourceRead]:
+        if response.error_code:
+            fault = unavailable(f"the broker answered {error_text(response.error_code)}")
+            return [SourceRead(query.position, fault=fault) for query in queries]
+        asked = {
+            (one.topic_id or one.position.partition.topic, one.position.partition.partition): one for one in queries
+        }
+        reads, doubtful, now_ms = [], [], time.time_ns() // 1_000_000
+        for topic in response.responses:
+            key = topic.topic_id.bytes if topic.topic_id else topic.topic
+            for data in topic.partitions:
+                query = asked.pop((key, data.partition_index), None)
+                if query is None:
+                    continue
+                diverging = data.diverging_epoch
+                if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE or (diverging and diverging.end_offset >= 0):
+                    doubtful.append(query)
+                else:
+                    reads.append(self._read(query.position, data, now_ms))
+                data.records = None  # its memory is free for the next partition's batches
+        if doubtful:
+            changed = unavailable("the leader refused the offset, and then found no fault with it")
+            judged = await inspect_at(self._cluster, address, doubtful)
+            reads += [read if read.fault else read._replace(fault=changed) for read in judged]
+        return reads
+
+    def _read(self, position: SourcePosition, data: Any, now_ms: int) -> SourceRead:
+        if fault := _refusal(data):
+            return SourceRead(position, fault=fault)
+        bounds = SourceBounds(max(0, data.log_start_offset), data.last_stable_offset, data.high_watermark)
+        progress = self._progress_of(position.partition)
+        progress.is_behind = position.offset < bounds.stable_end
+        if not data.records:
+            return SourceRead(position, (), bounds)
+        aborted = [AbortedTransaction(one.producer_id, one.first_offset) for one in data.aborted_transactions or ()]
+        batches, fault = committed_batches(data.records, aborted, position.offset, bounds.stable_end, now_ms)
+        read = SourceRead(position, batches, bounds, fault)
+        if batches or fault:
+            progress.turn = next(self._turns)
+            progress.unreadable = read if fault and fault.kind is SourceFaultKind.UNREADABLE else None
+        return read
+
+
+def _refusal(data: Any) -> SourceFault | None:
+    if data.error_code:
+        return fault_of(data.error_code)
+    if data.preferred_read_replica >= 0 and not data.records:
+        return unavailable("the leader sends readers to a follower, by its replica.selector.class")
+    if data.last_stable_offset < 0:
+        return unavailable("the leader tells no last stable offset")
+    return None

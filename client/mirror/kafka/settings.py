@@ -1,0 +1,174 @@
+"""How to connect to Kafka, by the keys of Java's client and of librdkafka (docs/reference/kafka-properties.md).
+
+A key that does not concern security is ignored. One that does, and cannot be honoured, is refused by its name.
+"""
+
+import re
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.kafka.properties import JaasEntry, parse_jaas, parse_properties, properties_text
+from penstock.client.mirror.kafka.tls import broker_context, provider_context
+from penstock.protocol.address import Address
+from penstock.protocol.text_files import FileError, read_bytes
+
+MAX_PROPERTIES_BYTES = 1 << 20
+MAX_CLIENT_ID = 1_000
+CLIENT_ID = "penstock-mirror"
+PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
+MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
+_TRIMMED = "".join(map(chr, range(33)))
+"""What Kafka removes around each value."""
+_MODULES = ("PlainLoginModule", "ScramLoginModule", "OAuthBearerLoginModule")
+_OAUTH = "org.apache.kafka.common.security.oauthbearer."
+_CLASSES = {
+    "sasl.login.class": (),
+    "sasl.client.callback.handler.class": (),
+    "sasl.login.callback.handler.class": (
+        f"{_OAUTH}OAuthBearerLoginCallbackHandler",
+        f"{_OAUTH}secured.OAuthBearerLoginCallbackHandler",
+    ),
+    "sasl.oauthbearer.jwt.retriever.class": (f"{_OAUTH}DefaultJwtRetriever", f"{_OAUTH}ClientCredentialsJwtRetriever"),
+}
+"""Keys that name Java's classes, and those that do what the mirror does."""
+
+
+@dataclass(frozen=True, slots=True)
+class Password:
+    """For PLAIN and SCRAM."""
+
+    mechanism: str
+    user: str
+    password: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class ClientCredentials:
+    """For OAUTHBEARER."""
+
+    url: str = field(repr=False)
+    tls: ssl.SSLContext | None
+    client_id: str
+    secret: str = field(repr=False)
+    scope: str
+    extensions: Mapping[str, str]
+    is_url_encoded: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionSettings:
+    """All that a connection needs."""
+
+    bootstrap: tuple[Address, ...]
+    client_id: str = CLIENT_ID
+    tls: ssl.SSLContext | None = None
+    sasl: Password | ClientCredentials | None = None
+
+
+def read_settings(bootstrap: str, path: Path | None) -> ConnectionSettings:
+    """Return the settings of a properties file, with the files that it names. Raises MirrorError."""
+    try:
+        given = _addresses(bootstrap)
+    except ValueError as error:
+        raise MirrorError(f"the address of the source is wrong: {error}") from error
+    try:
+        text = "" if path is None else properties_text(read_bytes(path, MAX_PROPERTIES_BYTES), str(path))
+    except FileError as error:
+        raise MirrorError(str(error)) from error
+    try:
+        return _settings(given, {key: value.strip(_TRIMMED) for key, value in parse_properties(text).items()})
+    except ValueError as error:
+        raise MirrorError(str(error) if path is None else f"{path}: {error}") from None
+
+
+def _settings(given: tuple[Address, ...], values: Mapping[str, str]) -> ConnectionSettings:
+    addresses = given or _addresses(_first(values, "bootstrap.servers", "metadata.broker.list"))
+    if not addresses:
+        raise ValueError("the source has no address: give one, or set bootstrap.servers in a properties file")
+    protocol = values.get("security.protocol", "").upper() or "PLAINTEXT"
+    if protocol not in PROTOCOLS:
+        raise ValueError(f"security.protocol must be one of {', '.join(PROTOCOLS)}")
+    client_id = values.get("client.id") or CLIENT_ID
+    if len(client_id) > MAX_CLIENT_ID:
+        raise ValueError(f"client.id has more than {MAX_CLIENT_ID} characters")
+    for key, value in values.items() if values.get("config.providers") else ():
+        if key.startswith(("ssl.", "sasl.")) and re.search(r"\$\{[^:}]{1,100}:", value):
+            raise ValueError(f"config.providers is not supported: write the value of {key[:100]!r} into the file")
+    sasl = _sasl(values) if protocol.startswith("SASL") else None
+    return ConnectionSettings(addresses, client_id, broker_context(values) if protocol.endswith("SSL") else None, sasl)
+
+
+def _addresses(text: str) -> tuple[Address, ...]:
+    """Kafka's clients allow the name of a listener before an address, and ignore it."""
+    found = [Address.parse(re.sub(r"^\w+://", "", one)) for one in re.split(r"[,\s]+", text) if one]
+    return tuple(dict.fromkeys(found))
+
+
+def _first(values: Mapping[str, str], *keys: str) -> str:
+    return next((values[key] for key in keys if values.get(key)), "")
+
+
+def _sasl(values: Mapping[str, str]) -> Password | ClientCredentials:
+    mechanism, known = _first(values, "sasl.mechanism", "sasl.mechanisms").upper(), ", ".join(MECHANISMS)
+    if not mechanism:
+        raise ValueError(f"sasl.mechanism is not set, and its default GSSAPI is not supported: set one of {known}")
+    if mechanism not in MECHANISMS:
+        raise ValueError(f"sasl.mechanism {mechanism[:40]!r} is not supported: use one of {known}")
+    for key, equal in _CLASSES.items():
+        if values.get(key) and values[key] not in equal:
+            raise ValueError(f"{key} is not supported with this class: the mirror runs no Java")
+    options = _jaas(values).options
+    if mechanism == "OAUTHBEARER":
+        return _client_credentials(values, options)
+    if options.get("tokenauth", "").lower() == "true":
+        raise ValueError("tokenauth in sasl.jaas.config is not supported: use a user's password, no delegation token")
+    user = options.get("username") or values.get("sasl.username")
+    password = options.get("password") or values.get("sasl.password")
+    if not user or not password:
+        keys = "username and password in sasl.jaas.config, or sasl.username and sasl.password"
+        raise ValueError(f"{mechanism} needs {keys}")
+    return Password(mechanism, user, password)
+
+
+def _jaas(values: Mapping[str, str]) -> JaasEntry:
+    if not values.get("sasl.jaas.config"):
+        return JaasEntry("", {})
+    try:
+        entry = parse_jaas(values["sasl.jaas.config"])
+    except ValueError as error:
+        raise ValueError(f"sasl.jaas.config is not readable: {error}") from None
+    if entry.module.rpartition(".")[2] not in _MODULES:
+        raise ValueError(f"the login module of sasl.jaas.config is not supported: use one of {', '.join(_MODULES)}")
+    return entry
+
+
+def _client_credentials(values: Mapping[str, str], options: Mapping[str, str]) -> ClientCredentials:
+    own = {key.removeprefix("sasl.oauthbearer."): one for key, one in values.items() if key.startswith("sasl.oauthb")}
+    if other := next((key for key in own if key.startswith(("assertion.", "metadata.")) and own[key]), None):
+        raise ValueError(f"{'sasl.oauthbearer.' + other[:100]!r} is not supported: only client id and secret are")
+    client_id = _first(own, "client.credentials.client.id", "client.id") or options.get("clientId")
+    secret = _first(own, "client.credentials.client.secret", "client.secret") or options.get("clientSecret")
+    url = own.get("token.endpoint.url", "")
+    if not _is_http(url):
+        raise ValueError("OAUTHBEARER needs sasl.oauthbearer.token.endpoint.url, with https:// or http://")
+    if not client_id or not secret:
+        keys = "clientId and clientSecret in sasl.jaas.config, or sasl.oauthbearer.client.id and .client.secret"
+        raise ValueError(f"OAUTHBEARER needs {keys}")
+    extensions = {key.removeprefix("extension_"): one for key, one in options.items() if key.startswith("extension_")}
+    extensions |= {key.strip(): one for key, one in re.findall(r"([^,=]+)=([^,]*)", own.get("extensions", "")[:10_000])}
+    trust = {"ssl.ca.location": values.get("https.ca.location", ""), "ssl.ca.pem": values.get("https.ca.pem", "")}
+    tls = provider_context(trust | dict(options)) if urlsplit(url).scheme == "https" else None
+    scope = own.get("scope") or options.get("scope", "")
+    return ClientCredentials(url, tls, client_id, secret, scope, extensions, own.get("header.urlencode") == "true")
+
+
+def _is_http(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False

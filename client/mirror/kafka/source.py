@@ -1,0 +1,91 @@
+"""The MirrorSource for a Kafka cluster."""
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Self
+
+from penstock.client.admin.access import Acl
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.kafka.cluster import Cluster, time_limit
+from penstock.client.mirror.kafka.groups import read_groups
+from penstock.client.mirror.kafka.inventory import find_unmovable, log_sizes, read_acls
+from penstock.client.mirror.kafka.messages import FETCH
+from penstock.client.mirror.kafka.reader import PartitionReader
+from penstock.client.mirror.kafka.settings import ConnectionSettings
+from penstock.client.mirror.kafka.topics import describe_topics
+from penstock.client.mirror.source import SourceCluster, SourceGroup, SourcePosition, SourceRead
+from penstock.client.records import TopicPartition
+
+
+class KafkaSource:
+    """A Kafka cluster that is copied. `open_kafka_source` makes one; MirrorSource has the contract."""
+
+    def __init__(self, cluster: Cluster, *, unverified: bool) -> None:
+        self._cluster = cluster
+        self._verifies = not unverified
+        self._reader = PartitionReader(cluster, verifies=self._verifies)
+
+    @classmethod
+    async def open(cls, settings: ConnectionSettings, *, unverified: bool = False) -> Self:
+        """Connect to a broker, and check its version. Raises SourceUnavailableError and MirrorError."""
+        cluster = Cluster(settings)
+        try:
+            async with time_limit():
+                await cluster.metadata(())
+                version = await cluster.brokers.version(cluster.any_address, FETCH)
+        except BaseException:
+            await cluster.close()
+            raise
+        if version is None and not unverified:
+            await cluster.close()
+            raise MirrorError(
+                f"the source at {cluster.any_address} is older than Kafka 3.1, so the mirror could not notice if a "
+                "topic is made again or a log is truncated there. Upgrade it, or accept that with --unverified"
+            )
+        return cls(cluster, unverified=unverified)
+
+    async def describe(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
+        """Return the wanted topics that the user may describe."""
+        async with time_limit():
+            topics = await describe_topics(self._cluster, is_wanted, verifies=self._verifies)
+        return SourceCluster(self._cluster.brokers.login.cluster_id, topics)
+
+    def leader_of(self, partition: TopicPartition) -> int | None:
+        """Return the node id of the leader. If there is none, ask again in the background."""
+        leader = self._cluster.leader(partition)
+        if leader is None:
+            self._cluster.renew_soon(partition.topic)
+        return None if leader is None else leader.node_id
+
+    async def fetch(
+        self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
+    ) -> list[SourceRead]:
+        """Read committed batches from a leader. Their bounds may be too low just after an election."""
+        return await self._reader.fetch(leader, positions, max_bytes, wait_ms)
+
+    async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
+        """Return for each position its bounds or its fault. A batch is known to be unreadable only after a fetch."""
+        return await self._reader.inspect(positions)
+
+    async def groups(self, group_ids: Collection[str] | None) -> list[SourceGroup]:
+        """Return consumer groups of all protocols, by name."""
+        async with time_limit():
+            return await read_groups(self._cluster, group_ids)
+
+    async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return the bytes on the leaders' disks."""
+        async with time_limit():
+            return await log_sizes(self._cluster, partitions)
+
+    async def acls(self) -> tuple[list[Acl], list[str]]:
+        """Return the ACLs, and a sentence for each that has no equal here."""
+        async with time_limit():
+            return await read_acls(self._cluster)
+
+    async def unmovable(self) -> list[str]:
+        """Return a sentence each for share groups, SCRAM passwords, quotas and transactional ids, if there are any."""
+        async with time_limit():
+            return await find_unmovable(self._cluster)
+
+    async def close(self) -> None:
+        """Close the connections. Calls that are under way fail."""
+        await self._cluster.close()

@@ -1,0 +1,126 @@
+"""Turns the settings of a Kafka topic into those of a topic that behaves like it. Pure.
+
+Values in effect count, wherever they are set: Kafka's defaults are not Penstock's. What the topic sets itself is also
+listed in `explicit`, so that Kafka's tools show it here as they did there.
+"""
+
+import math
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from penstock.protocol.limits import MAX_DURATION_MS
+from penstock.protocol.printable import printable
+from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
+from penstock.v1.common_pb2 import CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_NONE
+from penstock.v1.topic_service_pb2 import TopicConfig
+
+MAX_KEPT = 50
+MAX_KEPT_CHARACTERS = 500
+"""A node keeps so many settings as `name=value`, each of this length."""
+_SETTINGS = {setting.kafka_name: setting for setting in TOPIC_SETTINGS if setting.kafka_name}
+_ONLY_OWN = {"min.insync.replicas", "unclean.leader.election.enable"}
+"""A broker's defaults for these suit its cluster, not the target."""
+_RETENTION = {"retention.ms", "retention.bytes"}
+_OF_BROKERS = {"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"}
+_DIFFERENCE = "message.timestamp.difference.max.ms"
+"""Of Kafka 3. It holds where the two settings that replace it are missing, or have no limit."""
+_REPLACING = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
+_NO_LIMIT = str(2**63 - 1)
+
+
+class KafkaSetting(NamedTuple):
+    """A value in effect."""
+
+    value: str
+    is_own: bool = False
+    """The topic sets it, not the broker."""
+
+
+class ConvertedConfig(NamedTuple):
+    """The settings here, and a sentence for each that cannot move as it is."""
+
+    config: TopicConfig
+    notes: list[str]
+
+
+def converted_config(settings: Mapping[str, KafkaSetting], replication_factor: int) -> ConvertedConfig:
+    """Return the settings for CreateTopic."""
+    found, values = ConvertedConfig(TopicConfig(), []), dict(settings)
+    for name in _REPLACING:
+        if _DIFFERENCE in values and values.get(name, KafkaSetting(_NO_LIMIT)).value == _NO_LIMIT:
+            values[name] = values[_DIFFERENCE]
+    for name, setting in _SETTINGS.items():  # the policy comes before retention
+        given = values.get(name)
+        deletes = found.config.cleanup_policy not in {CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_NONE}
+        if given is None or (not given.is_own and (name in _ONLY_OWN or (name in _RETENTION and not deletes))):
+            continue
+        try:
+            _convert(found, setting, given, replication_factor)
+        except (ValueError, KeyError):
+            found.notes.append(f"{_shown(name, given)} is unknown here: the default holds.")
+    for name, given in sorted(values.items()):
+        is_recompressed = name == "compression.type" and given.value != "producer"
+        if (given.is_own or is_recompressed) and name not in _SETTINGS and name not in _OF_BROKERS:
+            _keep(found.config, name, given)
+            if name != _DIFFERENCE:
+                found.notes.append(f"{_shown(name, given)} has no effect here.")
+    return found
+
+
+def _convert(found: ConvertedConfig, setting: TopicSetting, given: KafkaSetting, replication_factor: int) -> None:
+    config, is_duration = found.config, setting.type is SettingType.DURATION
+    asked = _number(setting, given.value.strip())
+    value = _nearest(setting, asked, config, replication_factor)
+    if is_duration and value >= 0:
+        getattr(config, setting.field).FromMilliseconds(value)
+    elif not is_duration and (value or given.is_own or setting.type is not SettingType.BOOLEAN):
+        setattr(config, setting.field, value)
+    if given.is_own:
+        config.explicit.append(setting.field)
+    if value == asked:
+        return
+    if is_duration:
+        is_unlimited, is_shown_so = not 0 <= asked <= MAX_DURATION_MS, value < 0 and asked == setting.kafka_unlimited
+    else:
+        is_unlimited, is_shown_so = setting.type is SettingType.BYTE_LIMIT and asked < 0, asked == -1
+    if not is_unlimited:
+        found.notes.append(f"{_shown(setting.kafka_name, given)} is out of range here: {value} holds.")
+    if not is_shown_so:
+        _keep(config, setting.kafka_name, given)
+
+
+def _number(setting: TopicSetting, text: str) -> float:
+    """Raises KeyError and ValueError."""
+    if setting.type is SettingType.CHOICE:
+        numbers = {choice.kafka_name: choice.number for choice in setting.choices}
+        return numbers[",".join(sorted({item.strip() for item in text.split(",")}))]
+    if setting.type is SettingType.BOOLEAN:
+        return {"true": True, "false": False}[text.lower()]
+    return float(text) if setting.type is SettingType.RATIO else int(text)
+
+
+def _nearest(setting: TopicSetting, asked: float, config: TopicConfig, replication_factor: int) -> float:
+    """Return the nearest value within the limits. For a duration, -1 is none."""
+    if setting.type in {SettingType.CHOICE, SettingType.BOOLEAN}:
+        return asked
+    if setting.type is SettingType.RATIO:
+        return 1.0 if math.isnan(asked) else min(max(asked, 0.0), 1.0)
+    if setting.type is SettingType.BYTE_LIMIT:  # here 0 is no limit
+        return 0 if asked < 0 else min(max(1, asked), 2**63 - 1)
+    if setting.type is SettingType.DURATION:
+        if setting.default is None and not 0 <= asked <= MAX_DURATION_MS:
+            return -1
+        floor = config.min_compaction_lag.ToMilliseconds() if setting.name == "max_compaction_lag_ms" else 0
+        return min(max(asked, setting.least, floor), MAX_DURATION_MS)
+    most = replication_factor if setting.type is SettingType.REPLICA_COUNT else setting.most
+    return max(min(asked, most), setting.least)
+
+
+def _keep(config: TopicConfig, name: str, given: KafkaSetting) -> None:
+    has_room = sum("=" in one for one in config.explicit) < MAX_KEPT
+    if given.is_own and has_room and name and "=" not in name and len(name + given.value) <= MAX_KEPT_CHARACTERS:
+        config.explicit.append(f"{name}={given.value}")
+
+
+def _shown(name: str, given: KafkaSetting) -> str:
+    return printable(f"{name[:100]}={given.value[:100]}")

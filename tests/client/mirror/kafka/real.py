@@ -1,0 +1,130 @@
+"""Real Kafka brokers, and what the tests do with them through Confluent's client."""
+
+import asyncio
+import itertools
+from contextlib import asynccontextmanager, contextmanager
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from benchmarks.peers.kafka import config, jars
+from benchmarks.peers.kafka.brokers import Brokers
+from benchmarks.system import UnavailableError
+from penstock.client.local.ports import free_ports
+from penstock.client.mirror.errors import SourceUnavailableError
+from penstock.client.mirror.kafka import open_kafka_source
+from tests.client.mirror.reading import PATIENCE_S
+
+JARS = jars.CACHE / f"kafka-{jars.kafka_version()}"
+JVM = ("-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+SMALL = {
+    "offsets.topic.num.partitions": "2",
+    "transaction.state.log.num.partitions": "1",
+    "transaction.state.log.min.isr": "1",
+    "share.coordinator.state.topic.min.isr": "1",
+    "min.insync.replicas": "1",
+    "group.initial.rebalance.delay.ms": "0",
+    "log.cleaner.backoff.ms": "100",
+    "log.cleaner.dedupe.buffer.size": str(4 << 20),
+}
+QUIET = {"log_level": 0}
+_numbers = itertools.count(1)
+
+
+@contextmanager
+def kafka_cluster(folder, count, properties):
+    """Run brokers with what `properties` adds for each. Yields them and their nodes."""
+    if not JARS.is_dir():
+        pytest.skip(f"Kafka's jars are not in {JARS}; the benchmarks download them")
+    try:
+        jars.java()
+    except UnavailableError as error:
+        pytest.skip(str(error))
+    nodes = config.make_nodes(folder, free_ports(2 * count))
+    brokers = Brokers(nodes, JVM)
+    try:
+        brokers.format(
+            lambda node: config.broker_properties(node, nodes, synced=False) | SMALL | properties(node, nodes)
+        )
+        brokers.launch()
+        yield brokers, nodes
+    finally:
+        brokers.kill()
+
+
+def new_name(kind):
+    return f"{kind}-{next(_numbers)}"
+
+
+@asynccontextmanager
+async def opened(bootstrap, properties=None, **options):
+    async with asyncio.timeout(PATIENCE_S):
+        source = await open_kafka_source(bootstrap, properties, **options)
+    try:
+        yield source
+    finally:
+        await source.close()
+
+
+async def eventually(ask, holds=bool):
+    """Return the first answer for which something holds."""
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            try:
+                if holds(found := await ask()):
+                    return found
+            except SourceUnavailableError:
+                pass
+            await asyncio.sleep(0.05)
+
+
+async def described(source, name):
+    cluster = await eventually(lambda: source.describe({name}.__contains__), lambda found: name in found.topics)
+    return cluster.topics[name]
+
+
+class Client:
+    """Blocks the event loop while it works, which the source must bear."""
+
+    def __init__(self, bootstrap):
+        self.bootstrap = bootstrap
+        self.settings = {"bootstrap.servers": bootstrap, **QUIET}
+        self.admin = AdminClient(self.settings)
+
+    def done(self, futures):
+        return [future.result(PATIENCE_S) for future in futures.values()]
+
+    def new_topic(self, partitions=1, settings=None, name=None, **options):
+        name = name or new_name("topic")
+        self.done(self.admin.create_topics([NewTopic(name, partitions, config=settings or {}, **options)]))
+        return name
+
+    def producer(self, **settings):
+        named = {key.replace("_", "."): value for key, value in settings.items()}
+        producer = Producer(
+            self.settings | {"enable.idempotence": True, "topic.metadata.refresh.fast.interval.ms": 10} | named
+        )
+        if "transactional_id" in settings:
+            producer.init_transactions(PATIENCE_S)
+        return producer
+
+    def write(self, topic, values, producer=None, partition=0, **fields):
+        """Write a batch for each value."""
+        producer, errors = self.producer() if producer is None else producer, []
+        producer.list_topics(topic, PATIENCE_S)
+        for value in values:
+            producer.produce(
+                topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error), **fields
+            )
+            assert producer.flush(PATIENCE_S) == 0
+        assert errors == [None] * len(values)
+
+    def consumer(self, group, **settings):
+        named = {key.replace("_", "."): value for key, value in settings.items()}
+        return Consumer(self.settings | {"group.id": group, "enable.auto.commit": False} | named)
+
+    def commit(self, group, topic, offset, *metadata):
+        consumer = self.consumer(group)
+        consumer.commit(offsets=[TopicPartition(topic, 0, offset, *metadata)], asynchronous=False)
+        consumer.close()
