@@ -435,6 +435,7 @@ class Broker:
             has_served=lambda: self._first_served_s is not None,
             partitions=self._replicas.partitions,
             queue_coordinators=self._queues.coordinators.all,
+            group_coordinators=self._groups.coordinators,
             counted=(self._groups.counts, self._transactions.counts, self._subscriptions.counts),
         )
         return HealthSubsystem(watched)

@@ -118,6 +118,33 @@ groups:
         annotations:
           summary: "Jobs of a queue of {{ $labels.instance }} were deleted before they were settled"
           description: "Run more workers, or keep the records longer. `penstock cluster health` names the queue."
+      - alert: PenstockMirrorBehind
+        expr: max by (job, topic) (penstock_mirror_lag_seconds > 300 and ignoring (status) penstock_mirror_status{status="following"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.topic }} is more than 5 minutes behind its source"
+          description: "`penstock mirror status` shows what delays it. If the source were lost now, so much would be missing."
+      - alert: PenstockMirrorNotRunning
+        expr: max by (job) (penstock_health_problems{reason="MIRROR_NOT_RUNNING"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No mirror runs for mirrored topics of {{ $labels.job }}"
+          description: "Start `penstock mirror run` as before. `penstock mirror status` names the topics."
+      - alert: PenstockMirrorStopped
+        expr: max by (job) (penstock_health_problems{reason="MIRROR_STOPPED"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A mirror has stopped partitions in {{ $labels.job }}"
+          description: "They stay so until somebody acts. `penstock mirror status` shows the cause and the next step."
+      - alert: PenstockPromotionUnfinished
+        expr: max by (job) (penstock_health_problems{reason="PROMOTION_UNFINISHED"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The promotion of mirrored topics in {{ $labels.job }} is not complete"
+          description: "They take no records. If `penstock mirror promote` was interrupted, run it again."
       - alert: PenstockTransactionStuck
         expr: max by (job) (penstock_transaction_ending_seconds) > 60
         labels: {severity: warning}

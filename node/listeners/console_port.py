@@ -50,10 +50,11 @@ def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, Gate
         "QueueService": QueueService(parts.queues.router, parts.queues.changes, parts.locator, reader, parts.quotas),
         "SchemaService": SchemaService(servers.schemas),
     }
+    handlers = {"Publish": producer.publish, "ListMirrors": parts.groups.mirror_service(reader).list_mirrors}
     methods = {name: _method(OWN, name, getattr(own, name)) for name in RULES if hasattr(own, name)}
     for full_name in PUBLIC:
         service, _, name = full_name.partition("/")
-        handler = producer.publish if name == "Publish" else getattr(services[service], name)
+        handler = handlers.get(name) or getattr(services[service], name)
         methods[name] = _method(f"penstock.v1.{service}", name, handler)
     return methods
 

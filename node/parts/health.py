@@ -10,6 +10,9 @@ from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.vitals.conditions import highest, of_metadata
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
+from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
+from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
+from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.network.tls.credentials import CertificateFiles
@@ -26,10 +29,12 @@ from penstock.node.services.health.cluster_health import (
     Finder,
     NodeConditionsService,
 )
+from penstock.node.services.health.mirror_health import Describe, MirrorHealthMonitor
 from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.count_limits import Count, CountLimit
+from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.view import MetadataCache
 
 
@@ -50,6 +55,7 @@ class HealthSubsystemDependencies:
     has_served: Callable[[], bool]
     partitions: Callable[[], Iterable[Partition]]
     queue_coordinators: Callable[[], Iterable[QueueCoordinator]]
+    group_coordinators: LocalGroupCoordinators
     counted: Sequence[Callable[[], Iterable[Count]]]
     """Parts that have counts with a limit."""
 
@@ -68,6 +74,7 @@ class HealthSubsystem:
             parts.config.client_listen.port, lambda: 2 * parts.platform.open_files()[0] >= MAX_CONNECTIONS
         )
         self._queues = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
+        self.mirrors = MirrorHealthMonitor(lambda: parts.view.image, self._mirror_describer)
         measured = HealthMonitorDependencies(
             node_id,
             parts.clock,
@@ -75,7 +82,7 @@ class HealthSubsystem:
             parts.certificates,
             parts.platform.open_files,
             self.counts,
-            lambda: self._queues.conditions,
+            lambda: (*self._queues.conditions, *self.mirrors.conditions),
         )
         self._vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
         self._conditions = NodeConditionsService(node_id, parts.view, self._vitals.present, parts.channel_to)
@@ -111,6 +118,17 @@ class HealthSubsystem:
         found = self._parts.queue_coordinators()
         return [WatchedCoordinator(one.core, one.refusal) for one in found if one.state is CoordinatorState.ACTIVE]
 
+    def _mirror_describer(self) -> Describe | None:
+        """The coordinator of the mirrors' states tells of them. Before there is one, the controller does."""
+        parts = self._parts
+        if parts.group_coordinators.topic is None:
+            is_controller = self._has_served() and parts.controller() == parts.config.node_id
+            return (lambda topic: mirror_status(topic, {}, 0)) if is_controller else None
+        try:
+            return parts.group_coordinators.find(MIRRORS_KEY).mirrors.describe
+        except PenstockError:  # it is on another node, or does not serve
+            return None
+
     def add_services(self, peers: grpc.aio.Server) -> None:
         """Answer the other nodes."""
         faults_pb2_grpc.add_FaultsServiceServicer_to_server(self._faults, peers)
@@ -119,6 +137,7 @@ class HealthSubsystem:
     def tick(self, now_ms: int) -> None:
         """Look at the node, and at the metadata once it has been current."""
         self._queues.tick(now_ms)
+        self.mirrors.tick(now_ms)
         self._vitals.tick(now_ms)
         if self._has_served():
             self.cluster.tick(now_ms)

@@ -181,6 +181,7 @@ ListQueues                                | DESCRIBE group            | refused 
 DescribeQueue                             | DESCRIBE group            | refused | refused | denied  | shows
 ListLeases                                | DESCRIBE group            | refused | refused | denied  | answers
 RetryJobs                                 | DELETE group              | refused | refused | denied  | changes
+ListMirrors                               | DESCRIBE new topic        | refused | refused | nothing | shows
 PurgeQueue                                | DELETE group              | refused | refused | denied  | changes
 DeleteQueue                               | DELETE group              | refused | refused | denied  | changes
 ListSubjects                              | DESCRIBE subject          | refused | refused | nothing | shows

@@ -30,6 +30,7 @@ PUBLIC = (
     "QueueService/RetryJobs",
     "QueueService/PurgeQueue",
     "QueueService/DeleteQueue",
+    "MirrorService/ListMirrors",
     "SchemaService/ListSubjects",
     "SchemaService/GetSchema",
 )

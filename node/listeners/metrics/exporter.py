@@ -20,6 +20,7 @@ from penstock.node.listeners.metrics.families import (
     group_metrics,
     health_metrics,
     limit_metrics,
+    mirror_metrics,
     process_metrics,
     queue_metrics,
     store_metrics,
@@ -180,6 +181,7 @@ class MetricsListener:
             ),
             slow=(
                 lambda: queue_metrics(self._queue_counts.figures, config.limits.queue_cache_bytes),
+                lambda: mirror_metrics(parts.health.mirrors.topics),
                 partial(connection_metrics, _ports(config)),
             ),
             refresh=self._refresh,

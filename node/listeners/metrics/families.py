@@ -33,6 +33,7 @@ from penstock.storage.durations import BOUNDS_S, DurationHistogram
 from penstock.v1 import common_pb2
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.cluster_service_pb2 import HealthProblem
+from penstock.v1.mirror_service_pb2 import MirroredTopic, MirrorStatus
 
 # ---- families from rows
 #
@@ -306,6 +307,26 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
     yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
     expired = [(key, one.counts.expired) for key, one in shown]
     yield counter("penstock_queue_expired_leases", "Leases that ran out", _QUEUE, expired)
+
+
+# ---- mirrored topics, at the coordinator of their states
+
+MAX_MIRRORS = 1_000
+"""Mirrored topics that are shown: the first ones by name."""
+
+
+def mirror_metrics(topics: Sequence[MirroredTopic]) -> Iterator[Metric]:
+    """Status and lag as they were found last. There may be many series, so it is for a thread."""
+    yield GaugeMetricFamily("penstock_mirrors", "Mirrored topics, at the one node that reports them", len(topics))
+    shown, labels = [((one.name,), one) for one in topics[:MAX_MIRRORS]], ("topic",)
+    rows = [((*key, MirrorStatus.Name(one.status).removeprefix("MIRROR_STATUS_").lower()), 1) for key, one in shown]
+    yield gauge("penstock_mirror_status", "1 for the present status of a mirrored topic", (*labels, "status"), rows)
+    text = "Offsets that the source had at the mirror's last reports, and that are not here"
+    yield gauge("penstock_mirror_lag_records", text, labels, [(key, one.behind_records) for key, one in shown])
+    text = "All that the source had committed so long ago is here"
+    yield gauge("penstock_mirror_lag_seconds", text, labels, [(key, one.behind_ms / 1000) for key, one in shown])
+    stopped = [(key, one.stopped_partitions) for key, one in shown]
+    yield gauge("penstock_mirror_stopped_partitions", "Partitions that the mirror cannot go on with", labels, stopped)
 
 
 # ---- health, limits and certificates

@@ -117,6 +117,19 @@ ADVICE: Mapping[str, Advice] = {
         "nothing, while `penstock backup restore` runs. If it was interrupted, this goes on where it was, with "
         "the other options as before: `penstock backup restore PLACE --backup {backup}`",
     ),
+    "MIRROR_NOT_RUNNING": Advice(
+        "consumers get nothing new of these topics, and what the source deletes meanwhile is never copied",
+        "start `penstock mirror run` as before: it goes on where it was. If it runs, its log says what it waits for. "
+        "If the source is lost for good: `penstock mirror promote` with --force",
+    ),
+    "MIRROR_STOPPED": Advice(
+        "consumers get nothing new of these partitions; the others go on",
+        "`penstock mirror status` shows the cause and the next step for each",
+    ),
+    "PROMOTION_UNFINISHED": Advice(
+        "nobody can publish to these topics yet, and `penstock mirror run` does not copy them",
+        "nothing, while `penstock mirror promote` runs. If it was interrupted, run it again",
+    ),
     "MOVES_WAIT": Advice(
         "nothing changes: the partitions stay where they are",
         "start the node; or turn the moves back: `penstock topic reassignments` lists them, and "

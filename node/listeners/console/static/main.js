@@ -8,6 +8,8 @@ import { badge, failure } from "./lib/view.js";
 import { showLogin } from "./views/login.js";
 import { showGroup } from "./views/group.js";
 import { showGroups } from "./views/groups.js";
+import { showMirror } from "./views/mirror.js";
+import { showMirrors } from "./views/mirrors.js";
 import { showOverview } from "./views/overview.js";
 import { showQueue } from "./views/queue.js";
 import { showQueues } from "./views/queues.js";
@@ -21,9 +23,10 @@ const PAGES = {
   topics: (main, state) => (state.path.length > 1 ? showTopic : showTopics)(main, state),
   groups: (main, state) => (state.path.length > 1 ? showGroup : showGroups)(main, state),
   queues: (main, state) => (state.path.length > 1 ? showQueue : showQueues)(main, state),
+  mirrors: (main, state) => (state.path.length > 1 ? showMirror : showMirrors)(main, state),
   schemas: (main, state) => (state.path.length > 1 ? showSchema : showSchemas)(main, state),
 };
-const LINKS = [["", "Overview"], ["topics", "Topics"], ["groups", "Groups"], ["queues", "Queues"], ["schemas", "Schemas"]];
+const LINKS = [["", "Overview"], ["topics", "Topics"], ["groups", "Groups"], ["queues", "Queues"], ["mirrors", "Mirrors"], ["schemas", "Schemas"]];
 
 const main = document.getElementById("main");
 const header = document.getElementById("header");

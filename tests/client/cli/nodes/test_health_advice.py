@@ -16,6 +16,7 @@ SERVICES = (
     "health/spread.py",
     "health/cluster_health.py",
     "health/queue_health.py",
+    "health/mirror_health.py",
     "coordination/transaction_service.py",
 )
 SERVER = "".join(

@@ -2,10 +2,10 @@
 
 import { h } from "./dom.js";
 
-const GO = { o: "", t: "topics", g: "groups", q: "queues", s: "schemas" };
+const GO = { o: "", t: "topics", g: "groups", q: "queues", m: "mirrors", s: "schemas" };
 const HELP = [
   ["/", "search on this page"],
-  ["g o, g t, g g, g q, g s", "overview, topics, groups, queues, schemas"],
+  ["g o, g t, g g, g q, g m, g s", "overview, topics, groups, queues, mirrors, schemas"],
   ["j, k", "next and previous record"],
   ["Enter", "open the record, or run the search"],
   ["Esc", "close"],

@@ -5,6 +5,7 @@ import { confirmDelete } from "../lib/dialog.js";
 import { fill, h, notify } from "../lib/dom.js";
 import { address, go } from "../lib/route.js";
 import { badge, guarded, heading } from "../lib/view.js";
+import { mirrorHint } from "./mirror.js";
 import { showPartitions } from "./partitions.js";
 import { publish } from "./publish.js";
 import { showRecords } from "./records.js";
@@ -32,16 +33,17 @@ export async function showTopic(main, state) {
         rightsTo("TOPIC", name, state.signal),
       ]);
       const isInternal = INTERNAL.has(name);
+      const { mirror } = topic.config;
       const buttons = isInternal
         ? badge("internal")
         : [
-            rights.has("WRITE") ? h("button", { type: "button", class: "primary", onclick: () => publish(topic) }, "Publish") : null,
+            rights.has("WRITE") && !mirror ? h("button", { type: "button", class: "primary", onclick: () => publish(topic) }, "Publish") : null,
             rights.has("DELETE") ? h("button", { type: "button", onclick: () => remove(name) }, "Delete") : null,
           ];
       const links = Object.entries(TABS).map(([key, [text]]) =>
         h("a", { href: address(["topics", name, key]), "aria-current": key === tab ? "page" : null }, text),
       );
-      fill(main, heading(name, buttons), h("nav", { class: "tabs", "aria-label": "Topic" }, links), content);
+      fill(main, heading(name, buttons), mirror ? mirrorHint(name, mirror) : null, h("nav", { class: "tabs", "aria-label": "Topic" }, links), content);
       fill(content);
       await (TABS[tab] ?? TABS.records)[1](content, { ...state, topic, rights: isInternal ? new Set() : rights });
     },

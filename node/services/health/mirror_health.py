@@ -1,0 +1,89 @@
+"""Follows status and lag of all mirrored topics, for health and metrics, and puts what is wrong in words.
+
+One node of the cluster has them: the coordinator of the mirrors' states. No IO and no clock. The topics are looked at
+in rounds, a piece at each tick.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeAlias
+
+from penstock.node.cluster.vitals.conditions import HealthCondition
+from penstock.node.process.scheduling import TURN_ITEMS
+from penstock.protocol.printable import printable
+from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.raft.metadata.mirrors import mirrored_topics
+from penstock.v1 import mirror_service_pb2 as pb
+
+ROUND_MS = 2_000
+"""Shortest time from the begin of one round to the next."""
+PATIENCE_MS = {pb.MIRROR_STATUS_STOPPED: 0, pb.MIRROR_STATUS_NOT_RUNNING: 20_000, pb.MIRROR_STATUS_PROMOTING: 60_000}
+"""How long a status must last before it is reported. A new partition has no report at first, reports fail while their
+coordinator moves, and a promotion waits until the source is quiet."""
+NAMED_TOPICS = 3
+TOPIC_ITEMS = 5
+"""Work for a topic besides its partitions, as in LoopWorkBudget."""
+
+Describe: TypeAlias = Callable[[TopicInfo], pb.MirroredTopic]
+
+
+class MirrorHealthMonitor:
+    """The monitor of the cluster's mirrors. `topics` and `conditions` have what the last complete round has found.
+
+    `describer` returns None while another node is responsible.
+    """
+
+    def __init__(self, image: Callable[[], MetadataImage], describer: Callable[[], Describe | None]) -> None:
+        self._image = image
+        self._describer = describer
+        self._since_ms: dict[tuple[bytes, int], int] = {}
+        """By topic id and status."""
+        self._round: Iterator[int] | None = None
+        self._due_ms = 0
+        self.topics: Sequence[pb.MirroredTopic] = ()
+        """By name. It is replaced and never changed, so a thread may read it."""
+        self.conditions: Sequence[HealthCondition] = ()
+
+    def tick(self, now_ms: int) -> None:
+        """Look at the next topics."""
+        if self._round is None:
+            if now_ms < self._due_ms:
+                return
+            self._round, self._due_ms = self._look(now_ms), now_ms + ROUND_MS
+        left = TURN_ITEMS
+        for items in self._round:
+            left -= items
+            if left <= 0:
+                return
+        self._round = None
+
+    def _look(self, now_ms: int) -> Iterator[int]:
+        """Make a round. Yields the work that each topic has taken."""
+        found = []
+        if (describe := self._describer()) is not None:
+            for topic in mirrored_topics(self._image()):
+                found.append(describe(topic))
+                yield TOPIC_ITEMS + len(topic.partitions)
+        keys = [(one.topic_id, one.status) for one in found]
+        self._since_ms = {key: self._since_ms.get(key, now_ms) for key in keys}
+        self.topics, self.conditions = found, list(self._conditions(found, now_ms))
+
+    def _conditions(self, topics: Sequence[pb.MirroredTopic], now_ms: int) -> Iterator[HealthCondition]:
+        """One for each status: one process mirrors many topics."""
+        for status, patience_ms in PATIENCE_MS.items():
+            alike = (one for one in topics if one.status == status)
+            if lasting := [one for one in alike if now_ms - self._since_ms[one.topic_id, status] >= patience_ms]:
+                yield _condition(status, lasting)._replace(unreported_ms=patience_ms)
+
+
+def _condition(status: int, topics: Sequence[pb.MirroredTopic]) -> HealthCondition:
+    more = len(topics) - NAMED_TOPICS
+    named = ", ".join(repr(one.name) for one in topics[:NAMED_TOPICS]) + (f" and {more} more" if more > 0 else "")
+    if status == pb.MIRROR_STATUS_NOT_RUNNING:
+        return HealthCondition("MIRROR_NOT_RUNNING", f"no running mirror reports on {named}")
+    if status == pb.MIRROR_STATUS_PROMOTING:
+        return HealthCondition("PROMOTION_UNFINISHED", f"the promotion of {named} has begun, and is not complete")
+    count, first = sum(one.stopped_partitions for one in topics), topics[0]
+    text = f"the mirror has stopped {count} partition{'s' * (count != 1)} of {named}"
+    if first.problem:
+        text += f"{f'; in {first.name!r}' if len(topics) > 1 else ''}: {printable(first.problem)}"
+    return HealthCondition("MIRROR_STOPPED", text)
