@@ -174,6 +174,7 @@ def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
         port=broker.port,
         rack=broker.rack,
         machine=broker.machine,
+        kafka_address=broker.kafka_address,
         node_epoch=broker.node_epoch,
         fenced=broker.fenced,
         durability=_DURABILITY.get(broker.durability, str(broker.durability)),

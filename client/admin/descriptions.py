@@ -63,6 +63,8 @@ class BrokerDescription:
     """The first digits of the git commit that it was built from. None: that is not known."""
     machine: str = ""
     """Nodes of one machine fail together. Empty: it names none."""
+    kafka_address: str = ""
+    """Where Kafka's clients connect, as `host:port`. Empty: nowhere, or its version is older than 0.12."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,6 +51,7 @@ def broker_message(node: NodeInfo) -> cluster.Broker:
         commit=commit,
         store_state=node.store_state,  # type: ignore[arg-type]
         draining=node.draining,
+        kafka_address="" if node.kafka_address is None else str(node.kafka_address),
     )
 
 

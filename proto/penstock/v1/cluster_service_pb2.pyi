@@ -55,6 +55,7 @@ class Broker(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
+    KAFKA_ADDRESS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     host: _builtins.str
     """as advertised to clients"""
@@ -76,6 +77,8 @@ class Broker(_message.Message):
     """the first digits of the git commit that it was built from. Empty: not known"""
     machine: _builtins.str
     """nodes of one machine fail together. Empty: it names none"""
+    kafka_address: _builtins.str
+    """host:port, as advertised to Kafka's clients. Empty: it does not listen for them"""
     def __init__(
         self,
         *,
@@ -92,10 +95,11 @@ class Broker(_message.Message):
         draining: _builtins.bool = ...,
         commit: _builtins.str = ...,
         machine: _builtins.str = ...,
+        kafka_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "host", b"host", "machine", b"machine", "node_epoch", b"node_epoch", "node_id", b"node_id", "port", b"port", "rack", b"rack", "store_state", b"store_state", "version", b"version", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "host", b"host", "kafka_address", b"kafka_address", "machine", b"machine", "node_epoch", b"node_epoch", "node_id", b"node_id", "port", b"port", "rack", b"rack", "store_state", b"store_state", "version", b"version", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
