@@ -6,12 +6,13 @@
     queues    queue
     access    user (with whoami), acl, quota, client, certificates
     nodes     cluster, broker
+    mirror    mirror
     tools     backup, bench, dev, debug
 
 `nouns` imports them on demand, `settings` has the global options, and `common` what else they share.
 
 Results go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 failure of any item,
-2 wrong usage, 10 unhealthy, 130 interrupted. Uses only `penstock.client`.
+2 wrong usage, 10 unhealthy, 11 a mirror was replaced, 130 interrupted. Uses only `penstock.client`.
 """
 
 import functools
@@ -39,7 +40,16 @@ from penstock.client.cli.common.terminal import guard_terminal
 from penstock.client.cli.completion import VARIABLE, enable
 from penstock.client.cli.settings import root
 from penstock.client.local.cluster import DevClusterError
+from penstock.client.mirror.errors import MirrorError
 from penstock.protocol.errors import PenstockError
+
+_REASONS: dict[type[Exception], str] = {
+    DevClusterError: "DEV_CLUSTER",
+    BackupError: "BACKUP",
+    CertificateError: "CERTIFICATES",
+    MirrorError: "MIRROR",
+}
+"""Errors that no cluster has sent, and their reasons in JSON."""
 
 
 @functools.cache
@@ -80,14 +90,8 @@ def run(arguments: Sequence[str]) -> int:
     except PenstockError as error:
         report(error, as_json=as_json)
         return EXIT_FAILED
-    except DevClusterError as error:
-        _fail("DEV_CLUSTER", str(error), as_json=as_json)
-        return EXIT_FAILED
-    except BackupError as error:
-        _fail("BACKUP", str(error), as_json=as_json)
-        return EXIT_FAILED
-    except CertificateError as error:
-        _fail("CERTIFICATES", str(error), as_json=as_json)
+    except tuple(_REASONS) as error:
+        _fail(next(name for kind, name in _REASONS.items() if isinstance(error, kind)), str(error), as_json=as_json)
         return EXIT_FAILED
     except typer.TyperException as error:
         if as_json:

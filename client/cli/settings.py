@@ -107,7 +107,7 @@ class Settings:
     @property
     def addresses(self) -> dict[str, str]:
         """The addresses to connect to instead of advertised ones."""
-        return _mapping(self.address_map)
+        return address_mapping(self.address_map)
 
     def admin(self, kind: type[AnyAdmin] = Admin) -> AnyAdmin:  # type: ignore[assignment]  # python/mypy#3737
         """Create an admin client.
@@ -179,7 +179,7 @@ def _positive(value: float | None) -> float | None:
     return value
 
 
-def _mapping(text: str | None) -> dict[str, str]:
+def address_mapping(text: str | None) -> dict[str, str]:
     """Read "FROM=TO,...", where both are HOST:PORT. Raises ValueError."""
     pairs = [pair.strip().partition("=") for pair in (text or "").split(",") if pair.strip()]
     for advertised, equals, reachable in pairs:
@@ -194,9 +194,10 @@ def _is_address(text: str) -> bool:
     return bool(host) and port.isascii() and port.isdecimal() and 0 < int(port) < 65536 and not has_stray_brackets(text)
 
 
-def _checked_mapping(value: str | None) -> str | None:
+def checked_mapping(value: str | None) -> str | None:
+    """Return the value of an option with a map of addresses. Raises BadParameter."""
     try:
-        _mapping(value)
+        address_mapping(value)
     except ValueError as error:
         raise typer.BadParameter(f"'{error}' is not HOST:PORT=HOST:PORT: advertised address, then yours") from None
     return value
@@ -218,7 +219,7 @@ _OPTIONS: dict[str, Any] = {
             "--address-map",
             metavar="HOST:PORT=HOST:PORT,...",
             help="Connect to other addresses than the advertised ones, which are on the left.",
-            callback=_checked_mapping,
+            callback=checked_mapping,
         ),
     ],
     "cluster_id": Annotated[

@@ -13,7 +13,7 @@ from rich.cells import cell_len
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.common.acl_text import hint
 from penstock.client.cli.common.terminal import unguarded
-from penstock.client.cli.settings import Format, Settings
+from penstock.client.cli.settings import AnyAdmin, Format, Settings
 from penstock.protocol.printable import printable as printable
 from penstock.protocol.printable import without_controls
 
@@ -133,7 +133,7 @@ def ask(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
     async def run() -> int:
         async with settings.admin() as admin:
             await settings.check_identity(admin)
-            return await (_watch(settings, admin, once) if settings.watch else once(admin))
+            return await (repeat(settings, admin, once) if settings.watch else once(admin))
 
     try:
         return asyncio.run(run())
@@ -143,7 +143,8 @@ def ask(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
         raise
 
 
-async def _watch(settings: Settings, admin: Admin, once: Callable[[Admin], Awaitable[int]]) -> int:
+async def repeat(settings: Settings, admin: AnyAdmin, once: Callable[[AnyAdmin], Awaitable[int]]) -> int:
+    """Do what --watch says, until it is cancelled."""
     while True:
         if sys.stdout.isatty():
             print("\033[H\033[2J", end="", file=unguarded(sys.stdout))

@@ -95,15 +95,17 @@ PROGRESS_INTERVAL_S = 0.2
 class ProgressBar:
     """A progress bar on standard error, if that is a terminal and nobody types the input. Rich redraws it."""
 
-    def __init__(self, state: Callable[[], tuple[int, str]], size: int | None) -> None:
+    def __init__(self, state: Callable[[], tuple[int, str]], size: int | None, *, shows_times: bool = True) -> None:
         # rich takes longer to import than most commands need
         from rich.console import Console  # noqa: PLC0415
         from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn  # noqa: PLC0415
 
         self._state = state
-        self._size = size
+        self.size = size
+        """It may change while the bar is shown."""
         shown = sys.stderr.isatty() and (size is not None or not sys.stdin.isatty())
-        columns = (BarColumn(), TextColumn("{task.description}"), TimeElapsedColumn(), TimeRemainingColumn())
+        times = (TimeElapsedColumn(), TimeRemainingColumn()) if shows_times else ()
+        columns = (BarColumn(), TextColumn("{task.description}"), *times)
         self._bar = Progress(*columns, console=Console(file=unguarded(sys.stderr)), transient=True, disable=not shown)
         self._task: TaskID | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -111,13 +113,13 @@ class ProgressBar:
     def __enter__(self) -> None:
         if not self._bar.disable:
             self._bar.start()
-            self._task = self._bar.add_task("", total=self._size)
+            self._task = self._bar.add_task("", total=self.size)
             self._update()
 
     def _update(self) -> None:
         if self._task is not None:
             completed, text = self._state()
-            self._bar.update(self._task, completed=completed, description=text)
+            self._bar.update(self._task, total=self.size, completed=completed, description=text)
             self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL_S, self._update)
 
     def __exit__(self, *_: object) -> None:

@@ -39,13 +39,16 @@ Keep = Annotated[int | None, typer.Option("--keep", min=1, metavar="N", help="De
 
 def pace_of(rate: str | None) -> ByteRateLimiter:
     """Read --rate."""
-    if rate is None:
-        return ByteRateLimiter(None)
-    unit = next((unit for unit in sorted(UNITS, key=len, reverse=True) if rate.endswith(unit)), "")
-    number = rate.removesuffix(unit)
+    return ByteRateLimiter(None if rate is None else bytes_option(rate, "--rate"))
+
+
+def bytes_option(text: str, option: str) -> int:
+    """Read a number of bytes, as 50M."""
+    unit = next((unit for unit in sorted(UNITS, key=len, reverse=True) if text.endswith(unit)), "")
+    number = text.removesuffix(unit)
     if not (number.isascii() and number.isdecimal() and int(number) > 0):
-        raise typer.BadParameter(f"{rate!r} is not a number of bytes, as 50M", param_hint="--rate")
-    return ByteRateLimiter(int(number) * UNITS.get(unit, 1))
+        raise typer.BadParameter(f"{text!r} is not a number of bytes, as 50M", param_hint=option)
+    return int(number) * UNITS.get(unit, 1)
 
 
 def now_ms() -> float:
@@ -310,7 +313,7 @@ def restore(  # noqa: PLR0913  the options of the command
       penstock backup restore /backups/main
       penstock backup restore s3://backups/main --rename orders=orders-old
     """
-    renames, changes = _pairs(rename, "--rename"), _pairs(config, "--config")
+    renames, changes = pairs_option(rename, "--rename"), pairs_option(config, "--config")
     options = RestoreOptions(
         topics=topics or (),
         renames=renames,
@@ -367,7 +370,8 @@ def register_restore(app: typer.Typer) -> None:
     command(app, "restore", "bootstrap", "timeout", "dry_run")(restore)
 
 
-def _pairs(texts: list[str] | None, option: str) -> dict[str, str]:
+def pairs_option(texts: list[str] | None, option: str) -> dict[str, str]:
+    """Read a repeated option of the form KEY=VALUE."""
     pairs = dict[str, str]()
     for text in texts or ():
         key, equals, value = text.partition("=")

@@ -1,0 +1,1 @@
+"""`penstock mirror`: copies another cluster's topics at their own offsets, and moves its programs here."""

@@ -1,0 +1,158 @@
+"""Opens the two clusters of a mirror's command, and ends the command at a signal."""
+
+import asyncio
+import contextlib
+import re
+import signal
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, cast
+
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.cli.common.output import say
+from penstock.client.cli.mirror.source_options import PREFIX, SourceOptions
+from penstock.client.cli.settings import Settings, address_mapping
+from penstock.client.cli.tools.backup import EXIT_INTERRUPTED
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.kafka import open_kafka_source
+from penstock.client.mirror.kafka.properties import parse_properties, properties_text
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.port_probe import speaks_only_kafka
+from penstock.client.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings
+from penstock.client.mirror.source import MirrorSource
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.network.connection import parse_bootstrap
+from penstock.client.network.dependencies import ClientDependencies
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.text_files import FileError, read_bytes
+
+PROBE_AFTER_S = 0.5
+"""A source that has not answered by then is asked whether it is Kafka."""
+
+
+def with_target(
+    settings: Settings, work: Callable[[MirrorTarget], Awaitable[int]], *, code_at_signal: int = EXIT_INTERRUPTED
+) -> int:
+    """Run a command's work, which SIGINT and SIGTERM cancel. Return its exit code."""
+
+    async def run() -> int:
+        task = cast("asyncio.Task[Any]", asyncio.current_task())
+        for number in (signal.SIGINT, signal.SIGTERM):
+            with contextlib.suppress(NotImplementedError, RuntimeError):  # on Windows, and in other threads
+                asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        async with settings.admin(MirrorTarget) as target:
+            await settings.check_identity(target)
+            await target.check_support()
+            return await work(target)
+
+    try:
+        return asyncio.run(run())
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        if code_at_signal:
+            say("penstock: interrupted; run the same command again to go on")
+        return code_at_signal
+
+
+class _SourceAdmin(BackupAdmin):
+    """A client of the source. It does not read the process's environment, which has the target's credentials."""
+
+    def __init__(self, options: SourceOptions, timeout_ms: int | None) -> None:
+        super().__init__(options.from_, timeout_ms=timeout_ms, address_map=address_mapping(options.from_address_map))
+        self._dependencies = ClientDependencies(environment=options.credentials)
+
+
+@dataclass(frozen=True, slots=True)
+class OpenSource:
+    """A source that has answered."""
+
+    records: MirrorSource
+    schemas: PenstockSchemaCopier | RegistrySchemaCopier | None
+    """None: they are not copied."""
+    is_target: bool
+    """Both sides are the same cluster."""
+
+
+@contextlib.asynccontextmanager
+async def open_source(
+    settings: Settings, options: SourceOptions, target: MirrorTarget, *, with_schemas: bool = False
+) -> AsyncIterator[OpenSource]:
+    """Connect to the source. Raises MirrorError."""
+    registry = _registry_of(options) if with_schemas else None
+    async with contextlib.AsyncExitStack() as stack:
+        source: MirrorSource
+        schemas: PenstockSchemaCopier | RegistrySchemaCopier | None = None
+        if options.from_kafka:
+            file = Path(options.command_config) if options.command_config else None
+            source = await open_kafka_source(options.from_kafka, file, unverified=options.unverified)
+            stack.push_async_callback(source.close)
+            is_target = await _shares_topics(source, target)
+        else:
+            admin = await _open_penstock(settings, options, stack)
+            source = PenstockSource(admin)
+            stack.push_async_callback(source.close)
+            is_target = await _is_same(source, target)
+            schemas = PenstockSchemaCopier(admin, target, tell=say) if with_schemas else None
+        if registry is not None:
+            schemas = RegistrySchemaCopier(registry, target, tell=say)
+            stack.push_async_callback(schemas.close)
+        yield OpenSource(source, None if is_target else schemas, is_target)
+
+
+def _registry_of(options: SourceOptions) -> RegistrySettings | None:
+    """The file for Kafka may name a registry too, and have its credentials."""
+    properties: dict[str, str] = {}
+    if name := options.command_config:
+        try:
+            properties = parse_properties(properties_text(read_bytes(Path(name)), name))
+        except FileError as error:
+            raise MirrorError(str(error)) from None
+        except ValueError as error:
+            raise MirrorError(f"{name}: {error}") from None
+    return RegistrySettings.from_properties(properties, options.schema_registry or None)
+
+
+async def _open_penstock(settings: Settings, options: SourceOptions, stack: contextlib.AsyncExitStack) -> BackupAdmin:
+    timeout_ms = None if settings.timeout is None else int(settings.timeout * 1000)
+    try:
+        admin = await stack.enter_async_context(_SourceAdmin(options, timeout_ms))
+        await _first_contact(admin, options.from_)
+    except PenstockError as error:
+        raise MirrorError(f"the source: {in_words_of_source(error.message)}") from error
+    return admin
+
+
+async def _first_contact(admin: BackupAdmin, servers: str) -> None:
+    """Kafka closes the connections of gRPC without a word, and the client would try until its timeout."""
+    contact = asyncio.ensure_future(admin.cluster_id())
+    try:
+        await asyncio.wait([contact], timeout=PROBE_AFTER_S)
+        if not contact.done() or contact.exception() is not None:
+            addresses = parse_bootstrap(servers)
+            answers = await asyncio.gather(*map(speaks_only_kafka, addresses))
+            for address in (one for one, is_kafka in zip(addresses, answers, strict=True) if is_kafka):
+                raise MirrorError(f"{address} is a Kafka broker: name it with --from-kafka, not with --from")
+        await contact
+    finally:
+        contact.cancel()
+
+
+def in_words_of_source(message: str) -> str:
+    """Let the advice in a client's error name the options and variables of the source."""
+    message = re.sub(r",? or credentials=tls\([^)]*\)|address_map=\{[^}]*\}, or ", "", message)
+    message = re.sub(r"(?<![\w-])--(tls-|token-|address-map)", r"--from-\1", message)
+    return re.sub(r"\bPENSTOCK_(TLS_|TOKEN)", rf"{PREFIX}FROM_\1", message)
+
+
+async def _is_same(source: MirrorSource, target: MirrorTarget) -> bool:
+    here = await target.describe_cluster()
+    return (await source.describe(lambda _: False)).cluster_id == f"{here.cluster_id}/{here.cluster_uuid}"
+
+
+async def _shares_topics(source: MirrorSource, target: MirrorTarget) -> bool:
+    """Clusters may have the same id. The ids of topics are random, and a copy gets one of its own."""
+    here = await target.topics()
+    if not here or (await source.describe(lambda _: False)).cluster_id != await target.cluster_id():
+        return False
+    there = (await source.describe(here.__contains__)).topics
+    return any(topic.topic_id == here[name].topic_id for name, topic in there.items())

@@ -1,0 +1,82 @@
+"""What a forced promotion may lose, in plain words and for programs. Pure."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from penstock.client.cli.common.output import Cell, OutputTable
+from penstock.client.cli.common.times import duration_text
+from penstock.client.cli.mirror.preview_text import listed
+from penstock.client.cli.tools.backup import count_text
+from penstock.client.mirror.failover import ForcedPartition, ForcedPromotion
+from penstock.client.mirror.runner import OFFSETS_MS
+
+COLUMNS = ("topic", "partition", "end", "source_end", "missing")
+
+
+def loss_table(result: ForcedPromotion, *, exact: bool) -> OutputTable:
+    """Return a row for each partition. `exact`: with times in ms, for programs."""
+    rows = [(*_figures(one), one.complete_ms if exact else _ago(one)) for one in result.partitions]
+    return OutputTable((*COLUMNS, "complete_ms" if exact else "complete"), rows)
+
+
+def _figures(one: ForcedPartition) -> tuple[Cell, ...]:
+    missing = None if one.end is None or one.source_end is None else one.missing_records
+    return *one.partition, one.end, one.source_end, missing
+
+
+def _ago(one: ForcedPartition) -> str:
+    return "never" if one.complete_ms is None else f"{duration_text(one.complete_ms)} ago"
+
+
+def loss_document(result: ForcedPromotion) -> list[dict[str, Any]]:
+    """Return an object for each partition."""
+    return [
+        {
+            **dict(zip(COLUMNS, _figures(one), strict=True)),
+            "complete_ms": one.complete_ms,
+            "problem": one.problem or None,
+            "may_lack_tombstones": one.may_lack_tombstones,
+            "skipped_below": one.skipped_below,
+        }
+        for one in result.partitions
+    ]
+
+
+def loss_statement(result: ForcedPromotion) -> list[str]:
+    """Return the lines below the table."""
+    general = [
+        "A transaction may be here in part: in some of its partitions, and not in others.",
+        f"Groups may get records a second time: their offsets were copied every {OFFSETS_MS // 1000} s.",
+        "A group that first committed in the last seconds is unknown here, and starts as its reset policy says.",
+        "The old site must not take writes for these topics again: its next offsets will be given to other records.",
+    ]
+    return listed("What may be missing", [*_records(result), *general, *result.notes])
+
+
+def _records(result: ForcedPromotion) -> Iterator[str]:
+    partitions = result.partitions
+    known = sum(one.missing_records for one in partitions)
+    last = f"{count_text(known, 'record')} more" if known else "no more than is here"
+    yield f"Each partition lacks whatever the source has from END on. When it last answered, it had {last}."
+    ages = [one.complete_ms for one in partitions if one.complete_ms is not None]
+    if len(ages) == len(partitions):
+        yield f"All that the source had committed {duration_text(max(ages))} ago is here. Anything later may be lost."
+    kinds = {
+        "The first copy was not complete": [one for one in partitions if one.complete_ms is None],
+        "No leader here can tell the end": [one for one in partitions if one.end is None],
+        "Keys that the source has deleted may still have values": [
+            one for one in partitions if one.may_lack_tombstones
+        ],
+        "The source had deleted records before they were copied": [one for one in partitions if one.skipped_below],
+    }
+    for text, some in kinds.items():
+        if some:
+            yield f"{text} in {_names(some)}."
+    troubled = [one for one in partitions if one.problem]
+    if troubled:
+        yield f"The mirror had a problem in {_names(troubled)}: {troubled[0].problem}"
+
+
+def _names(partitions: list[ForcedPartition]) -> str:
+    topic, index = partitions[0].partition
+    return f"partition {index} of {topic}" + (f" and {len(partitions) - 1:,} more" if len(partitions) > 1 else "")

@@ -1,0 +1,146 @@
+"""`penstock mirror run`: copies topics and follows them, or says what it would copy."""
+
+from dataclasses import replace
+from typing import Annotated
+
+import typer
+
+from penstock.client import InvalidRequestError
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, say, show_json
+from penstock.client.cli.mirror.clusters import OpenSource, open_source, with_target
+from penstock.client.cli.mirror.preview_text import show_preview
+from penstock.client.cli.mirror.progress import show_progress
+from penstock.client.cli.mirror.source_options import GivenSource, with_source
+from penstock.client.cli.settings import Settings, command
+from penstock.client.cli.tools.backup import EXIT_INTERRUPTED, Topics, bytes_option, pairs_option, size_text
+from penstock.client.mirror.acls import copy_acls
+from penstock.client.mirror.copier import DEFAULT_MEMORY_BYTES, CopyOptions
+from penstock.client.mirror.errors import MirrorError, MirrorReplacedError
+from penstock.client.mirror.preview import preview_mirror
+from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TopicAction, TopicSelection, check_names, plan_topics
+from penstock.client.mirror.waiting import background_tasks
+
+EXIT_REPLACED = 11
+"""A later mirror has taken over. Whatever supervises this one must not start it again."""
+LEAST_MEMORY_BYTES = 1024 * 1024
+
+app = typer.Typer(
+    help="Copy topics of Kafka or of another cluster at their own offsets, and move programs here.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+)
+
+
+@command(app, "run", "bootstrap", "timeout", "dry_run")
+@with_source
+def run(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    given: GivenSource,
+    *,
+    topics: Topics = None,
+    exclude: Annotated[
+        list[str] | None, typer.Option(metavar="PATTERN", help="Leave out these topics. Repeatable.")
+    ] = None,
+    rename: Annotated[
+        list[str] | None, typer.Option(metavar="OLD=NEW", help="Copy a topic under another name. Repeatable.")
+    ] = None,
+    config: Annotated[
+        list[str] | None, typer.Option(metavar="KEY=VALUE", help="Another setting for all topics. Repeatable.")
+    ] = None,
+    replication_factor: Annotated[
+        int | None,
+        typer.Option(min=1, max=1_000, help="Default: the source's, or the number of machines if there are fewer."),
+    ] = None,
+    memory: Annotated[
+        str | None, typer.Option(metavar="BYTES", help="For records on their way, as 1G. Default: 256Mi.")
+    ] = None,
+    accept_gap: Annotated[
+        bool,
+        typer.Option("--accept-gap", help="Go on where the source has deleted records before they were copied."),
+    ] = False,
+    groups: Annotated[bool, typer.Option("--groups/--no-groups", help="Copy the offsets of consumer groups.")] = True,
+    schemas: Annotated[
+        bool, typer.Option("--schemas/--no-schemas", help="Copy schemas. From Kafka, that needs --schema-registry.")
+    ] = True,
+    acls: Annotated[bool, typer.Option("--acls", help="Add the source's ACLs here, once at the start.")] = False,
+) -> int:
+    """Copy topics with their offsets, settings, groups' offsets and schemas, and follow them until it is stopped.
+
+    Programs can read the copies at once, and write to them after `promote`. It may be killed at any time, and goes on
+    where it was. --dry-run says what would be copied, and what cannot move. Exit code 11: a later `run` has taken over.
+
+    \b
+    Examples:
+      penstock mirror run --from-kafka kafka-1:9092 --dry-run
+      penstock mirror run --from-kafka kafka-1:9093 --command-config kafka.properties --topics 'orders-*'
+      penstock mirror run --from site-a:9092 --from-tls-ca a/ca.pem --from-token-file a/mirror.token
+    """
+    renames, changes = pairs_option(rename, "--rename"), pairs_option(config, "--config")
+    if len(set(renames.values())) < len(renames):
+        raise typer.BadParameter("two topics cannot get the same name", param_hint="--rename")
+    try:
+        selection = TopicSelection(topics or (), exclude or (), renames, changes, replication_factor)
+    except (MirrorError, InvalidRequestError) as error:
+        raise typer.BadParameter(getattr(error, "message", str(error))) from None
+    options = MirrorOptions(selection, CopyOptions(_memory_bytes(memory), accept_gap), with_groups=groups)
+    source_options = given.resolve()
+
+    async def work(target: MirrorTarget) -> int:
+        async with open_source(settings, source_options, target, with_schemas=schemas) as source:
+            chosen = replace(options, topics=_within_one_cluster(selection)) if source.is_target else options
+            if settings.dry_run:
+                preview = await preview_mirror(source.records, target, chosen, source.schemas, with_acls=acls)
+                show_preview(settings, preview, source_options)
+                return EXIT_FAILED if preview.obstacles else EXIT_OK
+            if acls:
+                await _copy_acls(source, target, chosen.topics)
+            return await _follow(settings, source, target, chosen)
+
+    return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED if settings.dry_run else EXIT_OK)
+
+
+def _memory_bytes(text: str | None) -> int:
+    size = DEFAULT_MEMORY_BYTES if text is None else bytes_option(text, "--memory")
+    if size < LEAST_MEMORY_BYTES:
+        raise typer.BadParameter(f"{text} is less than {size_text(LEAST_MEMORY_BYTES)}", param_hint="--memory")
+    return size
+
+
+def _within_one_cluster(selection: TopicSelection) -> TopicSelection:
+    """Only renamed topics can be copied there."""
+    if all(old == new for old, new in selection.renames.items()):
+        raise MirrorError(
+            "the source is the cluster that is copied to. Name the other one with --bootstrap-server, or copy a topic "
+            "within this one with --rename OLD=NEW"
+        )
+    return replace(selection, excluded=("*",))
+
+
+async def _copy_acls(source: OpenSource, target: MirrorTarget, selection: TopicSelection) -> None:
+    """Before the topics, so that nobody reads here what the source denies them."""
+    present = await target.topics()
+    cluster = await source.records.describe(selection.wants)
+    plans = plan_topics(cluster, present, selection)
+    check_names(selection, plans, cluster)
+    names = {one.source.name: one.name for one in plans if one.source and one.action is not TopicAction.SKIP}
+    copied = await copy_acls(source.records, target, names, validate_only=False)
+    say(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
+    for note in copied.notes:
+        say(note)
+
+
+async def _follow(settings: Settings, source: OpenSource, target: MirrorTarget, options: MirrorOptions) -> int:
+    runner = MirrorRunner(source.records, target, options, say, source.schemas)
+    try:
+        async with background_tasks() as tasks:
+            tasks.spawn(show_progress(runner, target.clock))
+            await runner.run()
+    except MirrorReplacedError as error:
+        if settings.is_json:
+            show_json({"error": {"reason": "MIRROR_REPLACED", "message": str(error), "metadata": {}}})
+        else:
+            say(f"penstock: {error}")
+        return EXIT_REPLACED
+    return EXIT_OK

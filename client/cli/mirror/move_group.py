@@ -1,0 +1,129 @@
+"""`penstock mirror move-group`: gives groups that have stopped at the source their exact offsets here."""
+
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, printable, say, show
+from penstock.client.cli.mirror.clusters import open_source, with_target
+from penstock.client.cli.mirror.source_options import GivenSource, with_source
+from penstock.client.cli.settings import Settings, command
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.groups import GroupOffsetCopy, MovedGroup, move_group
+from penstock.client.mirror.target import MirrorTarget
+from penstock.protocol.address import address_text
+
+WAIT_S = 60.0
+"""Longer than the 45 s after which Kafka drops a member that was killed."""
+ADDRESSES_SHOWN = 3
+COLUMNS = ("group", "topic", "partition", "offset", "source_offset", "note")
+
+
+@with_source
+def move(
+    settings: Settings,
+    given: GivenSource,
+    groups: Annotated[list[str], typer.Argument(metavar="GROUP", help="Consumer groups.", show_default=False)],
+) -> int:
+    """Wait until groups have stopped at the source, and copy their offsets exactly. Then start their consumers here.
+
+    It waits 60 s for each group, or as long as --timeout says. It may be repeated.
+
+    \b
+    Example: penstock mirror move-group billing --from-kafka kafka-1:9092
+    """
+    options, names = given.resolve(), list(dict.fromkeys(groups))
+    wait_ms = int((settings.timeout or WAIT_S) * 1000)
+
+    async def work(target: MirrorTarget) -> int:
+        moved: list[MovedGroup] = []
+        errors: dict[str, str] = {}
+        async with open_source(settings, options, target) as source:
+            for name in names:
+
+                def tell(text: str, name: str = name) -> None:
+                    say(printable(f"group {name!r}: {text}"))
+
+                try:
+                    moved.append(await move_group(source.records, target, name, wait_ms, tell))
+                except MirrorError as error:
+                    if len(names) == 1:
+                        raise
+                    errors[name] = str(error)
+        _show(settings, moved, errors, await ClientAddresses.of(target))
+        return EXIT_FAILED if errors else EXIT_OK
+
+    return with_target(settings, work)
+
+
+class ClientAddresses:
+    """What programs connect to. `kafka` is empty if no node listens for Kafka's clients."""
+
+    def __init__(self, kafka: str, penstock: str) -> None:
+        self.kafka = kafka
+        self.penstock = penstock
+
+    @classmethod
+    async def of(cls, target: MirrorTarget) -> "ClientAddresses":
+        """Ask the cluster."""
+        brokers = sorted(await target.list_brokers(), key=lambda one: one.fenced)
+        kafka = [one.kafka_address for one in brokers if one.kafka_address]
+        penstock = [address_text(one.host, one.port) for one in brokers]
+        return cls(",".join(kafka[:ADDRESSES_SHOWN]), ",".join(penstock[:ADDRESSES_SHOWN]))
+
+    def lines(self) -> list[str]:
+        """Return the settings for both kinds of client."""
+        kafka = f"bootstrap.servers={self.kafka}" if self.kafka else "first set listen.kafka on every node"
+        return [printable(f"  Kafka's clients:     {kafka}"), printable(f"  Penstock's clients:  {self.penstock}")]
+
+    def document(self) -> dict[str, str | None]:
+        """Return them for JSON."""
+        return {"kafka_bootstrap": self.kafka or None, "bootstrap": self.penstock}
+
+
+def _show(settings: Settings, moved: Sequence[MovedGroup], errors: dict[str, str], here: ClientAddresses) -> None:
+    document: dict[str, Any] = {"groups": [_document(one) for one in moved], **here.document()}
+    if errors:
+        document["errors"] = {
+            name: {"reason": "MIRROR", "message": why, "metadata": {}} for name, why in errors.items()
+        }
+    rows = [(one.group_id, *_offset(one).values()) for group in moved for one in group.offsets]
+    parts: list[OutputTable | str] = [OutputTable(COLUMNS, rows), ""] if rows else []
+    parts += [printable(line) for group in moved for line in _lines(group)]
+    if moved:
+        parts += [f"Start {'its' if len(moved) == 1 else 'their'} consumers with these addresses:", *here.lines()]
+    show(settings, document, *parts)
+    for why in () if settings.is_json else errors.values():
+        say(f"penstock: {printable(why)}")
+
+
+def _offset(copy: GroupOffsetCopy) -> dict[str, Any]:
+    note = "kept: the group has committed here" if copy.is_kept else None
+    if not copy.is_kept and copy.offset != copy.source.offset:
+        note = "the end of the log"
+    return {
+        "topic": copy.partition.topic,
+        "partition": copy.partition.partition,
+        "offset": None if copy.is_kept else copy.offset,
+        "source_offset": copy.source.offset,
+        "note": note,
+    }
+
+
+def _document(group: MovedGroup) -> dict[str, Any]:
+    offsets = [_offset(one) | {"kept": one.is_kept} for one in group.offsets]
+    return {"group": group.group_id, "offsets": offsets, "other_topics": list(group.other_topics)}
+
+
+def _lines(group: MovedGroup) -> Iterator[str]:
+    if group.offsets:
+        yield f"Group {group.group_id!r} has moved."
+    if group.other_topics:
+        others = ", ".join(group.other_topics)
+        yield f"Group {group.group_id!r} keeps the offsets that it has here in topics that are not mirrored: {others}."
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command to `penstock mirror`."""
+    command(app, "move-group", "bootstrap", "timeout", changes=True)(move)

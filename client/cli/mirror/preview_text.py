@@ -1,0 +1,85 @@
+"""The output of `penstock mirror run --dry-run`."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from penstock.client.cli.common.output import Cell, OutputTable, printable, say, show
+from penstock.client.cli.mirror.source_options import SourceOptions
+from penstock.client.cli.settings import Format, Settings
+from penstock.client.cli.tools.backup import count_text, size_text
+from penstock.client.mirror.preview import MirrorPreview, TopicPreview
+
+COLUMNS = ("topic", "source_topic", "action", "partitions", "replicas", "records", "bytes")
+GROUPS_SHOWN = 10
+
+
+def show_preview(settings: Settings, preview: MirrorPreview, source: SourceOptions) -> None:
+    """Write the result."""
+    exact = settings.format is Format.TSV
+    table = OutputTable(COLUMNS, [_row(one, exact=exact) for one in preview.topics])
+    lists = [*listed("To know", preview.notes), *listed("In the way", preview.obstacles)]
+    verdict = "the mirror would not copy everything" if preview.obstacles else "the mirror can run"
+    parts = [*([table, ""] if preview.topics or exact else []), *_summary(preview, source), *lists]
+    show(settings, _document(preview), *parts, "", f"Nothing was changed; {verdict}.")
+    for sentence in preview.obstacles if exact else ():
+        say(f"penstock: {printable(sentence)}")
+
+
+def listed(heading: str, sentences: Sequence[str]) -> list[str]:
+    """Return the lines of a list, after an empty one. None if it has no items."""
+    return ["", f"{heading}:", *(f"- {printable(one)}" for one in sentences)] if sentences else []
+
+
+def _row(topic: TopicPreview, *, exact: bool) -> tuple[Cell, ...]:
+    size = topic.size_bytes if exact or topic.size_bytes is None else size_text(topic.size_bytes)
+    action = "create" if topic.is_new else "continue"
+    return topic.name, topic.source_name, action, topic.partitions, topic.replication_factor, topic.records, size
+
+
+def _summary(preview: MirrorPreview, source: SourceOptions) -> Iterator[str]:
+    topics = preview.topics
+    partitions = count_text(sum(one.partitions for one in topics), "partition")
+    records = count_text(sum(one.records for one in topics), "record")
+    yield f"topics:   {len(topics):,}, with {partitions} and up to {records} to copy"
+    yield f"space:    {_space_text(preview)}"
+    yield f"groups:   {_groups_text(preview.groups)}"
+    if (plan := preview.schemas) is not None:
+        versions = f"{count_text(plan.versions, 'version')} of {count_text(plan.subjects, 'subject')}"
+        yield f"schemas:  {versions}, {plan.new_versions:,} of them new here"
+    else:
+        is_unnamed = source.from_kafka and not source.schema_registry
+        yield f"schemas:  not copied{'; name their registry with --schema-registry' if is_unnamed else ''}"
+    yield f"ACLs:     {'not copied; see --acls' if preview.acls is None else f'{preview.acls:,} to add'}"
+
+
+def _space_text(preview: MirrorPreview) -> str:
+    unknown = sum(one.size_bytes is None for one in preview.topics)
+    text = f"{size_text(preview.size_bytes)}, with replicas {size_text(preview.stored_bytes)}"
+    if unknown:
+        text = "not known" if unknown == len(preview.topics) else f"{text}, and {count_text(unknown, 'topic')} more"
+    return text + ("" if preview.free_bytes is None else f"; {size_text(preview.free_bytes)} are free here")
+
+
+def _groups_text(groups: Sequence[str] | None) -> str:
+    if not groups:
+        return "not copied" if groups is None else "none has offsets in these topics"
+    more = f" and {len(groups) - GROUPS_SHOWN:,} more" if len(groups) > GROUPS_SHOWN else ""
+    return ", ".join(map(printable, groups[:GROUPS_SHOWN])) + more
+
+
+def _document(preview: MirrorPreview) -> dict[str, Any]:
+    return {
+        "source_cluster": preview.source_cluster,
+        "topics": [dict(zip(COLUMNS, _row(one, exact=True), strict=True)) for one in preview.topics],
+        "records": sum(one.records for one in preview.topics),
+        "bytes": preview.size_bytes,
+        "bytes_with_replicas": preview.stored_bytes,
+        "free_bytes": preview.free_bytes,
+        "groups": preview.groups,
+        "schemas": None if preview.schemas is None else asdict(preview.schemas),
+        "acls": preview.acls,
+        "notes": preview.notes,
+        "obstacles": preview.obstacles,
+        "dry_run": True,
+    }

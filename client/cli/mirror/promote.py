@@ -1,0 +1,271 @@
+"""`penstock mirror promote`: makes mirrored topics writable, with their source or without it."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Annotated, Any
+
+import typer
+
+from penstock.client.cli.common.arguments import Names, confirm
+from penstock.client.cli.common.output import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_UNHEALTHY,
+    OutputTable,
+    printable,
+    say,
+    show,
+    show_json,
+    table_lines,
+)
+from penstock.client.cli.mirror.clusters import open_source, with_target
+from penstock.client.cli.mirror.loss_text import loss_document, loss_statement, loss_table
+from penstock.client.cli.mirror.move_group import ClientAddresses
+from penstock.client.cli.mirror.preview_text import listed
+from penstock.client.cli.mirror.source_options import GivenSource, SourceOptions, with_source
+from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.cli.tools.backup import count_text
+from penstock.client.mirror.errors import MirrorError, PromotionRefusedError
+from penstock.client.mirror.failover import ForcedPromotion, ForcedPromotionJob
+from penstock.client.mirror.promotion import QUIET_MS, Promotion, PromotionJob, PromotionOptions
+from penstock.client.mirror.schemas import release_schemas
+from penstock.client.mirror.target import MirrorTarget
+from penstock.protocol.errors import PenstockError
+
+LONGEST_QUIET_S = 3_600
+NAMES_SHOWN = 5
+
+
+@dataclass(frozen=True, slots=True)
+class _Choice:
+    """What is to be promoted."""
+
+    topics: Sequence[str]
+    every: bool
+    schemas: bool | None
+    """True: the registry too. False: schemas are not even copied."""
+
+    async def names(self, target: MirrorTarget) -> Sequence[str]:
+        return [one.name for one in await target.list_mirrors()] if self.every else self.topics
+
+
+@with_source
+def promote(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    given: GivenSource,
+    topics: Names = None,
+    *,
+    every: Annotated[bool, typer.Option("--all", help="All mirrored topics.")] = False,
+    schemas: Annotated[
+        bool | None,
+        typer.Option(
+            "--schemas/--no-schemas",
+            help="Let the registry here take new schemas too; or copy none, as `run --no-schemas`.",
+            show_default=False,
+        ),
+    ] = None,
+    force: Annotated[bool, typer.Option("--force", help="Without the source. Records may be missing.")] = False,
+    groups: Annotated[
+        bool, typer.Option("--groups/--no-groups", help="Copy the offsets of consumer groups a last time.")
+    ] = True,
+    quiet_time: Annotated[
+        float | None, typer.Option(metavar="SECONDS", help="For so long the source must not grow. Default: 10.")
+    ] = None,
+) -> int:
+    """Copy the rest of mirrored topics, and make them writable. Stop their producers at the source first.
+
+    It promotes all the named topics, or says why not yet. It cannot be undone. If it is interrupted, run it again. Exit
+    code 10: they are promoted, but the source has got records meanwhile. --force is for a source that is lost: it says
+    what may be missing, and asks.
+
+    \b
+    Examples:
+      penstock mirror promote orders --from-kafka kafka-1:9092 --dry-run
+      penstock mirror promote --all --schemas --from site-a:9092
+      penstock mirror promote --all --schemas --force
+    """
+    if (topics and every) or not (topics or every or schemas):
+        raise typer.BadParameter("name the topics, or use --all")
+    if quiet_time is not None and not 0 <= quiet_time <= LONGEST_QUIET_S:
+        raise typer.BadParameter(f"must be from 0 to {LONGEST_QUIET_S}", param_hint="--quiet-time")
+    choice = _Choice(list(dict.fromkeys(topics or ())), every, schemas)
+    if force:
+        if quiet_time is not None or not groups:
+            raise typer.BadParameter("--quiet-time and --no-groups do not apply to --force, which asks no source")
+        return _force(settings, choice)
+    options = PromotionOptions(
+        quiet_ms=QUIET_MS if quiet_time is None else int(quiet_time * 1000),
+        patience_ms=int(settings.timeout_s * 1000),
+        with_groups=groups,
+        validate_only=settings.dry_run,
+    )
+    source = given.resolve()
+    return with_target(settings, lambda target: _promote(settings, source, target, choice, options))
+
+
+# ---- With the source.
+
+
+async def _promote(
+    settings: Settings, given: SourceOptions, target: MirrorTarget, choice: _Choice, options: PromotionOptions
+) -> int:
+    names = await choice.names(target)
+    async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
+        job = PromotionJob(source.records, target, options, say, source.schemas)
+        try:
+            if choice.schemas and source.schemas is not None and not settings.dry_run:
+                await source.schemas.copy()  # without topics, the job copies none
+            await job.run(names)
+        except PromotionRefusedError as error:
+            _show_refusal(settings, error)
+            return EXIT_FAILED
+        except BaseException:
+            _tell_of_part(list(job.result.ends))
+            raise
+    result = job.result
+    promoted = sorted(set(names) - set(result.not_mirrored))
+    try:
+        registry = await _release(settings, target, choice)
+        here = await ClientAddresses.of(target)
+    except PenstockError:
+        _tell_of_part(list(result.ends), result.late)
+        raise
+    _show_promotion(settings, result, promoted, registry, here)
+    return EXIT_UNHEALTHY if result.late else EXIT_OK
+
+
+def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
+    if promoted:
+        say(f"promoted before the failure: {', '.join(sorted(promoted))}. Run the same command again for the rest")
+    for sentence in late:
+        say(printable(sentence))
+
+
+async def _release(settings: Settings, target: MirrorTarget, choice: _Choice) -> bool | None:
+    """Return whether the registry was locked. None: it stays as it is."""
+    if not choice.schemas or settings.dry_run:
+        return None
+    return await release_schemas(target)
+
+
+def _registry_lines(was_locked: bool | None) -> list[str]:
+    if was_locked is None:
+        return []
+    return ["The schema registry takes new schemas now." if was_locked else "The schema registry was not locked."]
+
+
+def _show_refusal(settings: Settings, error: PromotionRefusedError) -> None:
+    if settings.is_json:
+        failure = {"reason": "PROMOTION_REFUSED", "message": str(error), "metadata": {}}
+        show_json({"error": failure, "reasons": list(error.reasons)})
+    else:
+        say("\n".join(listed("penstock: no topic was promoted", error.reasons)[1:]))
+
+
+def _show_promotion(
+    settings: Settings, result: Promotion, promoted: Sequence[str], registry: bool | None, here: ClientAddresses
+) -> None:
+    document = {
+        "promoted": promoted,
+        "ends": dict(sorted(result.ends.items())),
+        "not_mirrored": result.not_mirrored,
+        "groups": result.groups,
+        "schemas_released": bool(registry),
+        "notes": result.notes,
+        "late": result.late,
+        **here.document(),
+        "dry_run": settings.dry_run,
+    }
+    rows = [(name, index, end) for name, ends in sorted(result.ends.items()) for index, end in enumerate(ends)]
+    parts: list[OutputTable | str] = [OutputTable(("topic", "partition", "end"), rows), ""] if rows else []
+    parts += _outcome_lines(settings, promoted, result.not_mirrored, registry, here)
+    if result.groups:
+        parts.append(printable(f"The offsets of {_some(result.groups, 'group')} were copied."))
+    show(settings, document, *parts, *listed("To know", result.notes))
+    if not settings.is_json:
+        for sentence in result.late:
+            say(f"penstock: {printable(sentence)}")
+
+
+def _outcome_lines(
+    settings: Settings, promoted: Sequence[str], writable: Sequence[str], registry: bool | None, here: ClientAddresses
+) -> list[str]:
+    lines = [f"Not mirrored, and writable already: {_some(writable, 'topic')}."] if writable else []
+    if promoted and settings.dry_run:
+        lines.append(f"Nothing was changed; {_some(promoted, 'topic')} could be promoted.")
+    elif promoted:
+        lines += [f"Promoted {_some(promoted, 'topic')}. Start producers with these addresses:", *here.lines()]
+    elif not writable and registry is None:
+        lines.append("No topic was promoted.")
+    return [*lines, *_registry_lines(registry)]
+
+
+def _some(names: Sequence[str], noun: str) -> str:
+    if len(names) > NAMES_SHOWN:
+        return count_text(len(names), noun)
+    return f"{noun}{'s' * (len(names) > 1)} {', '.join(names)}"
+
+
+# ---- Without it.
+
+
+def _force(settings: Settings, choice: _Choice) -> int:
+    """The question is asked between two event loops, so that Ctrl-C ends it."""
+    seen = ForcedPromotion()
+    names: Sequence[str] = ()
+
+    async def look(target: MirrorTarget) -> int:
+        nonlocal seen, names
+        names = await choice.names(target)
+        seen = await ForcedPromotionJob(target, int(settings.timeout_s * 1000), say).run(names, validate_only=True)
+        if settings.dry_run:
+            _show_forced(settings, seen, None, await ClientAddresses.of(target))
+        return EXIT_OK
+
+    async def act(target: MirrorTarget) -> int:
+        job = ForcedPromotionJob(target, int(settings.timeout_s * 1000), say)
+        try:
+            await job.run(names)
+            registry = await _release(settings, target, choice)
+        except (MirrorError, PenstockError):
+            _tell_of_part(job.result.promoted)
+            raise
+        _show_forced(settings, job.result, registry, await ClientAddresses.of(target))
+        return EXIT_OK
+
+    if (code := with_target(settings, look)) != EXIT_OK or settings.dry_run:
+        return code
+    if seen.partitions:
+        say("\n".join([*table_lines(loss_table(seen, exact=False)), *loss_statement(seen), ""]))
+        confirm(settings, f"Promote {_some(_topics_of(seen), 'topic')} without the source?")
+    elif choice.schemas:
+        confirm(settings, "Promote the schema registry without the source? Its newest schemas may be missing.")
+    return with_target(replace(settings, changes=False), act)
+
+
+def _topics_of(result: ForcedPromotion) -> list[str]:
+    return sorted({one.partition.topic for one in result.partitions})
+
+
+def _show_forced(settings: Settings, result: ForcedPromotion, registry: bool | None, here: ClientAddresses) -> None:
+    promoted = _topics_of(result)
+    document: dict[str, Any] = {
+        "promoted": promoted,
+        "partitions": loss_document(result),
+        "not_mirrored": result.not_mirrored,
+        "schemas_released": bool(registry),
+        "notes": result.notes,
+        **here.document(),
+        "forced": True,
+        "dry_run": settings.dry_run,
+    }
+    parts: list[OutputTable | str] = []
+    if result.partitions:
+        table = loss_table(result, exact=settings.format is Format.TSV)
+        parts = [table, *(loss_statement(result) if settings.dry_run else listed("To know", result.notes)), ""]
+    show(settings, document, *parts, *_outcome_lines(settings, promoted, result.not_mirrored, registry, here))
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command to `penstock mirror`."""
+    command(app, "promote", "bootstrap", "timeout", "dry_run", "yes")(promote)

@@ -1,0 +1,286 @@
+"""The dry run of a mirror: what it would copy, how much that is, and what cannot move. It changes nothing."""
+
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol, TypeVar
+
+from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage
+from penstock.client.backup.concurrency import for_each
+from penstock.client.mirror.acls import copy_acls
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.runner import TOPICS_AT_ONCE, MirrorOptions
+from penstock.client.mirror.schemas import SchemaPlan
+from penstock.client.mirror.source import (
+    MirrorSource,
+    SourceBounds,
+    SourceCluster,
+    SourceFaultKind,
+    SourcePosition,
+    SourceRead,
+    SourceTopic,
+)
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import (
+    TopicAction,
+    TopicPlan,
+    check_names,
+    config_of,
+    plan_topics,
+    replication_factor_of,
+)
+from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.v1 import topic_service_pb2
+
+T = TypeVar("T")
+
+
+class SchemaPlanner(Protocol):
+    """A copier of schemas that can tell what it would do."""
+
+    async def plan(self) -> SchemaPlan:
+        """Change nothing. Raises MirrorError and PenstockError."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class TopicPreview:
+    """What is left to copy of a topic."""
+
+    name: str
+    """Here."""
+    source_name: str
+    is_new: bool
+    partitions: int
+    replication_factor: int
+    records: int
+    """Offsets, so aborted and compacted records count too."""
+    size_bytes: int | None
+    """Of one replica, estimated from the source's logs. None: the source does not tell."""
+
+
+@dataclass(slots=True)
+class MirrorPreview:
+    """The result of a dry run. None: that was not asked for, or could not be found out."""
+
+    source_cluster: str
+    topics: list[TopicPreview] = field(default_factory=list)
+    free_bytes: int | None = None
+    groups: list[str] | None = None
+    """Those with offsets in the topics."""
+    schemas: SchemaPlan | None = None
+    acls: int | None = None
+    """How many would be added."""
+    notes: list[str] = field(default_factory=list)
+    """A sentence for each thing that does not move, or not as it is."""
+    obstacles: list[str] = field(default_factory=list)
+    """A sentence for each thing at which the mirror would fail."""
+
+    @property
+    def size_bytes(self) -> int:
+        """Of one replica of the topics whose size is known."""
+        return sum(one.size_bytes or 0 for one in self.topics)
+
+    @property
+    def stored_bytes(self) -> int:
+        """The same for all replicas."""
+        return sum((one.size_bytes or 0) * one.replication_factor for one in self.topics)
+
+
+async def preview_mirror(
+    source: MirrorSource,
+    target: MirrorTarget,
+    options: MirrorOptions,
+    schemas: SchemaPlanner | None = None,
+    *,
+    with_acls: bool = False,
+) -> MirrorPreview:
+    """Ask both clusters. Raises MirrorError and PenstockError if one of them does not tell its topics."""
+    present = await target.topics()
+    cluster = await source.describe(options.topics.wants)
+    plans = plan_topics(cluster, present, options.topics)
+    check_names(options.topics, plans, cluster)
+    job = _PreviewJob(source, target, options, cluster)
+    await job.add_topics(plans)
+    await job.add_space()
+    if options.with_groups:
+        await job.add_groups()
+    if schemas is not None:
+        await job.add_schemas(schemas)
+    if with_acls:
+        await job.add_acls()
+    await job.add_unmovable()
+    return job.result
+
+
+class _PreviewJob:
+    """The steps of a dry run. What one cannot find out becomes a sentence, and the others go on."""
+
+    def __init__(
+        self, source: MirrorSource, target: MirrorTarget, options: MirrorOptions, cluster: SourceCluster
+    ) -> None:
+        self.result = MirrorPreview(cluster.cluster_id)
+        self._source = source
+        self._target = target
+        self._options = options
+        self._cluster = cluster
+
+    async def add_topics(self, plans: Sequence[TopicPlan]) -> None:
+        copied: list[tuple[TopicPlan, SourceTopic]] = []
+        for plan in plans:
+            if plan.action is TopicAction.SKIP:
+                self.result.notes.append(plan.note)
+            elif plan.action is TopicAction.PROMOTING:
+                self.result.notes.append(f"topic {plan.name} is left out: it is being promoted")
+            elif plan.source is not None:
+                copied.append((plan, plan.source))
+            elif plan.stop is not None:
+                self.result.obstacles.append(f"topic {plan.name}: {plan.stop.problem}")
+        reads = await self._inspect(copied)
+        sizes = await _or_say(self._source.sizes(reads), self.result.notes, "sizes are not known") if reads else {}
+        machines = await self._target.machine_count()
+        for plan, topic in copied:
+            self._add_topic(plan, topic, [reads[one] for one in _partitions(topic)], sizes or {}, machines)
+        await self._validate([one for one in self.result.topics if one.is_new])
+
+    async def _inspect(self, copied: Sequence[tuple[TopicPlan, SourceTopic]]) -> dict[TopicPartition, SourceRead]:
+        """Ask the source about the places at which the mirror would go on."""
+        continued = [plan.present for plan, _ in copied if plan.present is not None]
+        ends = await self._target.log_ends(continued) if continued else {}
+        mirrors = await self._target.list_mirrors(include_partitions=True) if continued else []
+        epochs = {
+            TopicPartition(one.name, index): state.source_epoch
+            for one in mirrors
+            for index, state in enumerate(one.partitions)
+            if state.HasField("source_epoch")
+        }
+        positions = []
+        for plan, topic in copied:
+            for partition in _partitions(topic):
+                here = TopicPartition(plan.name, partition.partition)
+                positions.append(SourcePosition(partition, topic.topic_id, ends.get(here, 0), epochs.get(here)))
+        return {one.position.partition: one for one in (await self._source.inspect(positions) if positions else ())}
+
+    def _add_topic(
+        self,
+        plan: TopicPlan,
+        topic: SourceTopic,
+        reads: Sequence[SourceRead],
+        sizes: Mapping[TopicPartition, int],
+        machines: int,
+    ) -> None:
+        selection, result = self._options.topics, self.result
+        factor = plan.present.replication_factor if plan.present else replication_factor_of(topic, selection, machines)
+        parts = [left_of(one.bounds, one.position.offset, sizes.get(one.position.partition)) for one in reads]
+        known = [size for _, size in parts if size is not None]
+        records, size = sum(count for count, _ in parts), sum(known) if len(known) == len(parts) else None
+        is_new = plan.present is None
+        result.topics.append(TopicPreview(plan.name, topic.name, is_new, topic.partitions, factor, records, size))
+        result.notes += [f"topic {plan.name}: {note}" for note in topic.notes]
+        if is_new and factor < topic.replication_factor and selection.replication_factor is None:
+            text = f"{factor} of the source's {topic.replication_factor} replicas fit here"
+            result.notes.append(f"topic {plan.name}: {text}")
+        problems = [(one.position.partition.partition, text) for one in reads if (text := self._problem(one))]
+        if problems:
+            more = f" and {len(problems) - 1} more" if len(problems) > 1 else ""
+            result.obstacles.append(f"topic {plan.name}, partition {problems[0][0]}{more}: {problems[0][1]}")
+
+    def _problem(self, read: SourceRead) -> str:
+        if read.fault is None:
+            return ""
+        if read.fault.kind is not SourceFaultKind.BELOW_START:
+            return f"it cannot be copied: {read.fault.message}"
+        if read.position.leader_epoch is None or self._options.records.accepts_gap:
+            return ""
+        return "the source has deleted records before they were copied. --accept-gap goes on without them"
+
+    async def _validate(self, topics: Sequence[TopicPreview]) -> None:
+        refused: dict[str, str] = {}
+
+        async def validate(topic: TopicPreview) -> None:
+            source = self._cluster.topics[topic.source_name]
+            request = topic_service_pb2.CreateTopicRequest(
+                name=topic.name,
+                partitions=topic.partitions,
+                replication_factor=topic.replication_factor,
+                config=config_of(source, self._options.topics, topic.replication_factor),
+                validate_only=True,
+            )
+            origin = MirrorOrigin(self._cluster.cluster_id, source.name, source.topic_id)
+            try:
+                await self._target.create_copy(request, MirrorSetting(origin, self._target.unique()))
+            except PenstockError as error:
+                refused[topic.name] = error.message
+
+        await for_each(topics, validate, TOPICS_AT_ONCE)
+        self.result.obstacles += [f"topic {name} cannot be created: {why}" for name, why in sorted(refused.items())]
+
+    async def add_space(self) -> None:
+        result = self.result
+        usages = await _or_say(self._target.broker_usage(), result.notes, "the free space here is not known")
+        if usages is not None:
+            result.free_bytes = free_bytes(await self._target.list_brokers(), usages)
+        if result.free_bytes is not None and result.stored_bytes > result.free_bytes:
+            result.obstacles.append("the copies do not fit here: add space, or choose fewer topics with --topics")
+
+    async def add_groups(self) -> None:
+        names = {one.source_name for one in self.result.topics}
+        groups = await _or_say(self._source.groups(None), self.result.obstacles, "groups cannot be copied")
+        if groups is not None:
+            self.result.groups = sorted(one.group_id for one in groups if any(at.topic in names for at in one.offsets))
+
+    async def add_schemas(self, schemas: SchemaPlanner) -> None:
+        plan = self.result.schemas = await _or_say(schemas.plan(), self.result.obstacles, "schemas cannot be copied")
+        if plan is not None:
+            self.result.notes += plan.notes
+            self.result.obstacles += plan.conflicts
+
+    async def add_acls(self) -> None:
+        names = {one.source_name: one.name for one in self.result.topics}
+        call = copy_acls(self._source, self._target, names, validate_only=True)
+        if (found := await _or_say(call, self.result.obstacles, "ACLs cannot be copied")) is not None:
+            self.result.acls = found.added
+            self.result.notes += found.notes
+
+    async def add_unmovable(self) -> None:
+        notes = self.result.notes
+        notes += await _or_say(self._source.unmovable(), notes, "what else the source has is not known") or ()
+
+
+def _partitions(topic: SourceTopic) -> list[TopicPartition]:
+    return [TopicPartition(topic.name, index) for index in range(topic.partitions)]
+
+
+async def _or_say(call: Awaitable[T], sentences: list[str], consequence: str) -> T | None:
+    try:
+        return await call
+    except (MirrorError, PenstockError) as error:
+        sentences.append(f"{consequence}: {error.message if isinstance(error, PenstockError) else error}")
+        return None
+
+
+def left_of(bounds: SourceBounds | None, end: int, size_bytes: int | None) -> tuple[int, int | None]:
+    """Return the offsets of a source's log that a copy with this end lacks, and their share of its bytes."""
+    if bounds is None:
+        return 0, None
+    records = max(0, bounds.stable_end - max(end, bounds.start))
+    if not records:
+        return 0, 0
+    return records, None if size_bytes is None else size_bytes * records // (bounds.high_watermark - bounds.start)
+
+
+def free_bytes(brokers: Iterable[BrokerDescription], usages: Iterable[BrokerUsage]) -> int | None:
+    """Return how much more the nodes' stores take. None: a node does not tell.
+
+    Nodes of one machine whose disks have about the same free space are taken to share one.
+    """
+    machines = {one.node_id: one.machine or one.host for one in brokers}
+    disks: dict[tuple[str, int], list[tuple[int, int]]] = {}
+    for usage in usages:
+        if usage.store_capacity_bytes is None or usage.store_used_bytes is None or usage.disk_free_bytes is None:
+            return None
+        machine, free = machines.get(usage.node_id, ""), usage.disk_free_bytes
+        disk = next((one for one in disks if one[0] == machine and abs(one[1] - free) <= free // 100), (machine, free))
+        disks.setdefault(disk, []).append((max(0, usage.store_capacity_bytes - usage.store_used_bytes), free))
+    return sum(min(sum(room for room, _ in stores), stores[0][1]) for stores in disks.values())
