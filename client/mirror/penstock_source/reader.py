@@ -19,7 +19,7 @@ RESPONSES_IN_WINDOW = 4
 
 
 class LeaderReader:
-    """The reader of one node's partitions. One `fetch` at a time.
+    """The reader of one node's partitions. Calls of `fetch` take turns.
 
     Batches leave the window only in the step in which `fetch` returns, so a cancelled call loses none.
     """
@@ -35,9 +35,14 @@ class LeaderReader:
         self._stream: SourceStream | None = None
         """The window is of this one."""
         self._changed = asyncio.Event()
+        self._turn = asyncio.Lock()
 
     async def fetch(self, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int) -> list[SourceRead]:
         """See MirrorSource."""
+        async with self._turn:
+            return await self._fetch(positions, max_bytes, wait_ms)
+
+    async def _fetch(self, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int) -> list[SourceRead]:
         clock, max_bytes = self._session.clock, max(1, max_bytes)
         deadline_ms = clock.monotonic_ms() + wait_ms
         if self._stream is not None and self._is_lost(self._stream):

@@ -17,12 +17,13 @@ from penstock.client.mirror.source import SourceCluster, SourceGroup, SourcePosi
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import INTERNAL_TOPICS
 from penstock.v1.topic_service_pb2 import Topic, TopicConfig
 
 CALL_TIMEOUT_MS = 30_000
 METADATA_AGE_MS = 3_000
 """Reading renews older metadata: a leader that is frozen reports no fault."""
-INTERNAL_PREFIX = "__"
+_INTERNAL_PREFIX = "__"
 
 
 class PenstockSource:
@@ -50,20 +51,29 @@ class PenstockSource:
         """
         async with _reading("its topics"):
             metadata = await self._leaders.describe(self._caller.timeout_ms)
+            self._caller.version = max(self._caller.version, metadata.metadata_version)
             seen = {topic.name for topic in metadata.topics}
+            internal = await self._internal(seen)
             vanished = [name for name in self._described if name not in seen]
             hidden = await self._leaders.denied(vanished, self._caller.timeout_ms)
         if not metadata.cluster_uuid:
             raise MirrorError("the source cannot be told from other clusters: upgrade all its nodes to 0.8 or newer")
         topics = {name: self._described[name] for name in hidden if name in self._described and is_wanted(name)}
         for topic in metadata.topics:
-            if not topic.name.startswith(INTERNAL_PREFIX) and not topic.config.restoring and is_wanted(topic.name):
+            if topic.name not in internal and not topic.config.restoring and is_wanted(topic.name):
                 topics[topic.name] = _topic_of(topic)
         self._described = {
             name: one for name, one in self._described.items() if name in seen or name in hidden
         } | topics
         self._leaders.use(topics)
         return SourceCluster(f"{metadata.cluster_id}/{metadata.cluster_uuid}", dict(sorted(topics.items())))
+
+    async def _internal(self, names: set[str]) -> set[str]:
+        """Not every such name is reserved, and only the list of topics tells which are the users'."""
+        possible = {name for name in names if name.startswith(_INTERNAL_PREFIX)}
+        if possible <= INTERNAL_TOPICS:
+            return possible
+        return possible - {topic.name for topic in await self._admin.list_topics()}
 
     def leader_of(self, partition: TopicPartition) -> int | None:
         """See MirrorSource."""

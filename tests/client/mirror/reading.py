@@ -79,6 +79,6 @@ async def read_to(source, position, end):
 async def inspected(source, position):
     """Return the first answer of `inspect` that is no passing fault."""
     async with asyncio.timeout(PATIENCE_S):
-        while passes(read := (await source.inspect([position]))[0]):
+        while passes(read := (await source.inspect([position]))[0]):  # noqa: ASYNC110 - it asks a node
             await asyncio.sleep(0.02)
         return read

@@ -65,8 +65,11 @@ async def test_describe_tells_settings_and_leaves_out_what_is_internal_or_incomp
     topic = await admin.create_topic("described", 3, config={"retention_bytes": 12345})
     await admin.create_topic("described-half", config={"restoring": "backup"})
     await admin.alter_offsets("makes-an-internal-topic", {TopicPartition("described", 0): 0})
+    await admin.create_topic("__mine")
+    await admin.create_queue("makes-another", ["__mine"])
     described = await source.describe(lambda name: name.startswith(("described", "_")))
-    assert list(described.topics) == ["described"]
+    await admin.delete_queue("makes-another")
+    assert list(described.topics) == ["__mine", "described"]
     found = described.topics["described"]
     assert (found.topic_id, found.partitions, found.replication_factor) == (topic.topic_id, 3, 1)
     assert found.config.retention_bytes == 12345
@@ -151,9 +154,8 @@ async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(cl
         await admin.alter_offsets(group_id, {partition: 1})
     async with (
         Producer(cluster.bootstrap, transactional_id="busy") as producer,
-        Consumer(cluster.bootstrap, group="busy", auto_commit=False) as consumer,
+        Consumer(cluster.bootstrap, group="busy", topics="grouped", auto_commit=False) as consumer,
     ):
-        consumer.subscribe(["grouped"])
         assert await consumer.poll(PATIENCE_S * 1000)
         async with producer.transaction() as transaction:
             await transaction.commit_offsets(consumer, {partition: 3})

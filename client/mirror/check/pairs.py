@@ -1,0 +1,73 @@
+"""Which partition of the source belongs to which one here."""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.source import MirrorSource, SourceCluster
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TargetTopic, tombstone_retention_ms
+from penstock.client.records import TopicPartition
+
+
+class PartitionPair(NamedTuple):
+    """A partition of the source, and its copy."""
+
+    source: TopicPartition
+    copy: TopicPartition
+    is_compacted: bool = False
+    """On either side."""
+    is_promoted: bool = False
+    """The copy follows the source no longer, and may have records and retention of its own."""
+    source_topic_id: bytes = b""
+    """Of the topic that was copied. Empty: whichever has the name."""
+
+
+async def pairs_of(
+    source: MirrorSource, target: MirrorTarget, names: Sequence[str] = (), origins: Mapping[str, str] | None = None
+) -> list[PartitionPair]:
+    """Return the pairs of these topics of the target. None named: of all that are mirrored from this source.
+
+    A named topic that is not mirrored counts as promoted. It has forgotten its name at the source, so `origins` gives
+    that where it differs. Raises MirrorError and PenstockError.
+    """
+    present = await target.topics()
+    if unknown := [name for name in names if name not in present]:
+        raise MirrorError(f"this cluster has no topic {unknown[0]!r}")
+    topics = [present[name] for name in sorted(set(names) or present) if names or present[name].mirror]
+    there = {
+        topic.name: topic.setting.origin.topic if topic.mirror else (origins or {}).get(topic.name, topic.name)
+        for topic in topics
+    }
+    cluster = await source.describe(set(there.values()).__contains__)
+    foreign = [topic for topic in topics if topic.mirror and topic.setting.origin.cluster_id != cluster.cluster_id]
+    if foreign and (names or len(foreign) == len(topics)):
+        origin = foreign[0].setting.origin
+        raise MirrorError(
+            f"topic {foreign[0].name} is copied from cluster {origin.cluster_id}, not {cluster.cluster_id}"
+        )
+    left_out = {topic.name for topic in foreign}
+    compacted = {topic.name for topic in await target.list_topics() if "compact" in topic.config.cleanup_policy}
+    return [
+        pair
+        for topic in topics
+        if topic.name not in left_out
+        for pair in _pairs(topic, there[topic.name], cluster, compacts_here=topic.name in compacted)
+    ]
+
+
+def _pairs(topic: TargetTopic, name: str, cluster: SourceCluster, *, compacts_here: bool) -> list[PartitionPair]:
+    """The source's partitions count: the copy may not have the newest yet, and a promoted one may have more."""
+    origin = cluster.topics.get(name)
+    if origin is None and not topic.mirror:
+        raise MirrorError(
+            f"topic {topic.name} is not mirrored, and the source has no topic {name!r} to compare it with"
+        )
+    is_compacted = compacts_here or (origin is not None and tombstone_retention_ms(origin) is not None)
+    topic_id = topic.setting.origin.topic_id if topic.mirror else b""
+    return [
+        PartitionPair(
+            TopicPartition(name, index), TopicPartition(topic.name, index), is_compacted, not topic.mirror, topic_id
+        )
+        for index in range((origin or topic).partitions)
+    ]

@@ -1,0 +1,88 @@
+"""What a check has found."""
+
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+from penstock.client.mirror.check.pairs import PartitionPair
+
+SHOWN_DIFFERENCES = 5
+
+
+class CheckVerdict(Enum):
+    """The result for a partition, in a word."""
+
+    EQUAL = "equal"
+    BEHIND = "behind"
+    """Equal as far as the copy has come."""
+    LATE = "late"
+    """Equal as far as the promoted copy goes, but the source has records beyond its end."""
+    DIVERGED = "diverged"
+    """Equal up to an offset. From there on the source has other records than those written to the promoted copy."""
+    DIFFERENT = "different"
+    UNCHECKED = "unchecked"
+    """A side could not be read, and what was read is equal."""
+
+
+class RecordDifference(NamedTuple):
+    """A difference. Its text is printable, and has no record's value."""
+
+    offset: int
+    text: str
+
+
+@dataclass(slots=True)
+class PartitionCheck:
+    """The comparison of a partition with its copy."""
+
+    pair: PartitionPair
+    start: int = 0
+    end: int = 0
+    """The offsets from `start` to below this were compared, as far as both sides still had them when they were read."""
+    equal_records: int = 0
+    difference_count: int = 0
+    """Of records. In a compacted partition also of keys."""
+    differences: list[RecordDifference] = field(default_factory=list)
+    """The first ones, by offset."""
+    behind_offsets: int = 0
+    """What a mirrored copy lacked when the check began. Aborted and compacted records count too."""
+    late_records: int = 0
+    """Of the source, beyond the end of a promoted copy."""
+    diverged_at: int | None = None
+    """In a promoted copy: all below this offset is equal, and no record from here on."""
+    problem: str = ""
+    """Why the check is not complete."""
+
+    def add(self, offset: int, text: str) -> None:
+        """Count a difference."""
+        self.difference_count += 1
+        if len(self.differences) < SHOWN_DIFFERENCES or offset < self.differences[-1].offset:
+            self.differences = sorted([*self.differences, RecordDifference(offset, text)])[:SHOWN_DIFFERENCES]
+
+    @property
+    def verdict(self) -> CheckVerdict:
+        """The worst of what was found."""
+        if self.difference_count:
+            return CheckVerdict.DIFFERENT if self.diverged_at is None else CheckVerdict.DIVERGED
+        if self.problem:
+            return CheckVerdict.UNCHECKED
+        if self.late_records:
+            return CheckVerdict.LATE
+        return CheckVerdict.BEHIND if self.behind_offsets else CheckVerdict.EQUAL
+
+    @property
+    def is_ok(self) -> bool:
+        """Whether the copy is what it should be by now."""
+        return self.verdict in {CheckVerdict.EQUAL, CheckVerdict.BEHIND}
+
+    def sentences(self) -> list[str]:
+        """Return what is wrong, in plain words. They do not name the partition."""
+        found = [f"offset {one.offset}: {one.text}" for one in self.differences]
+        if self.difference_count > len(found):
+            found.append(f"and {self.difference_count - len(found):,} more")
+        if self.diverged_at is not None:
+            found.insert(0, f"from offset {self.diverged_at} on, the source has other records than were written here")
+        if self.late_records:
+            count = f"{self.late_records:,} record{'' if self.late_records == 1 else 's'}"
+            found.append(f"the source has {count} beyond the end of the promoted copy")
+        return [*found, f"the check is not complete: {self.problem}"] if self.problem else found

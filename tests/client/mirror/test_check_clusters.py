@@ -1,0 +1,104 @@
+"""A real mirror between two nodes, and its check."""
+
+import asyncio
+
+import pytest
+
+from penstock.client import Producer
+from penstock.client.mirror.check import CheckVerdict, check_partitions, pairs_of
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TopicSelection
+from penstock.client.tasks import end_tasks
+from tests.client.mirror.reading import MIB, PATIENCE_S, opened, write
+from tests.cluster.conftest import CALM
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def clusters(start_cluster):
+    return [start_cluster(1, compaction_interval_ms=100, **CALM).bootstrap for _ in range(2)]
+
+
+class Sites:
+    def __init__(self, there, target):
+        self.there, self.target = there, target
+
+    async def check(self, *names, origins=None):
+        copy = PenstockSource(self.target)
+        try:
+            async with opened(self.there) as (_, source):
+                pairs = await pairs_of(source, self.target, names, origins)
+                return await check_partitions(source, copy, pairs, memory_bytes=MIB)
+        finally:
+            await copy.close()
+
+    async def mirror(self, name, name_here, **config):
+        """Run a mirror until the copy has come as far as the source."""
+        async with opened(self.there) as (_, source), asyncio.timeout(PATIENCE_S):
+            options = MirrorOptions(TopicSelection([name], renames={name: name_here}, config=config))
+            runner = MirrorRunner(source, self.target, options, lambda _: None)
+            task = asyncio.create_task(runner.run())
+            try:
+                while not runner.has_started or any(one.behind_offsets for one in await self.check(name_here)):
+                    assert not (await asyncio.wait([task], timeout=0.05))[0], task.exception()
+            finally:
+                await end_tasks([task])
+
+
+@pytest.fixture
+async def sites(clusters):
+    async with MirrorTarget(clusters[1]) as target:
+        yield Sites(clusters[0], target)
+
+
+async def test_a_copy_is_equal_then_behind_and_after_its_promotion_late_and_diverged(clusters, sites):
+    there, here = clusters
+    async with opened(there) as (admin, _):
+        await admin.create_topic("orders", config={"timestamp_type": "append"})
+        await write(there, "orders", [b"%d" % number for number in range(10)])
+        await admin.trim_topic("orders", {0: 3})
+        await sites.mirror("orders", "copied")
+        (result,) = await sites.check()
+        assert (result.verdict, result.start, result.end, result.equal_records) == (CheckVerdict.EQUAL, 3, 10, 7)
+        await admin.add_partitions("orders", 2)
+        await write(there, "orders", [b"new"], 1)
+    assert [one.verdict for one in await sites.check("copied")] == [CheckVerdict.EQUAL, CheckVerdict.BEHIND]
+
+    await sites.target.set_mirror((await sites.target.topics())["copied"], None)
+    with pytest.raises(MirrorError, match="the source has no topic 'copied'"):
+        await sites.check("copied")
+    await write(here, "copied", [b"here"])
+    origins = {"copied": "orders"}
+    assert [one.verdict for one in await sites.check("copied", origins=origins)] == [
+        CheckVerdict.EQUAL,
+        CheckVerdict.LATE,
+    ]
+    await write(there, "orders", [b"there", b"there"])
+    result, _ = await sites.check("copied", origins=origins)
+    assert (result.verdict, result.diverged_at, result.late_records) == (CheckVerdict.DIVERGED, 10, 1)
+
+
+async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters, sites):
+    there, _ = clusters
+    config = {"cleanup_policy": "compact", "min_dirty_ratio": 0, "delete_retention_ms": 0}
+    async with opened(there) as (admin, _), asyncio.timeout(PATIENCE_S):
+        await admin.create_topic("state", config=config)
+
+        async def put(*records):
+            async with Producer(there) as producer:
+                for key, value in records:
+                    await producer.send("state", value, key=key)
+
+        await put((b"gone", b"1"), (b"kept", b"1"))
+        await sites.mirror("state", "state", min_compaction_lag_ms=3_600_000)
+        await put((b"gone", None), (b"kept", b"2"))
+        while (await admin.list_logs(topics=["state"]))[0].logs[0].record_count > 1:  # noqa: ASYNC110 - it asks a node
+            await asyncio.sleep(0.05)
+    await sites.mirror("state", "state", min_compaction_lag_ms=3_600_000)
+    (result,) = await sites.check("state")
+    assert result.difference_count == 1
+    assert result.sentences()[0].startswith("offset 0: key 'gone' has a value here, but none at the source")
