@@ -208,9 +208,10 @@ def _topics(wanted: _Wanted) -> list[dict[str, Any]] | None:
 
 
 def _offsets_of(name: str, answer: Any) -> _Offsets:
-    found = _Offsets()
+    answer = _checked(name, answer, ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSTABLE_OFFSET_COMMIT)
+    found = _Offsets(is_stable=answer.error_code != ErrorCode.UNSTABLE_OFFSET_COMMIT)  # as Penstock's port says it
     gone = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    for topic in _checked(name, answer, ErrorCode.GROUP_ID_NOT_FOUND).topics or ():
+    for topic in answer.topics or ():
         for one in topic.partitions:
             if one.error_code == ErrorCode.UNSTABLE_OFFSET_COMMIT:
                 found.is_stable = False
