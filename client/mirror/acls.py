@@ -15,7 +15,7 @@ from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPE
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.source import MirrorSource
 from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME
-from penstock.protocol.printable import command_line, printable
+from penstock.protocol.printable import command_line, printable, shell_word
 
 ACLS_IN_REQUEST = 200
 NAMED = 10
@@ -214,12 +214,15 @@ def _fence_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) 
     for acl, made in copied.items():
         is_fence = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
         if is_fence and any(_concerns(acl, name) for name in names):
-            command = command_line("penstock acl remove", acl.principal, options=f"--deny --{acl.operation} topic:NAME")
+            resources = sorted(f"topic:{one.resource_name}{ANY * one.prefixed}" for one in made)
+            options = "--deny" + "".join(f" --{acl.operation} {shell_word(one)}" for one in resources[:NAMED])
+            options += "" if acl.host == ANY else f" --host {shell_word(acl.host)}"
+            command = command_line("penstock acl remove", acl.principal, options=options)
             too = ", and the mirror's user unless it is an administrator" if acl.principal == ANYONE else ""
-            resources = _some(one.resource_name + ANY * one.prefixed for one in made)
+            more = f", and the same for {len(resources) - NAMED} more topics" if len(resources) > NAMED else ""
             yield (
                 f"{_text(acl)} is copied, so it stops these producers here too{too}. If it was meant to stop them "
-                f"only at the source, run `{command}` here for {resources}"
+                f"only at the source, run `{command}` here{more}"
             )
 
 

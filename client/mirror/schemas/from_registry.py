@@ -98,8 +98,10 @@ class RegistrySchemaCopier:
     async def _read_new_ids(self, contents: RegistryContents) -> bool:
         """Add the schemas with new ids. False: that takes a whole reading."""
         if not self._known_id:
-            is_new = contents.last_id < MAX_NUMBER and await self._reader.has_id(contents.last_id + 1)
-            return not (is_new or (not contents.versions and await self._reader.subjects()))
+            if contents.last_id < MAX_NUMBER and await self._reader.has_id(contents.last_id + 1):
+                self._reserve(contents.last_id + 1, contents)  # the probe goes on even if no subject has it
+                return False
+            return bool(contents.versions) or not await self._reader.subjects()
         max_id = await self._reader.max_id(self._known_id)
         if max_id is None or max_id > contents.last_id + SINGLE_IDS:
             return False

@@ -1,17 +1,21 @@
 """How a mirror reaches a schema registry's REST API. No message and no `repr` has a secret."""
 
 import base64
+import re
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from importlib.util import find_spec
 from typing import NamedTuple, Self
 from urllib.parse import SplitResult, unquote, urlsplit
 
+from penstock._extras import install_command
 from penstock.client.mirror.errors import MirrorError
 
 MAX_REGISTRY_ADDRESSES = 20
 URL_PROPERTY = "schema.registry.url"
 _PREFIX = "schema.registry."
+_SSL_KEY = re.compile(r"(?<!\S)ssl\.")
 _CLOUD_HEADERS = {
     "bearer.auth.logical.cluster": "target-sr-cluster",
     "bearer.auth.identity.pool.id": "Confluent-Identity-Pool-Id",
@@ -94,9 +98,17 @@ class RegistrySettings:
 
 
 def _ssl_context(own: Mapping[str, str]) -> ssl.SSLContext | None:
+    """`own`: the keys with the registry's prefix, without it. Those for the brokers do not count."""
     if not any(key.startswith("ssl.") for key in own):
         return None
-    raise MirrorError("the properties `schema.registry.ssl.*` cannot be read yet")
+    if find_spec("cryptography") is None:
+        raise MirrorError(f"{_PREFIX}ssl.* needs a library that is not installed: {install_command('kafka')}")
+    from penstock.client.mirror.kafka.tls import broker_context  # noqa: PLC0415  it needs the extra
+
+    try:
+        return broker_context(own)
+    except ValueError as error:
+        raise MirrorError(_SSL_KEY.sub(_PREFIX + "ssl.", str(error))) from None
 
 
 def _check_sources(values: Mapping[str, str]) -> None:

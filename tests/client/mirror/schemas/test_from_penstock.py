@@ -5,12 +5,14 @@ import itertools
 
 import pytest
 
-from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.schemas import PenstockSchemaCopier, contents, release_schemas
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.schemas import exporting
+from penstock.node.services.admin import schema_service
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.raft.errors import SubmitRefused
 from penstock.raft.metadata.apply_schemas import MAX_SCHEMA_ID, RELEASE_GAP
 from penstock.raft.metadata.command import MIRROR_LEVEL, level_of
 from penstock.raft.metadata.records import decode_image, encode_image
@@ -241,3 +243,19 @@ async def test_a_malformed_import_changes_nothing(target, fields):
     with pytest.raises(PenstockError) as refused:
         await target.import_schemas(pb.ImportSchemasRequest(lock=True, **fields))
     assert (refused.value.reason, target.image.locked) == (Reason.INVALID_ARGUMENT, False)
+
+
+async def test_a_subject_that_the_mirror_may_not_read_stops_it(source, target, monkeypatch):
+    monkeypatch.setattr(schema_service, "readable", lambda _, subject: subject != "shared")
+    with pytest.raises(MirrorError, match="may not read 1 of the source's subjects"):
+        await PenstockSchemaCopier(source, target).copy()
+    assert target.calls == []
+
+
+async def test_a_source_without_a_controller_is_unavailable_for_now(source, target):
+    async def refuse(_):
+        raise SubmitRefused("no leader")
+
+    source.registrar._barrier = refuse
+    with pytest.raises(SourceUnavailableError, match="no leader"):
+        await PenstockSchemaCopier(source, target).copy()

@@ -1,0 +1,116 @@
+"""Which ACLs a mirror gives its target. The nodes' own decisions judge them."""
+
+from itertools import product
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl, acl_message
+from penstock.client.mirror.acls import plan_acls
+from penstock.node.guard.access.acl_filters import acl_of_message
+from penstock.node.guard.access.decisions import RequiredPermission, acls_for, allows
+
+TOPICS = ["a", "ab", "abc", "b", "x.a"]
+ACLS = st.builds(
+    Acl,
+    st.sampled_from(["User:ann", "User:*"]),
+    st.sampled_from(["read", "describe", "all"]),
+    st.just("topic"),
+    st.sampled_from([*TOPICS, "*"]),
+    prefixed=st.booleans(),
+    denies=st.booleans(),
+)
+MIRRORED = st.lists(st.sampled_from(TOPICS), unique=True)
+NAMES = st.one_of(
+    st.builds(
+        lambda names, prefix: {name: prefix + name for name in names}, MIRRORED, st.sampled_from(["", "x.", "a"])
+    ),
+    st.builds(lambda names, here: dict(zip(names, here, strict=False)), MIRRORED, st.permutations([*TOPICS, "new"])),
+)
+ORDERS = {"orders": "orders"}
+
+
+def may(acls, operation, topic, user="ann"):
+    theirs = acls_for([acl_of_message(acl_message(acl)) for acl in acls], frozenset({f"User:{user}", "User:*"}), "::1")
+    return allows(theirs, RequiredPermission(OPERATIONS[operation], RESOURCE_TYPES["topic"], topic))
+
+
+@given(st.lists(ACLS, max_size=6), NAMES)
+def test_nobody_may_do_more_and_with_a_common_prefix_nobody_less(acls, names):
+    made = plan_acls(acls, names).acls
+    assert made == sorted(made, key=lambda acl: not acl.denies)
+    is_uniform = any(all(here == prefix + name for name, here in names.items()) for prefix in ("", "x.", "a"))
+    for operation, (name, here) in product(("read", "describe", "write"), names.items()):
+        before, after = may(acls, operation, name), may(made, operation, here)
+        assert after == before or (before and not is_uniform)
+
+
+@given(st.lists(ACLS, max_size=6), MIRRORED)
+def test_a_topic_that_is_mirrored_later_is_not_open_meanwhile(acls, mirrored):
+    made = plan_acls(acls, {name: name for name in mirrored}).acls
+    for operation, name in product(("read", "describe"), TOPICS):
+        assert may(acls, operation, name) or not may(made, operation, name)
+
+
+def test_patterns_stay_patterns_within_the_prefix_of_the_mirror():
+    acls = [
+        Acl("User:ann", "read", "topic", "*"),
+        Acl("User:ann", "write", "topic", "ord", prefixed=True),
+        Acl("User:ann", "read", "group", "billing"),
+        Acl("User:ann", "write", "topic", "elsewhere"),
+    ]
+    plan = plan_acls(acls, {"orders": "eu.orders"})
+    assert {(acl.resource_name, acl.prefixed) for acl in plan.acls} == {
+        ("eu.", True),
+        ("eu.ord", True),
+        ("billing", False),
+    }
+    assert (plan.left_out, plan.notes) == (1, ["ACLs of topics that are not mirrored are left out: 'elsewhere'"])
+
+
+@pytest.mark.parametrize("operation", ["all", "alter"])
+def test_nobody_becomes_an_administrator(operation):
+    harmless = Acl("User:ann", "idempotent_write", "cluster", CLUSTER_NAME)
+    plan = plan_acls([Acl("User:ann", operation, "cluster", CLUSTER_NAME), harmless], ORDERS)
+    assert plan.acls == [harmless]
+    assert "'User:ann'" in plan.notes[0]
+    assert "administrator" in plan.notes[0]
+
+
+def test_what_stops_producers_at_the_source_is_copied_and_named_first():
+    acls = [Acl("User:*", "all", "cluster", CLUSTER_NAME), Acl("User:ann", "write", "topic", "*")]
+    plan = plan_acls([*acls, Acl("User:*", "write", "topic", "orders", denies=True)], {"orders": "eu.orders"})
+    assert not may(plan.acls, "write", "eu.orders")
+    assert "stops these producers here too" in plan.notes[0]
+    assert "`penstock acl remove 'User:*' --deny --write topic:eu.orders`" in plan.notes[0]
+
+
+@pytest.mark.parametrize(
+    "denying",
+    [
+        Acl("Group:guests", "read", "topic", "orders", denies=True),
+        Acl("User:ann", "all", "topic", "ord", prefixed=True, denies=True, host="10.0.0.0/8"),
+    ],
+    ids=["group", "range of hosts"],
+)
+def test_what_a_deny_limits_stays_behind_with_it(denying):
+    unlimited = Acl("User:ann", "read", "group", "orders")
+    plan = plan_acls([denying, Acl("User:ann", "read", "topic", "*"), unlimited], ORDERS)
+    assert (plan.acls, plan.left_out) == ([unlimited], 2)
+    assert "limits it, and cannot be copied" in plan.notes[1]
+
+
+@pytest.mark.parametrize(
+    ("subject", "users"),
+    [
+        ("CN=ann", {"CN=ann", "ann"}),
+        ("CN=ann,OU=Sales", {"CN=ann,OU=Sales"}),
+        ("CN=*", {"CN=*"}),
+        ("CN=ANONYMOUS", {"CN=ANONYMOUS"}),
+    ],
+)
+def test_the_owner_of_a_certificate_keeps_its_rights(subject, users):
+    plan = plan_acls([Acl(f"User:{subject}", "read", "topic", "orders")], ORDERS)
+    assert {acl.principal for acl in plan.acls} == {f"User:{user}" for user in users}
+    assert "certificate_names" in plan.notes[0]
