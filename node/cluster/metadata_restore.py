@@ -36,6 +36,10 @@ class RestoreControllerClient(Protocol):
         ...
 
 
+class SchemaInUseError(Exception):
+    """A version cannot be deleted, because another one refers to it."""
+
+
 class MetadataRestorer:
     """The submitter of a backup's metadata commands. Every method raises PenstockError, and may be repeated."""
 
@@ -46,9 +50,18 @@ class MetadataRestorer:
     async def restore(self, entries: Iterable[bytes], timeout_s: float, *, validate_only: bool) -> list[str]:
         """Apply the entries in order. Return what exists already, and differs. `timeout_s` is for each entry."""
         kept: list[str] = []
-        for command in [_parsed(entry) for entry in entries]:
-            kept += await self._apply(command, timeout_s, validate_only=validate_only)
-        return kept
+        waiting = [_parsed(entry) for entry in entries]
+        while True:  # backups before version 0.12 may delete a schema before those that refer to it
+            in_use = []
+            for command in waiting:
+                try:
+                    kept += await self._apply(command, timeout_s, validate_only=validate_only)
+                except SchemaInUseError:
+                    in_use.append(command)
+            if len(in_use) in {0, len(waiting)}:
+                names = dict.fromkeys(command.delete_schemas.subject for command in in_use)
+                return kept + [f"versions of subject {name} that are deleted in the backup" for name in names]
+            waiting = in_use
 
     async def _apply(
         self, command: metadata.MetadataCommand, timeout_s: float, *, validate_only: bool
@@ -70,6 +83,8 @@ class MetadataRestorer:
         answer = await self._change(command, timeout_s)
         await self._view.wait_for(answer.metadata_version, timeout_s)
         refusal = answer.result.refusal
+        if refusal == metadata.REFUSAL_SCHEMA_IN_USE:
+            raise SchemaInUseError
         if refusal not in {metadata.REFUSAL_UNSPECIFIED, metadata.REFUSAL_STALE}:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"this cluster cannot take it: {answer.result.detail}")
         return refusal == metadata.REFUSAL_UNSPECIFIED

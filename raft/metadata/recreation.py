@@ -79,17 +79,33 @@ def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataComma
         if rules.compatibility or rules.mode:
             rule = pb.ConfigureSchemas(subject=name, compatibility=rules.compatibility, mode=rules.mode)
             yield pb.MetadataCommand(configure_schemas=rule)
-    for subject, version in _ordered(registry, subjects):
-        schema = registry.schemas[version.schema_id].stored
-        yield _registration(subject.name, schema, version.version)
-    for subject in subjects:
-        if deleted := [version for version in subject.versions if version.deleted]:
-            yield _deletion(subject.name, deleted)
+    yield from _version_commands(registry, subjects)
     last = registry.last_schema_id
     if last not in registry.schemas and last:
         yield _registration(RESERVED, _placeholder(last), 1)
         for permanent in (False, True):
             yield _deletion(RESERVED, [SubjectVersionInfo(1, last)], permanent=permanent)
+
+
+def _version_commands(registry: SchemaRegistryImage, subjects: Sequence[SubjectInfo]) -> Iterator[pb.MetadataCommand]:
+    """A version cannot be deleted while one that is not deleted refers to it.
+
+    So it is deleted after those that refer to it, or before they are there if one of them stays.
+    """
+    in_use = {
+        (reference.subject, reference.version)
+        for subject in subjects
+        for version in subject.live
+        for reference in registry.schemas[version.schema_id].references
+    }
+    later = []
+    for subject, version in _ordered(registry, subjects):
+        yield _registration(subject.name, registry.schemas[version.schema_id].stored, version.version)
+        if version.deleted and (subject.name, version.version) in in_use:
+            yield _deletion(subject.name, [version])
+        elif version.deleted:
+            later.append(_deletion(subject.name, [version]))
+    yield from reversed(later)
 
 
 def _registration(subject: str, schema: pb.StoredSchema, version: int) -> pb.MetadataCommand:

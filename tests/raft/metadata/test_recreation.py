@@ -1,5 +1,6 @@
 """Users, ACLs, limits and schemas of one cluster in another one, by the commands that a backup has."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -91,3 +92,15 @@ def test_ids_of_producers_and_of_deleted_schemas_are_not_given_out_again() -> No
 def test_a_command_that_backups_do_not_have_is_not_taken() -> None:
     assert fitted(pb.MetadataCommand(delete_topic=pb.DeleteTopic()), World.with_nodes().image) is None
     assert fitted(pb.MetadataCommand(), World.with_nodes().image) is None
+
+
+@pytest.mark.parametrize("is_user_deleted", [True, False])
+def test_a_deleted_version_that_another_one_refers_to_is_made_again(is_user_deleted) -> None:
+    source, target = World.with_nodes(), World.with_nodes()
+    register(source, "a", "base")
+    delete(source, "a")
+    register(source, "b", "user", ("a", 1))
+    if is_user_deleted:
+        delete(source, "b")
+    recreate(source.image, target)
+    assert content(target.image) == content(source.image)
