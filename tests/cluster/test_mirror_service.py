@@ -85,6 +85,7 @@ async def test_each_partition_has_its_own_result(nodes: Nodes) -> None:
     assert [one.end_offset for one in await mirrored.copy_all(*map(part, range(6)))] == [1, 0, 0, 0, 0, 0]
     assert await reason_of(mirrored.copy_all(part(0), part(0))) is Reason.INVALID_ARGUMENT
     assert "the limit is 10000" in (await failure_of(mirrored.copy_all(*map(part, range(10_001))))).message
+    assert "100001 batches" in (await failure_of(mirrored.copy_all(part(0, batches=[stored(1)] * 100_001)))).message
 
 
 async def test_a_replaced_or_empty_token_writes_nothing(nodes: Nodes) -> None:

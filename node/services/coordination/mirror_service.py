@@ -20,7 +20,7 @@ from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import encode_token, page
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_MIRROR_PARTITIONS
+from penstock.protocol.limits import MAX_MIRROR_PARTITIONS, MAX_REQUEST_BATCHES
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import mirrored_topics
@@ -60,6 +60,9 @@ class MirrorService:
     async def copy_batches(self, request: twin.CopyBatchesRequest, context: Context) -> pb.CopyBatchesResponse:
         """Append batches and move starts. Each partition has its own result."""
         _check_partitions(request.partitions)
+        if (count := sum(len(one.batches) for one in request.partitions)) > MAX_REQUEST_BATCHES:
+            text = f"the request has {count} batches, the limit is {MAX_REQUEST_BATCHES}: send several requests"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
         image = await self._reader.at_least(request.min_metadata_version, context)
         _check_access(OPERATION_WRITE, request.partitions, image)
         timeout_s = min(DEFAULT_TIMEOUT_S, WAIT_SHARE * (context.time_remaining() or DEFAULT_TIMEOUT_S))

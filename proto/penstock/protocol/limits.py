@@ -5,7 +5,7 @@ import re
 MAX_MESSAGE_BYTES = 64 * 1024 * 1024
 """Largest gRPC message that either side accepts."""
 MAX_REQUEST_BATCHES = 100_000
-"""Most batches in a request of Produce."""
+"""Most batches in a request of Produce or CopyBatches."""
 MAX_BATCH_BYTES = 32 * 1024 * 1024
 """Largest serialized RecordBatch that a topic may allow."""
 DEFAULT_MAX_BATCH_BYTES = 8 * 1024 * 1024

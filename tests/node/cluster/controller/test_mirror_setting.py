@@ -8,6 +8,8 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller.topics import plan_add
+from penstock.node.services.admin.topic_service import TopicService
+from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import MIRROR_LEVEL
@@ -115,3 +117,17 @@ async def test_the_log_tells_the_life_of_a_mirror(driver: ControllerDriver, capl
         "the promotion of topic 'new' has begun",
         "topic 'new' was promoted: it is no longer a mirror of 'orders' in cluster 'east'",
     ]
+
+
+async def test_a_node_passes_no_mirror_to_a_controller_that_may_ignore_it() -> None:
+    driver = ControllerDriver()
+    driver.found_at(MIRROR_LEVEL - 1)
+    await driver.rule()
+    service = TopicService(None, MetadataReader(driver.view, lambda: True), controller=None)
+    for call in (
+        service.CreateTopic(v1.CreateTopicRequest(name="new", config={"mirror": FIRST}), None),
+        service.AlterTopic(v1.AlterTopicRequest(name="orders", expected_mirror=FIRST), None),
+        service.AddPartitions(v1.AddPartitionsRequest(name="orders", partitions=2, expected_mirror=FIRST), None),
+    ):
+        assert (await refusal(call)).reason is Reason.UNSUPPORTED
+    await driver.controller.stop()
