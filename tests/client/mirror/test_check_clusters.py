@@ -1,6 +1,7 @@
 """A real mirror between two nodes, and its check."""
 
 import asyncio
+import random
 
 import pytest
 
@@ -12,7 +13,8 @@ from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
 from penstock.client.tasks import end_tasks
-from tests.client.mirror.reading import MIB, PATIENCE_S, opened, write
+from penstock.node.partitions.cleanup.policy import SMALL_BYTES
+from tests.client.mirror.reading import MIB, PATIENCE_S, at, opened, read_to, values_of, write
 from tests.cluster.conftest import CALM
 
 pytestmark = pytest.mark.long
@@ -85,8 +87,8 @@ async def test_a_copy_is_equal_then_behind_and_after_its_promotion_late_and_dive
 async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters, sites):
     there, _ = clusters
     config = {"cleanup_policy": "compact", "min_dirty_ratio": 0, "delete_retention_ms": 0}
-    async with opened(there) as (admin, _), asyncio.timeout(PATIENCE_S):
-        await admin.create_topic("state", config=config)
+    async with opened(there) as (admin, source), asyncio.timeout(PATIENCE_S):
+        topic = await admin.create_topic("state", config=config)
 
         async def put(*records):
             async with Producer(there) as producer:
@@ -95,9 +97,10 @@ async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters
 
         await put((b"gone", b"1"), (b"kept", b"1"))
         await sites.mirror("state", "state", min_compaction_lag_ms=3_600_000)
-        await put((b"gone", None), (b"kept", b"2"))
-        while (await admin.list_logs(topics=["state"]))[0].logs[0].record_count > 1:  # noqa: ASYNC110 - it asks a node
-            await asyncio.sleep(0.05)
+        await put((b"gone", None))
+        while any(offset < 3 for offset, _ in values_of((await read_to(source, at(topic), 3))[0])):
+            await put(*[(b"kept", random.Random(0).randbytes(SMALL_BYTES // 2))] * 3)  # less would wait for a minute
+            await asyncio.sleep(0.2)
     await sites.mirror("state", "state", min_compaction_lag_ms=3_600_000)
     (result,) = await sites.check("state")
     assert result.difference_count == 1
