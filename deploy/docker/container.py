@@ -9,10 +9,12 @@ disk from voting twice. With PENSTOCK_ADMINISTRATOR, node 1 of a new cluster nam
 
     container.py start             the command of the image
     container.py health [PATH]     exit code 0 if the node answers 200 at this path of `listen.metrics`
+    container.py mirror [OPTION]…  `penstock mirror run`, which stays idle once a later one has taken over
 """
 
 import os
 import re
+import signal
 import ssl
 import subprocess
 import sys
@@ -111,6 +113,21 @@ def is_healthy(folder: Path, path: str) -> bool:
         connection.close()
 
 
+def mirror(options: list[str]) -> int:
+    """Run a mirror. Kubernetes restarts a container whatever its exit code, and the new one would take the topics."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # the first process of a container has no default action
+    from penstock.client import cli  # noqa: PLC0415  a check of health has no time for it
+    from penstock.client.cli.mirror.mirror import EXIT_REPLACED  # noqa: PLC0415  the same
+
+    code = cli.run(["mirror", "run", *options])
+    if code == EXIT_REPLACED:
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # its event loop has removed the handler
+        print("container: doing nothing. Restart this container to take the topics back", file=sys.stderr, flush=True)
+        while True:
+            signal.pause()
+    return code
+
+
 def main(arguments: list[str]) -> int:
     """Run a command, and return its exit code."""
     match arguments:
@@ -123,6 +140,9 @@ def main(arguments: list[str]) -> int:
                 return 2
             except subprocess.CalledProcessError as error:
                 return error.returncode
+        case ["mirror", *options]:
+            os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+            return mirror(options)
         case ["health", *path]:
             return 0 if is_healthy(FOLDER, path[0] if path else "/health/live") else 1
     print(__doc__, file=sys.stderr)

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from deploy.docker.container import complete
+from penstock.client.cli.mirror.source_options import source_of
 from penstock.node.settings.config import NodeConfig, load
 from tests.docs.repository import ROOT
 
@@ -27,6 +28,15 @@ tls:
   nodes: {secret: peers}
 restart: {tokenSecret: operator}
 """
+MIRROR_OF_KAFKA = """
+mirror:
+  enabled: true
+  fromKafka: kafka-1:9092,kafka-2:9092
+  sourceSecret: old
+  schemaRegistry: http://registry:8081
+  options: [--topics, "orders-*", --memory, 100000000]
+"""
+MIRROR_OF_PENSTOCK = SECURE + "mirror: {enabled: true, from: 'site-a:9092', sourceSecret: old, tokenSecret: ours}"
 pytestmark = pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")
 
 Resource = dict[str, Any]
@@ -112,6 +122,9 @@ def test_settings_and_certificates_reach_the_nodes(tmp_path: Path) -> None:
     ("values", "problem"),
     [
         ("replicas: 1", "voters is 3, but there are only 1 replicas"),
+        ("mirror: {enabled: true}", "either mirror.fromKafka or mirror.from"),
+        ("mirror: {enabled: true, from: 'a:1', fromKafka: 'b:1'}", "either mirror.fromKafka or mirror.from"),
+        ("mirror: {replicas: 2}", "replicas"),
         ("repicas: 5", "repicas"),
         ("config: {limits: {store_bytes: 1G}}", "store_bytes"),
         ("newClusterUntil: tomorrow", "newClusterUntil"),
@@ -123,10 +136,51 @@ def test_wrong_values_are_refused(values: str, problem: str) -> None:
     assert problem in done.stderr
 
 
-@pytest.mark.parametrize("values", ["", SECURE])
+@pytest.mark.parametrize("values", ["", SECURE, MIRROR_OF_KAFKA, MIRROR_OF_PENSTOCK])
 @pytest.mark.parametrize("version", ["1.28", "1.37"])
 def test_kubernetes_takes_what_the_chart_makes(values: str, version: str) -> None:
     validator = pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
     for (kind, _), resource in rendered(values).items():
         if kind != "Certificate":  # cert-manager's
             validator.validate(resource, version, strict=True)
+
+
+def mirror_pod(values):
+    """Return its specification, its container, and its variables with `SECRET/KEY` for those from secrets."""
+    pod = rendered(values)["Deployment", "log-penstock-mirror"]["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    variables = {
+        one["name"]: one.get("value") or "{name}/{key}".format(**one["valueFrom"]["secretKeyRef"])
+        for one in container["env"]
+    }
+    return pod, container, variables
+
+
+@pytest.mark.parametrize("values", ["", "mirror: null"])
+def test_there_is_no_mirror_unless_it_is_asked_for(values):
+    assert "Deployment" not in {kind for kind, _ in rendered(values)}
+
+
+def test_one_mirror_runs_at_a_time_and_is_not_taken_for_a_node():
+    resources = rendered(MIRROR_OF_KAFKA)
+    mirror = resources["Deployment", "log-penstock-mirror"]["spec"]
+    assert (mirror["replicas"], mirror["strategy"]) == (1, {"type": "Recreate"})
+    nodes = resources["Service", "log-penstock"]["spec"]["selector"]
+    assert not nodes.items() <= mirror["template"]["metadata"]["labels"].items()
+
+
+def test_a_mirror_of_kafka_finds_its_source_and_its_properties():
+    pod, container, variables = mirror_pod(MIRROR_OF_KAFKA)
+    source = source_of({}, variables)
+    assert (source.from_kafka, source.schema_registry) == ("kafka-1:9092,kafka-2:9092", "http://registry:8081")
+    assert {"name": "source", "mountPath": str(Path(source.command_config).parent)} in container["volumeMounts"]
+    assert {"name": "source", "secret": {"secretName": "old"}} in pod["volumes"]
+    assert container["args"] == ["--topics", "orders-*", "--memory", "100000000"]
+
+
+def test_a_mirror_has_a_token_for_each_side_and_not_the_key_of_the_nodes():
+    pod, _, variables = mirror_pod(MIRROR_OF_PENSTOCK)
+    assert variables["PENSTOCK_TOKEN"] == "ours/token"
+    assert source_of({}, variables).credentials["PENSTOCK_TOKEN"] == "old/token"
+    [clients] = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "clients"]
+    assert [item["key"] for item in clients["items"]] == ["ca.crt"]

@@ -17,6 +17,8 @@ import yaml
 
 from deploy.docker.container import SetupError, complete, format_command, founds_cluster, is_healthy, start
 from penstock.client.blocking import Admin, Consumer, Producer
+from penstock.client.cli.mirror.mirror import EXIT_REPLACED
+from penstock.client.cli.mirror.source_options import source_of
 from penstock.client.local.ports import free_ports
 from penstock.node.settings.config import load
 from tests.docs.repository import ROOT
@@ -273,12 +275,12 @@ def test_containers_restart_one_after_the_other_when_the_others_can_carry_on(tmp
 # ---- systemd
 
 
-@pytest.mark.parametrize("name", ["penstock.service", "penstock@.service"])
+@pytest.mark.parametrize("name", ["penstock.service", "penstock@.service", "penstock-mirror@.service"])
 def test_the_service_is_well_made_and_shut_in(tmp_path: Path, name: str) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is not installed")
     unit = tmp_path / name.replace("@", "@101")
-    unit.write_text(SERVICE.with_name(name).read_text().replace("/opt/penstock/bin/penstockd", sys.executable))
+    unit.write_text(re.sub(r"/opt/penstock/bin/\w+", sys.executable, SERVICE.with_name(name).read_text()))
     command = ["systemd-analyze", "verify", str(unit)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
@@ -295,3 +297,20 @@ def test_the_template_differs_from_the_service_only_by_the_node() -> None:
     template = SERVICE.with_name("penstock@.service").read_text()
     single = template.replace("node-%i.toml", "node.toml").replace("/node-%i", "").replace(" %i", "")
     assert single.partition("[Unit]")[2] == SERVICE.read_text().partition("[Unit]")[2]
+
+
+def test_a_mirror_is_shut_in_like_a_node_and_stays_stopped_once_it_is_replaced():
+    unit = SERVICE.with_name("penstock-mirror@.service").read_text()
+    assert unit.partition("UMask=")[2] == SERVICE.read_text().partition("UMask=")[2]
+    assert re.search(rf"^RestartPreventExitStatus=.*\b{EXIT_REPLACED}\b", unit, re.MULTILINE)
+
+
+def test_the_example_of_a_mirrors_variables_names_either_kind_of_source():
+    _, _, kafka, penstock, _ = SERVICE.with_name("mirror.env").read_text().split("\n\n")
+    first, second = (source_of({}, dict(re.findall(r"(\w+)=(.*)", part))) for part in (kafka, penstock))
+    assert all((first.from_kafka, first.command_config, first.schema_registry, second.from_))
+    assert second.credentials.keys() == {"PENSTOCK_TLS_CA", "PENSTOCK_TOKEN_FILE"}
+
+
+def test_the_image_can_mirror_kafka():
+    assert "kafka" in re.search(r"'\.\[(.*)\]'", (DOCKER / "Dockerfile").read_text())[1].split(",")

@@ -62,6 +62,24 @@ tolerations: []
 podAnnotations: {}
 env: [] # more environment variables
 
+# A mirror that copies another cluster into this one: docs/cli/mirror.md. Needs an image of version 0.12.0 or later.
+mirror:
+  enabled: false
+  # The source, as HOST:PORT,...: Kafka, or Penstock.
+  fromKafka: ""
+  from: ""
+  # A secret whose files are put into /etc/penstock/source. For Kafka: kafka.properties, and the files that it names.
+  # For Penstock with TLS: ca.crt, and `token` if it has access control.
+  sourceSecret: ""
+  schemaRegistry: "" # its URL. Its credentials belong into kafka.properties
+  # With access control: a secret with the key `token`, of the mirror's user in this cluster.
+  tokenSecret: ""
+  options: [] # of `penstock mirror run`: [--topics, "orders-*"]
+  env: [] # more environment variables, such as PENSTOCK_MIRROR_FROM_TLS_CERTIFICATE
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+    limits: {memory: 1Gi}
+
 # Listen on the pods' IPv6 addresses too. Needs an image of version 0.10.0 or later.
 ipv6: false
 clusterDomain: cluster.local

@@ -11,6 +11,12 @@ app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
+{{/* Another name, or the nodes' services and budget would count the mirror's pod. */}}
+{{- define "penstock.mirrorSelector" -}}
+app.kubernetes.io/name: {{ .Chart.Name }}-mirror
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end -}}
+
 {{- define "penstock.labels" -}}
 {{ include "penstock.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}

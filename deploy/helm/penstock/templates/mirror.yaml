@@ -1,0 +1,111 @@
+{{- $mirror := .Values.mirror | default dict }}
+{{- if $mirror.enabled }}
+{{- if eq (empty $mirror.fromKafka) (empty $mirror.from) }}
+{{- fail "a mirror needs one source: set either mirror.fromKafka or mirror.from" }}
+{{- end }}
+{{- $name := include "penstock.name" . }}
+{{- $tls := include "penstock.secret" (dict "root" . "for" "clients") }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-mirror
+  labels: {{- include "penstock.labels" . | nindent 4 }}
+spec:
+  replicas: 1
+  strategy: {type: Recreate} # of two mirrors, the later one takes all topics
+  selector:
+    matchLabels: {{- include "penstock.mirrorSelector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "penstock.mirrorSelector" . | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      containers:
+        - name: mirror
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          command: [python, /opt/penstock/container.py, mirror]
+          {{- with $mirror.options }}
+          args:
+            {{- range . }}
+            - {{ kindIs "string" . | ternary . (int64 .) | quote }}
+            {{- end }}
+          {{- end }}
+          env:
+            - name: PENSTOCK_BOOTSTRAP
+              value: {{ $name }}:9092
+            - name: PENSTOCK_CLUSTER_ID
+              value: {{ .Values.clusterId | default (printf "%s-%s" .Release.Namespace $name) | quote }}
+            {{- if $tls }}
+            - name: PENSTOCK_TLS_CA
+              value: /etc/penstock/clients/ca.crt
+            {{- end }}
+            {{- with $mirror.tokenSecret }}
+            - name: PENSTOCK_TOKEN
+              valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
+            {{- end }}
+            {{- if $mirror.fromKafka }}
+            - name: PENSTOCK_MIRROR_FROM_KAFKA
+              value: {{ $mirror.fromKafka | quote }}
+            {{- if $mirror.sourceSecret }}
+            - name: PENSTOCK_MIRROR_COMMAND_CONFIG
+              value: /etc/penstock/source/kafka.properties
+            {{- end }}
+            {{- else }}
+            - name: PENSTOCK_MIRROR_FROM
+              value: {{ $mirror.from | quote }}
+            {{- with $mirror.sourceSecret }}
+            - name: PENSTOCK_MIRROR_FROM_TLS_CA
+              value: /etc/penstock/source/ca.crt
+            - name: PENSTOCK_MIRROR_FROM_TOKEN
+              valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token, optional: true}}
+            {{- end }}
+            {{- end }}
+            {{- with $mirror.schemaRegistry }}
+            - name: PENSTOCK_MIRROR_SCHEMA_REGISTRY
+              value: {{ . | quote }}
+            {{- end }}
+            {{- with $mirror.env }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with $mirror.resources }}
+          resources: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+            {{- if $tls }}
+            - {name: clients, mountPath: /etc/penstock/clients}
+            {{- end }}
+            {{- if $mirror.sourceSecret }}
+            - {name: source, mountPath: /etc/penstock/source}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- with $tls }}
+        # Without the nodes' key.
+        - {name: clients, secret: {secretName: {{ . | quote }}, items: [{key: ca.crt, path: ca.crt}]}}
+        {{- end }}
+        {{- with $mirror.sourceSecret }}
+        - {name: source, secret: {secretName: {{ . | quote }}}}
+        {{- end }}
+{{- end }}
