@@ -24,7 +24,7 @@ _MODULES: dict[str, tuple[str, ...]] = {
     "cluster": ("nodes.cluster",),
     "broker": ("nodes.broker",),
     "backup": ("tools.backup",),
-    "mirror": ("mirror.mirror", "mirror.status", "mirror.move_group", "mirror.promote"),
+    "mirror": ("mirror.mirror", "mirror.status", "mirror.check", "mirror.move_group", "mirror.promote"),
     "bench": ("tools.bench",),
     "dev": ("tools.dev",),
     "debug": ("tools.debug",),

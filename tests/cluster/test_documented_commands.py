@@ -24,7 +24,7 @@ LEFT_OUT = {
     "penstock topic create mails --": "it was typed before all others",
     "penstock dev ": "it starts and stops clusters of its own: tests/client/cli/tools/test_dev.py",
     "penstock backup restore": "it needs an empty cluster: tests/cluster/test_backup.py",
-    "penstock mirror ": "it needs a source: tests/cluster/test_mirror_commands.py",
+    "penstock mirror ": "it needs a source: test_mirror_commands.py, tests/client/cli/mirror/test_options.py",
     "penstock cluster restart-check --machine": "it needs named machines: tests/cluster/test_machines.py",
     "penstock broker drain --machine": "it needs named machines, and a spare one",
     "penstock broker undrain --machine": "it needs named machines: tests/cluster/test_machines.py",

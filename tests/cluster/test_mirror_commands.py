@@ -14,6 +14,7 @@ import pytest
 from penstock.client import TopicPartition, blocking
 from penstock.client.cli import run
 from penstock.testing import LocalBroker
+from tests.docs.repository import ROOT
 
 pytestmark = pytest.mark.long
 KINDS = ["--from", "--from-kafka"]
@@ -70,8 +71,8 @@ class Sites:
             return [producer.send_and_wait(topic, b"x" * 100, partition=0).offset for _ in range(records)][-1]
 
     @contextlib.contextmanager
-    def mirror(self, line: str) -> Iterator[subprocess.Popen]:
-        command = [sys.executable, "-m", "penstock", "mirror", "run", *line.split()]
+    def mirror(self, line: str, program=("-m", "penstock", "mirror", "run")) -> Iterator[subprocess.Popen]:
+        command = [sys.executable, *program, *line.split()]
         with subprocess.Popen(
             command, stderr=subprocess.PIPE, text=True, env=os.environ | self._environment
         ) as process:
@@ -114,6 +115,7 @@ def test_a_topic_and_its_group_move(sites, kind, monkeypatch):
         [status] = sites.json(f"status {topic} --wait --partitions --timeout 100")["topics"]
         assert (status["status"], [one["end"] for one in status["by_partition"]]) == ("following", [10, 0])
         read_until(mirror, "following 1 topic with 10 records")
+        assert "No differences in 10 records of 2 partitions" in sites.text(f"check {topic}")
         moved = sites.text(f"move-group {group}")
         assert f"bootstrap.servers={sites.target.bootstrap}" in moved
         with sites.admin(sites.target) as admin:
@@ -129,3 +131,75 @@ def test_a_topic_and_its_group_move(sites, kind, monkeypatch):
     assert sites.write(sites.target, topic, 1) == 12
     assert "writable already" in sites.text(f"promote {topic}")
     assert "is not mirrored" in sites.text(f"status {topic}", code=1)
+    sites.write(sites.source, topic, 3)
+    assert sites.json(f"check {topic}", code=1)["topics"][0]["by_partition"][0]["diverged_at"] == 12
+
+
+def test_a_later_mirror_takes_over_and_the_earlier_one_does_not_fight(sites):
+    topic = sites.filled_topic(1)
+    line = f"--from {sites.source.bootstrap} --topics {topic}"
+    with sites.mirror(line) as first:
+        read_until(first, "following")
+        with sites.mirror(line, (str(ROOT / "deploy" / "docker" / "container.py"), "mirror")) as contained:
+            read_until(first, "has taken over")
+            assert first.wait(60) == 11
+            with sites.mirror(line):
+                read_until(contained, "doing nothing")
+            contained.terminate()
+            assert contained.wait(60) == 0
+
+
+def test_a_topic_whose_source_was_made_again_is_promoted_only_by_force(sites):
+    topic, source = sites.filled_topic(), f"--from {sites.source.bootstrap}"
+    with sites.mirror(f"{source} --topics {topic}") as mirror:
+        sites.text(f"status {topic} --wait --timeout 100")
+        with sites.admin(sites.source) as admin:
+            admin.delete_topic(topic)
+            admin.create_topic(topic, 2)
+        shown = sites.text(f"status {topic} --wait --timeout 100", code=10)
+        assert all(word in shown for word in ("stopped", "promote --force", "has not caught up"))
+        read_until(mirror, "stopped")
+    assert "created again" in sites.json(f"run {source} --topics {topic} --dry-run", code=1)["obstacles"][0]
+    [reason] = sites.json(f"promote {topic} {source}", code=1)["reasons"]
+    assert f"topic {topic} is stopped" in reason
+
+    unconfirmed = sites.text(f"promote {topic} --force", code=2)
+    assert all(words in unconfirmed for words in ("What may be missing", "must not take writes", "--yes"))
+    assert sites.json(f"promote {topic} --force --dry-run")["partitions"][0]["end"] == 10
+    assert sites.json(f"status {topic}", code=10)["topics"][0]["status"] == "stopped"
+    forced = sites.json(f"promote {topic} --force --yes")
+    assert [(one["end"], one["missing"]) for one in forced["partitions"]] == [(10, 0), (0, 0)]
+    assert sites.write(sites.target, topic, 1) == 10
+
+
+def test_a_dry_run_names_what_the_target_refuses(sites):
+    topic = sites.filled_topic(1)
+    line = f"run --from {sites.source.bootstrap} --topics {topic} --replication-factor 3 --dry-run"
+    assert f"- topic {topic} cannot be created" in sites.text(line, code=1)
+
+
+def test_each_group_has_its_own_error(sites):
+    found = sites.json(f"move-group nobody nothing --from {sites.source.bootstrap}", code=1)
+    assert "no consumer group 'nothing'" in found["errors"]["nothing"]["message"]
+
+
+def test_the_source_does_not_get_the_certificate_of_the_target(sites):
+    """Here both are the cluster with TLS, so only the options for the source can get the mirror in."""
+    line = f"run --from {sites.target.bootstrap} --dry-run"
+    assert "PENSTOCK_MIRROR_FROM_TLS_CA=FILE, --from-tls-ca FILE" in sites.text(line, code=1)
+    files = sites.target.environment
+    line += f" --from-tls-ca {files['PENSTOCK_TLS_CA']}"
+    assert "wants the certificate of a user" in sites.text(line, code=1)
+    line += f" --from-tls-certificate {files['PENSTOCK_TLS_CERTIFICATE']} --from-tls-key {files['PENSTOCK_TLS_KEY']}"
+    assert "the source is the cluster that is copied to" in sites.text(line, code=1)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_within_one_cluster_only_renamed_topics_are_copied(sites, kind, capsys):
+    topic, address = sites.filled_topic(1), sites.source.bootstrap
+    line = ["mirror", "run", kind, address, "-b", address, "--dry-run", "--format", "json"]
+    assert run(line) == 1
+    assert "--rename" in json.loads(capsys.readouterr().out)["error"]["message"]
+    assert run([*line, "--rename", f"{topic}=twin"]) == 0
+    preview = json.loads(capsys.readouterr().out)
+    assert ([one["topic"] for one in preview["topics"]], preview["schemas"]) == (["twin"], None)

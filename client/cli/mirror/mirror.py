@@ -26,6 +26,10 @@ EXIT_REPLACED = 11
 """A later mirror has taken over. Whatever supervises this one must not start it again."""
 LEAST_MEMORY_BYTES = 1024 * 1024
 
+Memory = Annotated[
+    str | None, typer.Option("--memory", metavar="BYTES", help="For records on their way, as 1G. Default: 256Mi.")
+]
+
 app = typer.Typer(
     help="Copy topics of Kafka or of another cluster at their own offsets, and move programs here.",
     no_args_is_help=True,
@@ -53,9 +57,7 @@ def run(  # noqa: PLR0913  the options of the command
         int | None,
         typer.Option(min=1, max=1_000, help="Default: the source's, or the number of machines if there are fewer."),
     ] = None,
-    memory: Annotated[
-        str | None, typer.Option(metavar="BYTES", help="For records on their way, as 1G. Default: 256Mi.")
-    ] = None,
+    memory: Memory = None,
     accept_gap: Annotated[
         bool,
         typer.Option("--accept-gap", help="Go on where the source has deleted records before they were copied."),
@@ -77,14 +79,12 @@ def run(  # noqa: PLR0913  the options of the command
       penstock mirror run --from-kafka kafka-1:9093 --command-config kafka.properties --topics 'orders-*'
       penstock mirror run --from site-a:9092 --from-tls-ca a/ca.pem --from-token-file a/mirror.token
     """
-    renames, changes = pairs_option(rename, "--rename"), pairs_option(config, "--config")
-    if len(set(renames.values())) < len(renames):
-        raise typer.BadParameter("two topics cannot get the same name", param_hint="--rename")
+    renames, changes = renames_option(rename), pairs_option(config, "--config")
     try:
         selection = TopicSelection(topics or (), exclude or (), renames, changes, replication_factor)
     except (MirrorError, InvalidRequestError) as error:
         raise typer.BadParameter(getattr(error, "message", str(error))) from None
-    options = MirrorOptions(selection, CopyOptions(_memory_bytes(memory), accept_gap), with_groups=groups)
+    options = MirrorOptions(selection, CopyOptions(memory_bytes(memory), accept_gap), with_groups=groups)
     source_options = given.resolve()
 
     async def work(target: MirrorTarget) -> int:
@@ -101,7 +101,16 @@ def run(  # noqa: PLR0913  the options of the command
     return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED if settings.dry_run else EXIT_OK)
 
 
-def _memory_bytes(text: str | None) -> int:
+def renames_option(texts: list[str] | None) -> dict[str, str]:
+    """Read --rename."""
+    renames = pairs_option(texts, "--rename")
+    if len(set(renames.values())) < len(renames):
+        raise typer.BadParameter("two topics cannot get the same name", param_hint="--rename")
+    return renames
+
+
+def memory_bytes(text: str | None) -> int:
+    """Read --memory."""
     size = DEFAULT_MEMORY_BYTES if text is None else bytes_option(text, "--memory")
     if size < LEAST_MEMORY_BYTES:
         raise typer.BadParameter(f"{text} is less than {size_text(LEAST_MEMORY_BYTES)}", param_hint="--memory")

@@ -13,6 +13,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import GroupOffsetCopy, MovedGroup, move_group
 from penstock.client.mirror.target import MirrorTarget
 from penstock.protocol.address import address_text
+from penstock.protocol.printable import command_line
 
 WAIT_S = 60.0
 """Longer than the 45 s after which Kafka drops a member that was killed."""
@@ -119,6 +120,9 @@ def _document(group: MovedGroup) -> dict[str, Any]:
 def _lines(group: MovedGroup) -> Iterator[str]:
     if group.offsets:
         yield f"Group {group.group_id!r} has moved."
+    if any(one.is_kept for one in group.offsets):
+        delete = command_line("penstock group delete", group.group_id)
+        yield f"It keeps what it has committed here. If it has run at the source since, run `{delete}` and repeat this."
     if group.other_topics:
         others = ", ".join(group.other_topics)
         yield f"Group {group.group_id!r} keeps the offsets that it has here in topics that are not mirrored: {others}."
