@@ -1,4 +1,8 @@
-"""Reads the source's consumer groups, many at a time."""
+"""Reads the source's consumer groups, many at a time.
+
+To show that a group is settled, its coordinator waits for open transactions and writes a record without effect. All
+groups are read every few seconds. So then those with members, which cannot move anyway, are not shown to be settled.
+"""
 
 from collections.abc import Collection
 
@@ -24,8 +28,8 @@ async def read_groups(caller: AdminCaller, group_ids: Collection[str] | None) ->
 
     async def read(group_id: str) -> None:
         try:
-            members = listed.get(group_id) or await _members(caller, group_id)
-            found[group_id] = await _with_offsets(caller, group_id, members)
+            members = listed[group_id] if group_ids is None else await _members(caller, group_id)
+            found[group_id] = await _with_offsets(caller, group_id, members, settled=not listed.get(group_id))
         except UnknownGroupError:
             return
 
@@ -40,17 +44,19 @@ async def _members(caller: AdminCaller, group_id: str) -> int:
     return (await caller.read(lambda c: c.groups.DescribeGroup, request, pb.DescribeGroupResponse)).group.members
 
 
-async def _with_offsets(caller: AdminCaller, group_id: str, members: int) -> SourceGroup:
-    request = pb.FetchOffsetsRequest(group_id=group_id, settled=True)
+async def _with_offsets(caller: AdminCaller, group_id: str, members: int, *, settled: bool) -> SourceGroup:
+    request = pb.FetchOffsetsRequest(group_id=group_id, settled=settled)
+    policy = CallRetryPolicy(SETTLE_MS if settled else caller.timeout_ms)
     try:
         answer = await caller.call_any_cluster(
-            lambda c: c.groups.FetchOffsets, request, pb.FetchOffsetsResponse, CallRetryPolicy(SETTLE_MS)
+            lambda c: c.groups.FetchOffsets, request, pb.FetchOffsetsResponse, policy
         )
-    except PenstockError:  # if no transaction is the cause, the next call fails too
-        request.settled = False
-        answer = await caller.read(lambda c: c.groups.FetchOffsets, request, pb.FetchOffsetsResponse)
+    except PenstockError:
+        if not settled:
+            raise
+        return await _with_offsets(caller, group_id, members, settled=False)  # if no transaction is the cause, it fails
     offsets = {
         TopicPartition(one.topic, one.partition): SourceOffset(one.committed.offset, one.committed.metadata)
         for one in answer.offsets
     }
-    return SourceGroup(group_id, members, offsets, request.settled)
+    return SourceGroup(group_id, members, offsets, settled)

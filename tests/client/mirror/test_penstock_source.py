@@ -163,6 +163,7 @@ async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(cl
                 while (found := await source.groups(["busy", "absent"]))[0].is_settled:
                     pass
             assert found == [SourceGroup("busy", 1, {partition: SourceOffset(1)}, is_settled=False)]
+            assert found[0] in await source.groups(None)
     async with asyncio.timeout(PATIENCE_S):
         while not all(group.is_settled for group in await source.groups(["busy", "calm"])):
             pass
