@@ -165,7 +165,8 @@ class PartitionMirrorCore:
         """Where to read on. None: that is not known now, or the partition is stopped."""
         if not self._knows_end or self._lag is None or self.topic_stop or self._stop:
             return None
-        epoch = None if self._epoch == NO_EPOCH else self._epoch
+        is_after_gap = self.skipped_below > 0 and max(self._offset, self._read_end) <= self.skipped_below
+        epoch = None if self._epoch == NO_EPOCH or is_after_gap else self._epoch  # it may have ended inside the gap
         return SourcePosition(self.source, self._source_topic_id, self._offset, epoch)
 
     def needs_schemas(self, read: SourceRead) -> bool:

@@ -82,3 +82,10 @@ async def inspected(source, position):
         while passes(read := (await source.inspect([position]))[0]):  # noqa: ASYNC110 - it asks a node
             await asyncio.sleep(0.02)
         return read
+
+
+def restart(cluster):
+    """Give the only node a new leader epoch."""
+    cluster.kill(1)
+    cluster.start()
+    cluster.wait_serving()

@@ -7,6 +7,7 @@ import pytest
 
 from penstock.client import Producer
 from penstock.client.mirror.check import CheckVerdict, check_partitions, pairs_of
+from penstock.client.mirror.copier import CopyOptions
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
@@ -14,15 +15,20 @@ from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
 from penstock.client.tasks import end_tasks
 from penstock.node.partitions.cleanup.policy import SMALL_BYTES
-from tests.client.mirror.reading import MIB, PATIENCE_S, at, opened, read_to, values_of, write
+from tests.client.mirror.reading import MIB, PATIENCE_S, at, opened, read_to, restart, values_of, write
 from tests.cluster.conftest import CALM
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def clusters(start_cluster):
-    return [start_cluster(1, compaction_interval_ms=100, **CALM).bootstrap for _ in range(2)]
+def nodes(start_cluster):
+    return [start_cluster(1, compaction_interval_ms=100, **CALM) for _ in range(2)]
+
+
+@pytest.fixture
+def clusters(nodes):
+    return [node.bootstrap for node in nodes]
 
 
 class Sites:
@@ -38,15 +44,19 @@ class Sites:
         finally:
             await copy.close()
 
-    async def mirror(self, name, name_here, **config):
+    async def mirror(self, name, name_here, records=None, **config):
         """Run a mirror until the copy has come as far as the source."""
         async with opened(self.there) as (_, source), asyncio.timeout(PATIENCE_S):
-            options = MirrorOptions(TopicSelection([name], renames={name: name_here}, config=config))
+            options = MirrorOptions(
+                TopicSelection([name], renames={name: name_here}, config=config), records or CopyOptions()
+            )
             runner = MirrorRunner(source, self.target, options, lambda _: None)
             task = asyncio.create_task(runner.run())
             try:
                 while not runner.has_started or any(one.behind_offsets for one in await self.check(name_here)):
                     assert not (await asyncio.wait([task], timeout=0.05))[0], task.exception()
+                    mirrors = await self.target.list_mirrors([name_here]) if runner.has_started else []
+                    assert [one.problem for one in mirrors if one.stopped_partitions] == []
             finally:
                 await end_tasks([task])
 
@@ -105,3 +115,18 @@ async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters
     (result,) = await sites.check("state")
     assert result.difference_count == 1
     assert result.sentences()[0].startswith("offset 0: key 'gone' has a value here, but none at the source")
+
+
+async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(nodes, sites):
+    """The epoch that was read last ends below the source's start. That is no divergence."""
+    there = nodes[0].bootstrap
+    async with opened(there) as (admin, _):
+        await admin.create_topic("ran-away")
+        await write(there, "ran-away", [b"copied"])
+        await sites.mirror("ran-away", "ran-away")
+        await asyncio.to_thread(restart, nodes[0])
+        await write(there, "ran-away", [b"deleted", b"deleted", b"kept"])
+        await admin.trim_topic("ran-away", {0: 3})
+    await sites.mirror("ran-away", "ran-away", CopyOptions(accepts_gap=True))
+    (result,) = await sites.check("ran-away")
+    assert (result.verdict, result.start, result.equal_records) == (CheckVerdict.EQUAL, 3, 1)

@@ -18,6 +18,7 @@ from tests.client.mirror.reading import (
     inspected,
     opened,
     read_to,
+    restart,
     values_of,
     write,
 )
@@ -221,9 +222,3 @@ async def test_divergence_is_told_from_retention(cluster, world):
     for position in (at(topics["all"], 4, third + 100), at(topics["all"], 13)):  # as from a leader that is behind
         for (read,) in (await source.inspect([position]), await source.fetch(NODE, [position], MIB, 30_000)):
             assert read.fault.kind is SourceFaultKind.UNAVAILABLE
-
-
-def restart(cluster):
-    cluster.kill(NODE)
-    cluster.start()
-    cluster.wait_serving()
