@@ -20,6 +20,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.errors import PenstockError
 from tests.cluster.conftest import CALM
+from tests.cluster.grouping import Nodes, failure_of
+from tests.cluster.mirror_calls import Mirrored
 from tests.cluster.queueing import OK, raw_queue
 from tests.cluster.reading import healthy, read_all, until
 from tests.cluster.writing import check
@@ -152,6 +154,8 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
             async with raw_queue(cluster, create=False, letters=False) as queue:
                 with pytest.raises(PenstockError, match="UNSUPPORTED: this needs feature level 13"):
                     await queue.take()
+            async with Nodes(cluster) as nodes:  # a controller of the former version would make an ordinary topic
+                assert "needs feature level 14" in (await failure_of(Mirrored(nodes).create())).message
             await go_back(cluster, admin, 2, former)  # possible while one node has the former version
             await work()
             assert not await has_uuid()

@@ -122,6 +122,7 @@ async def test_the_log_tells_the_life_of_a_mirror(driver: ControllerDriver, capl
 async def test_a_node_passes_no_mirror_to_a_controller_that_may_ignore_it() -> None:
     driver = ControllerDriver()
     driver.found_at(MIRROR_LEVEL - 1)
+    driver.supported_level = MIRROR_LEVEL - 1
     await driver.rule()
     service = TopicService(None, MetadataReader(driver.view, lambda: True), controller=None)
     for call in (
