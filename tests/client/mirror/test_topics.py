@@ -1,0 +1,104 @@
+"""Which topics a mirror takes, and with which settings."""
+
+import pytest
+
+from penstock.client import InvalidRequestError
+from penstock.client.admin.topic_config import config_message
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.source import SourceCluster, SourceTopic
+from penstock.client.mirror.topics import (
+    TargetTopic,
+    TopicSelection,
+    check_names,
+    config_of,
+    plan_topics,
+    resets_for,
+    tombstone_retention_ms,
+)
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.v1 import mirror_service_pb2 as pb
+
+
+def source_topic(name, topic_id=b"1", **config):
+    return SourceTopic(name, topic_id, 2, 3, config_message(config))
+
+
+def cluster_of(*names):
+    return SourceCluster("old", {name: source_topic(name) for name in names})
+
+
+def copy_of(name, topic_id=b"1", cluster="old", **setting):
+    return TargetTopic(name, b"x", 2, 3, str(MirrorSetting(MirrorOrigin(cluster, name, topic_id), **setting)))
+
+
+def planned(cluster, present=(), **selection):
+    plans = plan_topics(cluster, {one.name: one for one in present}, TopicSelection(**selection))
+    return [(plan.name, plan.action.name, plan.stop and plan.stop.cause) for plan in plans]
+
+
+def test_each_topic_is_planned_by_what_both_sides_have():
+    present = [
+        copy_of("copied", token="t"),
+        copy_of("closing", is_closing=True),
+        copy_of("foreign", cluster="third"),
+        copy_of("gone"),
+        copy_of("remade", b"0"),
+        TargetTopic("own", b"x", 1, 1, ""),
+        TargetTopic("unrelated", b"x", 1, 1, ""),
+    ]
+    assert planned(cluster_of("closing", "copied", "foreign", "new", "own", "remade"), present) == [
+        ("closing", "PROMOTING", None),
+        ("copied", "CONTINUE", None),
+        ("foreign", "SKIP", None),
+        ("gone", "CONTINUE", pb.MIRROR_STOP_CAUSE_DELETED),
+        ("new", "CREATE", None),
+        ("own", "SKIP", None),
+        ("remade", "CONTINUE", pb.MIRROR_STOP_CAUSE_RECREATED),
+    ]
+
+
+def test_patterns_exclusions_and_renames():
+    found = planned(cluster_of("a1", "a2", "b", "c"), patterns=["a*"], excluded=["*2"], renames={"c": "d"})
+    assert found == [("a1", "CREATE", None), ("d", "CREATE", None)]
+
+
+def test_a_name_goes_to_the_topic_that_is_renamed_to_it():
+    plans = plan_topics(cluster_of("a", "b"), {}, TopicSelection(renames={"b": "a"}))
+    assert [(plan.source.name, plan.action.name) for plan in plans] == [("a", "SKIP"), ("b", "CREATE")]
+
+
+def test_a_misspelt_name_is_refused_but_not_a_pattern_or_a_copy_whose_source_is_gone():
+    def check(*patterns):
+        selection, cluster = TopicSelection(patterns), cluster_of("orders")
+        check_names(selection, plan_topics(cluster, {"gone": copy_of("gone")}, selection), cluster)
+
+    check("orders", "x*", "gone")
+    with pytest.raises(MirrorError, match="no topic 'order'"):
+        check("order")
+
+
+@pytest.mark.parametrize(
+    "selection", [{"config": {"mirror": "x"}}, {"config": {"nothing": 1}}, {"renames": {"a": "b c"}}]
+)
+def test_wrong_choices_are_refused_at_once(selection):
+    with pytest.raises((MirrorError, InvalidRequestError)):
+        TopicSelection(**selection)
+
+
+def test_the_operators_settings_replace_those_of_the_source():
+    source = source_topic("t", retention_ms=1500, delete_retention_ms=1500, min_insync_replicas=3, retention_bytes=9)
+    config = config_of(source, TopicSelection(config={"retention.ms": "-1", "delete.retention.ms": 2000}), 2)
+    assert config == config_message({"delete_retention_ms": 2000, "min_insync_replicas": 2, "retention_bytes": 9})
+    resets = list(resets_for(config, TargetTopic("t", b"x", 1, 2, "", ["segment.ms=5", "retention_time"])))
+    assert {"retention_time", "segment.ms="} <= set(resets)
+    assert {"mirror", "restoring", "retention_bytes"}.isdisjoint(resets)
+
+
+def test_only_compacted_topics_have_a_deadline():
+    configs = [{}, {"cleanup_policy": "compact"}, {"cleanup_policy": "compact,delete", "delete_retention_ms": 0}]
+    assert [tombstone_retention_ms(source_topic("t", **one)) for one in configs] == [None, 86_400_000, 0]
+
+
+def test_the_setting_keeps_any_name():
+    setting = MirrorSetting(MirrorOrigin("a&token=b c\n", "t", b""), "x", is_closing=True)
+    assert MirrorSetting.parse(str(setting)) == setting
