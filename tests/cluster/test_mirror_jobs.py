@@ -1,0 +1,285 @@
+"""The jobs of a mirror between two real clusters."""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass, field
+
+import pytest
+
+from penstock.client import Consumer, NewRecord, Producer, TopicPartition
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.mirror import runner as runners
+from penstock.client.mirror.copier import CopyOptions
+from penstock.client.mirror.errors import MirrorError, MirrorReplacedError, PromotionRefusedError
+from penstock.client.mirror.failover import ForcedPromotionJob
+from penstock.client.mirror.groups import move_group
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.promotion import PromotionJob, PromotionOptions, close_topic
+from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TopicSelection
+from penstock.v1 import mirror_service_pb2 as pb
+from tests.cluster.conftest import CALM
+from tests.cluster.reading import until
+
+
+@pytest.fixture(scope="module")
+def clusters(start_cluster):
+    return [start_cluster(1, offsets_topic_partitions=1, transactions_topic_partitions=1, **CALM) for _ in range(2)]
+
+
+@dataclass
+class Sites:
+    there: str
+    here: str
+    admin: BackupAdmin
+    target: MirrorTarget
+    producer: Producer
+    name: str
+    told: list = field(default_factory=list)
+
+    @contextlib.asynccontextmanager
+    async def source(self):
+        source = PenstockSource(self.admin)
+        try:
+            yield source
+        finally:
+            await source.close()
+
+    @contextlib.asynccontextmanager
+    async def mirror(self, *, accepts_gap=False, **selection):
+        options = MirrorOptions(TopicSelection([self.name], **selection), CopyOptions(accepts_gap=accepts_gap))
+        async with self.source() as source:
+            runner = MirrorRunner(source, self.target, options, self.told.append)
+            task = asyncio.create_task(runner.run())
+
+            async def has_started():
+                return runner.has_started or (task.done() and task.result())
+
+            try:
+                await until(has_started)
+                yield task
+            finally:
+                task.cancel()
+                await asyncio.wait([task])
+                if not task.cancelled() and not isinstance(task.exception(), MirrorReplacedError):
+                    raise task.exception()
+
+    async def write(self, count, partition=0):
+        records = [NewRecord(b"v%d" % at, key=b"k", headers=[("h", b"1")], timestamp_ms=5 + at) for at in range(count)]
+        await self.producer.append(self.name, partition, records)
+
+    async def status(self):
+        return (await self.target.list_mirrors([self.name], include_partitions=True))[0]
+
+    async def reaches(self, *ends):
+        async def holds():
+            return tuple(one.progress.end_offset for one in (await self.status()).partitions) == ends
+
+        await until(holds)
+
+    async def stops(self):
+        async def holds():
+            return (await self.status()).status == pb.MIRROR_STATUS_STOPPED
+
+        await until(holds)
+        return await self.status()
+
+    async def has_offset(self, group, offset):
+        async def holds():
+            groups = [one.group_id for one in await self.target.list_groups()]
+            found = await self.target.group_offsets(group) if group in groups else {}
+            return [one.offset for one in found.values()] == [offset]
+
+        await until(holds)
+
+    async def promote(self):
+        async with self.source() as source:
+            job = PromotionJob(source, self.target, PromotionOptions(quiet_ms=0), self.told.append)
+            return await job.run([self.name])
+
+    async def move(self, group, timeout_ms=30_000):
+        async with self.source() as source:
+            return await move_group(source, self.target, group, timeout_ms, self.told.append)
+
+    async def records(self, bootstrap):
+        found = []
+        async with Consumer(bootstrap, isolation="read_committed") as consumer:
+            await consumer.assign_topics([self.name], start="earliest")
+            ends = await consumer.end_offsets(consumer.assignment())
+            while any(consumer.position(partition) < end for partition, end in ends.items()):
+                found += [record[:7] for record in await consumer.poll(10_000, timeout=0.2)]
+        return sorted(found)
+
+
+@pytest.fixture
+async def sites(clusters, request, monkeypatch):
+    for name, time_ms in (("TOPICS_MS", 300), ("TOPICS_SOON_MS", 200), ("OFFSETS_MS", 100), ("WATCH_MS", 50)):
+        monkeypatch.setattr(runners, name, time_ms)
+    monkeypatch.setattr("penstock.client.mirror.copier.LEAST_INTERVAL_MS", 150)
+    there, here = (cluster.bootstrap for cluster in clusters)
+    async with BackupAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
+        name = request.node.name[5:60]
+        await admin.create_topic(name, 1)
+        yield Sites(there, here, admin, target, producer, name)
+
+
+async def test_a_topic_moves_with_its_committed_records_settings_and_partitions(sites):
+    await sites.write(10)
+    await sites.admin.trim_topic(sites.name, 3)
+    async with Producer(sites.there, transactional_id="moving") as producer, sites.mirror():
+        for commits in (False, True):
+            with contextlib.suppress(ZeroDivisionError):
+                async with producer.transaction() as transaction:
+                    await (await transaction.send(sites.name, b"%d" % commits))
+                    assert 1 / commits
+        await sites.admin.alter_topic(sites.name, {"retention_bytes": 10**9})
+        await sites.admin.add_partitions(sites.name, 2)
+        await sites.write(2, partition=1)
+        await sites.reaches(14, 2)
+        promotion = await sites.promote()
+    assert (promotion.ends, promotion.late) == ({sites.name: [14, 2]}, [])
+    records = await sites.records(sites.here)
+    assert records == await sites.records(sites.there)
+    assert [record[2] for record in records] == [*range(3, 10), 12, 0, 1]
+    config = (await sites.target.describe_topic(sites.name)).config
+    assert (config.retention_bytes, config.mirror) == (10**9, "")
+    async with Producer(sites.here) as producer:
+        assert (await producer.send_and_wait(sites.name, b"new", partition=0)).offset == 14
+    assert (await sites.promote()).not_mirrored == [sites.name]
+
+
+async def test_a_promotion_copies_the_rest_by_itself(sites):
+    async with sites.mirror():
+        await sites.reaches(0)
+    await sites.write(5)
+    await sites.admin.add_partitions(sites.name, 2)
+    await sites.write(1, partition=1)
+    await sites.admin.alter_offsets("rest", {TopicPartition(sites.name, 0): 4})
+    promotion = await sites.promote()
+    assert (promotion.ends, promotion.groups) == ({sites.name: [5, 1]}, ["rest"])
+    assert await sites.records(sites.here) == await sites.records(sites.there)
+    await sites.has_offset("rest", 4)
+
+
+async def test_an_open_transaction_refuses_the_promotion(sites):
+    async with Producer(sites.there, transactional_id="open") as producer, sites.mirror():
+        async with producer.transaction() as transaction:
+            await (await transaction.send(sites.name, b"undecided"))
+            with pytest.raises(PromotionRefusedError, match="open transaction at the source, from offset 0"):
+                await sites.promote()
+        await sites.reaches(2)
+
+
+async def test_a_refused_promotion_gives_the_topic_back_to_the_running_mirror(sites, monkeypatch):
+    partition, copy_groups = TopicPartition(sites.name, 0), PromotionJob._copy_groups
+
+    async def write_meanwhile(job, ends):
+        await copy_groups(job, ends)
+        await sites.write(1)
+
+    monkeypatch.setattr(PromotionJob, "_copy_groups", write_meanwhile)
+    await sites.write(1)
+    await sites.admin.alter_offsets("followed", {partition: 1})
+    async with sites.mirror():
+        with pytest.raises(PromotionRefusedError, match="has gone from offset 1 to 2"):
+            await sites.promote()
+        await sites.write(3)
+        await sites.admin.alter_offsets("followed", {partition: 5})
+        await sites.reaches(5)
+        await sites.has_offset("followed", 5)
+
+
+async def test_an_interrupted_promotion_keeps_its_topic_until_it_is_repeated(sites):
+    async with sites.mirror():
+        await close_topic(sites.target, (await sites.target.topics())[sites.name])
+    await sites.write(2)
+    async with sites.mirror():
+        assert (await sites.status()).status == pb.MIRROR_STATUS_PROMOTING
+        assert "is being promoted" in sites.told[-1]
+        assert (await sites.promote()).ends == {sites.name: [2]}
+
+
+async def test_the_later_of_two_mirrors_goes_on(sites):
+    await sites.write(3)
+    async with sites.mirror() as earlier, sites.mirror():
+        await sites.write(3)
+        with pytest.raises(MirrorReplacedError):
+            await earlier
+        await sites.reaches(6)
+    assert await sites.records(sites.here) == await sites.records(sites.there)
+
+
+async def test_a_source_that_has_run_away_stops_its_partition_until_the_gap_is_accepted(sites):
+    await sites.admin.add_partitions(sites.name, 2)
+    await sites.write(2)
+    async with sites.mirror():
+        await sites.reaches(2, 0)
+    await sites.write(5)
+    await sites.write(1, partition=1)
+    await sites.admin.trim_topic(sites.name, {0: 5})
+    async with sites.mirror():
+        assert "deleted offsets 2 to 4" in (await sites.stops()).problem
+        await sites.reaches(2, 1)
+        with pytest.raises(PromotionRefusedError, match="--accept-gap"):
+            await sites.promote()
+    assert len(await sites.records(sites.here)) == 3
+    async with sites.mirror(accepts_gap=True):
+        await sites.reaches(7, 1)
+        assert "below offset 5" in (await sites.promote()).notes[0]
+    assert await sites.records(sites.here) == await sites.records(sites.there)
+
+
+async def test_a_topic_that_was_made_again_is_not_continued_and_can_be_forced(sites):
+    await sites.write(2)
+    async with sites.mirror():
+        await sites.reaches(2)
+        before = await sites.records(sites.there)
+        await sites.admin.delete_topic(sites.name)
+        await sites.admin.create_topic(sites.name, 1)
+        async with Producer(sites.there) as producer:
+            await producer.append(sites.name, 0, [NewRecord(b"other")] * 5)
+        await sites.admin.alter_offsets("remade", {TopicPartition(sites.name, 0): 1})
+
+        async def is_told():
+            return "created again" in (await sites.status()).problem
+
+        await until(is_told)
+        forced = await ForcedPromotionJob(sites.target, 30_000, sites.told.append).run([sites.name])
+    assert [(one.end, "created again" in one.problem) for one in forced.partitions] == [(2, True)]
+    assert await sites.records(sites.here) == before
+    assert "remade" not in [one.group_id for one in await sites.target.list_groups()]
+
+
+async def test_a_forced_promotion_raises_offsets_that_the_start_has_passed(sites):
+    await sites.write(9)
+    await sites.admin.alter_offsets("passed", {TopicPartition(sites.name, 0): 2})
+    await sites.admin.trim_topic(sites.name, 6)
+    async with sites.mirror():
+        await sites.has_offset("passed", 2)
+        await sites.reaches(9)
+    await ForcedPromotionJob(sites.target, 30_000, sites.told.append).run([sites.name])
+    await sites.has_offset("passed", 6)
+
+
+async def test_a_group_moves_when_it_has_stopped_and_the_copy_has_reached_it(sites):
+    partition = TopicPartition(sites.name, 0)
+    async with sites.mirror():
+        await sites.reaches(0)
+    await sites.write(5)
+    await sites.admin.alter_offsets("moving", {partition: 4})
+    with pytest.raises(MirrorError, match="has not reached offset 4"):
+        await sites.move("moving", 0)
+    with pytest.raises(MirrorError, match="no consumer group 'nobody'"):
+        await sites.move("nobody")
+    async with sites.mirror():
+        async with Consumer(sites.there, group="moving", topics=[sites.name]) as consumer:
+            await consumer.poll(1, timeout=30)
+            with pytest.raises(MirrorError, match="1 member at the source"):
+                await sites.move("moving", 0)
+        await sites.admin.alter_offsets("moving", {partition: 3})
+        assert [(one.offset, one.is_kept) for one in (await sites.move("moving")).offsets] == [(3, False)]
+        await sites.target.alter_offsets("moving", {partition: 5})
+        assert [one.is_kept for one in (await sites.move("moving")).offsets] == [True]
+        await sites.promote()
+    await sites.has_offset("moving", 5)
