@@ -5,13 +5,21 @@ the source a last time, and removes the setting. If it refuses, it gives the top
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from penstock.client.backup.concurrency import for_each
+from penstock.client.mirror.check import PartitionCheck, PartitionPair, check_partitions
 from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
 from penstock.client.mirror.errors import MirrorError, PromotionRefusedError, SourceUnavailableError
-from penstock.client.mirror.groups import compare_partitions, copy_groups, may_pass, with_distinct_origins
+from penstock.client.mirror.groups import (
+    PartitionCopy,
+    compare_partitions,
+    copy_groups,
+    may_pass,
+    with_distinct_origins,
+)
+from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import (
     MirrorSource,
@@ -144,10 +152,13 @@ class PromotionJob:
             for topic in self._topics.values():
                 copier.hold(topic, cluster.topics[topic.setting.origin.topic])
             await self._copy_rest(copier, tasks, ends)
-            await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
-            if self._options.with_groups:
-                await self._copy_groups(ends)
-            await self._look_last(copier, ends)
+        await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
+        if self._options.with_groups:
+            await self._persist(
+                lambda: self._copy_groups(ends), "the offsets of groups cannot be copied", "--no-groups leaves them"
+            )
+        await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
+        self.result.notes += _skipped(copier.partitions())
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
 
@@ -236,25 +247,42 @@ class PromotionJob:
 
     async def _check_tombstones(self, partitions: Sequence[HeldPartition]) -> None:
         """A partition that may lack tombstones is promoted only if each key has the source's value (rule 68)."""
-        _refuse([f"{_name_here(one)} may lack tombstones" for one in partitions])
+        if not partitions:
+            return
+        self._tell("comparing the keys of compacted partitions whose copy may have missed tombstones")
+        pairs = [
+            PartitionPair(
+                one.core.source,
+                TopicPartition(one.topic.present.name, one.index),
+                is_compacted=True,
+                source_topic_id=one.topic.present.setting.origin.topic_id,
+            )
+            for one in partitions
+        ]
+        copy = PenstockSource(self._target)
+        try:
+            checks = await check_partitions(self._source, copy, pairs, memory_bytes=self._options.records.memory_bytes)
+        finally:
+            await copy.close()
+        _refuse([_stale_keys(check) for check in checks if check.problem or check.difference_count])
 
-    async def _copy_groups(self, ends: Ends) -> None:
+    async def _persist(self, attempt: Callable[[], Awaitable[str]], failure: str, next_step: str) -> None:
+        """Repeat an attempt until it returns no reason to fail."""
         deadline_ms = self._clock.monotonic_ms() + self._options.patience_ms
-        while why := await self._try_groups(ends):
+        while why := await attempt():
             if self._clock.monotonic_ms() >= deadline_ms:
-                _refuse([f"the offsets of groups cannot be copied ({why}). --no-groups leaves them as they are"])
+                _refuse([f"{failure} ({why}). {next_step}"])
             await self._clock.sleep_ms(LOOK_MS)
 
-    async def _try_groups(self, ends: Ends) -> str:
+    async def _copy_groups(self, ends: Ends) -> str:
         """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""
         try:
             groups = await self._source.groups(None)
         except SourceUnavailableError as error:
             return str(error)
         copies = await compare_partitions(self._source, self._target, self._topics.values())
-        for partition in ends:
-            if (copy := copies.get(partition)) is None or copy.bounds is None:
-                return f"{_name(partition)} cannot be compared"
+        if why := _not_compared(copies, ends):
+            return why
         results = await copy_groups(self._target, groups, copies, final=False)
         errors = {one.group_id: one.error for one in results if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
@@ -268,19 +296,20 @@ class PromotionJob:
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
         return ""
 
-    async def _look_last(self, copier: RecordCopier, ends: Ends) -> None:
+    async def _look_last(self, ends: Ends) -> str:
+        """Make sure that the source still ends where the copies do, with their history. Return what has failed."""
         if self._schemas is not None:
             await self._schemas.wait()
         last = await self._source_ends(self._topics.values())
         _refuse([f"{growth}: stop its producers there" for growth in _growth(ends, last)])
-        self._check_held(copier)
-        for one in copier.partitions():
-            end = ends[one.core.source].high_watermark
-            if one.core.stop is not None or one.core.end != end:
-                _refuse([f"{_name_here(one)} ends at {one.core.end}, but at {end} in the source"])
-            if one.core.skipped_below:
-                text = f"the source had deleted records below offset {one.core.skipped_below} before they were copied"
-                self.result.notes.append(f"{_name_here(one)}: {text}")
+        copies = await compare_partitions(self._source, self._target, self._topics.values())
+        if why := _not_compared(copies, ends):
+            return why
+        for partition, copy in copies.items():
+            if copy.bounds is not None and copy.bounds.high_watermark != copy.end:
+                end = copy.bounds.high_watermark
+                _refuse([f"{_name(partition)} ends at {end} at the source, and at {copy.end} here. Try again"])
+        return ""
 
     async def _open(self, topic: TargetTopic, ends: Ends) -> None:
         await self._target.set_mirror(topic, None)
@@ -330,6 +359,31 @@ def _has_reached(partition: HeldPartition, ends: Ends) -> bool:
     if bounds is None:
         raise PromotionRefusedError([f"{_name_here(partition)} was not at the source a moment ago"])
     return partition.core.has_reached(bounds)
+
+
+def _stale_keys(check: PartitionCheck) -> str:
+    name = _name(check.pair.copy)
+    if not check.difference_count:
+        return f"{name} may lack tombstones, and cannot be compared: {check.problem}"
+    text = f"{name} has missed tombstones, or differs otherwise ({check.differences[0].text})"
+    return f"{text}. Delete the topic here to copy it anew, or keep those keys with --force"
+
+
+def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], ends: Ends) -> str:
+    """Return why the source has not shown for each partition that it continues the copy."""
+    for partition in ends:
+        copy = copies.get(partition)
+        if copy is None:
+            return f"{_name(partition)} has no leader here"
+        if copy.bounds is None:
+            return f"{_name(partition)}: {copy.fault and copy.fault.message}"
+    return ""
+
+
+def _skipped(partitions: Iterable[HeldPartition]) -> Iterator[str]:
+    for one in partitions:
+        if below := one.core.skipped_below:
+            yield f"{_name_here(one)}: the source had deleted records below offset {below} before they were copied"
 
 
 def _open_transactions(ends: Ends) -> Iterator[str]:

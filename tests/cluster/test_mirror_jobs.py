@@ -25,7 +25,8 @@ from tests.cluster.reading import until
 
 @pytest.fixture(scope="module")
 def clusters(start_cluster):
-    return [start_cluster(1, offsets_topic_partitions=1, transactions_topic_partitions=1, **CALM) for _ in range(2)]
+    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1, "compaction_interval_ms": 100}
+    return [start_cluster(1, **limits, **CALM) for _ in range(2)]
 
 
 @dataclass
@@ -119,7 +120,7 @@ async def sites(clusters, request, monkeypatch):
     monkeypatch.setattr("penstock.client.mirror.copier.LEAST_INTERVAL_MS", 150)
     there, here = (cluster.bootstrap for cluster in clusters)
     async with BackupAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
-        name = request.node.name[5:60]
+        name = request.node.name[5:].replace("[", "-").rstrip("]")
         await admin.create_topic(name, 1)
         yield Sites(there, here, admin, target, producer, name)
 
@@ -175,8 +176,9 @@ async def test_a_refused_promotion_gives_the_topic_back_to_the_running_mirror(si
     partition, copy_groups = TopicPartition(sites.name, 0), PromotionJob._copy_groups
 
     async def write_meanwhile(job, ends):
-        await copy_groups(job, ends)
+        why = await copy_groups(job, ends)
         await sites.write(1)
+        return why
 
     monkeypatch.setattr(PromotionJob, "_copy_groups", write_meanwhile)
     await sites.write(1)
@@ -283,3 +285,26 @@ async def test_a_group_moves_when_it_has_stopped_and_the_copy_has_reached_it(sit
         assert [one.is_kept for one in (await sites.move("moving")).offsets] == [True]
         await sites.promote()
     await sites.has_offset("moving", 5)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_copy_that_was_overdue_is_promoted_only_if_it_has_missed_no_tombstone(sites, is_deleted):
+    eager = {"cleanup_policy": "compact", "delete_retention_ms": 0, "min_dirty_ratio": 0, "max_compaction_lag_ms": 1}
+    await sites.admin.alter_topic(sites.name, eager)
+    await sites.producer.send_and_wait(sites.name, b"old", key=b"a")
+    async with sites.mirror():
+        await sites.reaches(1)
+    await sites.producer.send_and_wait(sites.name, None if is_deleted else b"new", key=b"a")
+    await sites.write(3)
+
+    async def is_compacted():
+        return [record[2] for record in await sites.records(sites.there)] == ([4] if is_deleted else [1, 4])
+
+    await until(is_compacted)
+    if is_deleted:
+        with pytest.raises(PromotionRefusedError, match="has missed tombstones"):
+            await sites.promote()
+        assert (await sites.status()).partitions[0].may_lack_tombstones
+    else:
+        assert (await sites.promote()).ends == {sites.name: [5]}
+        assert any("comparing the keys" in told for told in sites.told)
