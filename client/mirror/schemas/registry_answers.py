@@ -59,9 +59,9 @@ def version_of(value: object, context: str) -> ListedVersion:
     """Read a version with its schema."""
     item = of_type(value, dict, "a version")
     text = text_of(item.get("schema"), "the text of a schema")
-    type_ = _TYPES.get(text_of(item.get("schemaType") or "AVRO", "a type"))
+    type_ = _TYPES.get(text_of(item.get("schemaType") or "AVRO", "a type"), pb.SCHEMA_TYPE_UNSPECIFIED)
     references = [_reference(one, context) for one in of_type(item.get("references") or [], list, "references")]
-    can_be_stored = type_ is not None and len(text.encode()) <= MAX_SCHEMA_BYTES
+    can_be_stored = type_ != pb.SCHEMA_TYPE_UNSPECIFIED and len(text.encode()) <= MAX_SCHEMA_BYTES
     message = pb.SchemaVersion(
         subject=subject_of(item.get("subject"), context),
         version=number_of(item.get("version"), "a version"),

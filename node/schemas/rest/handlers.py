@@ -112,8 +112,9 @@ class RegistryConfigHandlers:
             raise RestError(NO_SUBJECT if is_removal else missing, f"subject {subject!r} has no {rule} of its own")
         return effective(registry, subject)
 
-    async def _configure(self, subject: str, **rules: int) -> None:
-        await self._registrar.configure(metadata.ConfigureSchemas(subject=subject, **rules), TIMEOUT_S)
+    async def _configure(self, subject: str, *, compatibility: int | None = None, mode: int | None = None) -> None:
+        command = metadata.ConfigureSchemas(subject=subject, compatibility=compatibility, mode=mode)
+        await self._registrar.configure(command, TIMEOUT_S)
 
 
 def _subject(request: RegistryRequest) -> str:
