@@ -27,6 +27,7 @@ SHARES = {
     "frail": 10,
     "copying": 12,
     "transactions": 8,
+    "mirror": 10,
     "queueing": 8,
     "queues": 6,
     "members": 6,

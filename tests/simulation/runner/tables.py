@@ -71,6 +71,7 @@ TABLES = {
     "transactions": "tests.simulation.transactions.mutants",
     "copying": "tests.simulation.copying.mutants",
     "queues": "tests.simulation.queues.mutants",
+    "mirror": "tests.simulation.mirror.mutants",
 }
 
 

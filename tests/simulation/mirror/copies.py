@@ -1,0 +1,67 @@
+"""What the audit knows of a copied partition, and how it compares with the histories of its source."""
+
+from tests.simulation.cluster.checks import Violation
+
+HERE = b"here"
+"""The beginning of each value that a producer writes in this cluster."""
+
+
+class Copy:
+    """All that was ever committed of it, whatever was compacted or trimmed here afterwards."""
+
+    def __init__(self, name, source):
+        self.name = name
+        self.source = source
+        self.records = {}
+        """By offset, of the mirror."""
+        self.end = 0
+        """Of the mirror's batches."""
+        self.start = 0
+        self.has_own_records = False
+        self.stated_end = None
+        """What a promotion has said."""
+        self.state = None
+        """The MirrorValue that is stored."""
+        self.stored_since = float("-inf")
+        """The latest time up to which a stored report has said that all is here."""
+        self._compared = {}
+        """By the number of a history: up to where, and the highest offset at which it differs."""
+
+    def __repr__(self):
+        return f"{self.name}-{self.source.index}"
+
+    def differs_at(self, log):
+        """Return the highest offset of the log's at which the copy has anything else, or None."""
+        compared, highest = self._compared.get(log.number, (0, -1))
+        for offset in range(compared, min(self.end, log.end)):
+            here, there = self.records.get(offset), log.committed.get(offset)
+            if here != there and not (here is None and offset in log.removed):
+                highest = offset
+        self._compared[log.number] = max(compared, min(self.end, log.end)), highest
+        return highest if highest >= log.start else None
+
+    def is_prefix_of(self, log):
+        return self.end <= log.end and self.differs_at(log) is None
+
+    def agrees_below(self, offset, log):
+        """Whether each record here below an offset is that of the log."""
+        return all(log.committed.get(at) == one for at, one in self.records.items() if log.start <= at < offset)
+
+    def lost_offset(self, first, last):
+        """Return an offset among these without a record here, of which every history had one until retention came."""
+        for offset in range(last, first - 1, -1):
+            if offset not in self.records:
+                logs = [log for log in self.source.histories if offset < log.end]
+                if logs and all(offset in log.committed and offset not in log.removed for log in logs):
+                    return offset
+        return None
+
+    def stale_key(self, log):
+        """Return a key that has a value here, although the log has deleted it."""
+        latest = {one.key: one for offset, one in sorted(log.committed.items()) if offset < self.end}
+        here = {one.key: one for offset, one in self.records.items() if offset >= self.start}
+        stale = (key for key, one in here.items() if one.value is not None and latest.get(key, one).value is None)
+        return next(stale, None)
+
+    def breach(self, rule, text):
+        raise Violation(f"{rule}: {self}: {text}")

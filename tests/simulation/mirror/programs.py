@@ -1,0 +1,255 @@
+"""The programs of a world: the mirror's real jobs, each a process, and the producers and consumers that move."""
+
+import asyncio
+import contextlib
+import math
+
+from penstock.client import Admin, NewRecord, Producer
+from penstock.client.mirror.copier import CopyOptions
+from penstock.client.mirror.errors import (
+    MirrorError,
+    MirrorReplacedError,
+    PromotionRefusedError,
+    SourceUnavailableError,
+)
+from penstock.client.mirror.failover import ForcedPromotionJob
+from penstock.client.mirror.groups import move_group
+from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.records import CommitPoint, TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from tests.simulation.cluster.checks import Violation
+from tests.simulation.cluster.process import ClientProcess
+from tests.simulation.mirror.audit import setting_of
+from tests.simulation.mirror.copies import HERE
+from tests.simulation.mirror.kafka_source import ModelSource
+
+QUIET_MS = 400
+PATIENCE_MS = 3_000
+TIMEOUT_MS = 4_000
+
+
+class WatchedTarget(MirrorTarget):
+    """The real one. The audit sees its writes, and its process may be struck at any of them."""
+
+    def __init__(self, process):
+        super().__init__(process.site.bootstrap, timeout_ms=TIMEOUT_MS)
+        self._dependencies = process.dependencies()
+        self._process, self._audit = process, process.world.audit
+
+    async def _write(self, what, items, call):
+        self._process.on_write()
+        fenced = [self._audit.is_fenced(one.topic_id, one.token) for one in items]
+        results = await call
+        for asked, result, is_fenced in zip(items, results, fenced, strict=True):
+            if is_fenced:
+                self._process.check(self._audit.on_fenced_write, what, asked.topic_id, not result.HasField("error"))
+        return results
+
+    async def copy_batches(self, address, request):
+        results = await self._write("batches", request.partitions, super().copy_batches(address, request))
+        for asked, result in zip(request.partitions, results, strict=True):
+            if not result.HasField("error"):
+                self._process.check(self._audit.on_end_told, asked, result.end_offset)
+                self._process.trace("end", asked.topic_id[:2].hex(), asked.partition, result.end_offset)
+        return results
+
+    async def update_state(self, updates):
+        for update in updates:
+            if update.state.HasField("progress"):
+                self._process.check(self._audit.on_report, update)
+        return await self._write("state", updates, super().update_state(updates))
+
+    async def copy_offsets(self, group_id, offsets, *, final):
+        return await self._write("offsets", offsets, super().copy_offsets(group_id, offsets, final=final))
+
+    async def set_mirror(self, topic, setting):
+        self._process.on_write()
+        self._process.trace("sets", topic.name, str(setting))
+        if setting is not None and setting.is_closing:
+            self._audit.promotions[setting.token] = self._process
+        return await super().set_mirror(topic, setting)
+
+    async def _alter(self, request):
+        topic, answer = self._audit.topics.get(request.name), None
+        is_fenced = topic and self._audit.is_fenced(topic.topic_id, setting_of(request.expected_mirror)["token"])
+        try:
+            return (answer := await super()._alter(request))
+        finally:
+            if is_fenced:
+                self._process.check(self._audit.on_fenced_write, "settings", topic.topic_id, answer is not None)
+
+
+class MirrorProcess(ClientProcess):
+    """One of the commands of `penstock mirror`."""
+
+    def __init__(self, site, world):
+        super().__init__(site)
+        self.world = world
+        self.stalled_until = 0.0
+        """The source's answers about topics and groups are held up."""
+        self.writes_left, self.strike = math.inf, None
+        """What happens to the process at one of its next writes."""
+
+    @property
+    def is_running(self):
+        return bool(self.incarnation) and not self.done and not self.loop.is_closed()
+
+    def on_write(self):
+        self.writes_left -= 1
+        if self.writes_left == 0:
+            self.site.scheduler.after(self.rng.choice((0.0, 0.001, 0.004)), self.strike)
+
+    def look_at_memory(self):
+        """Only a running mirror shows its queues."""
+
+    def check(self, look, *arguments):
+        try:
+            if not self.loop.is_closed():
+                look(*arguments)
+        except Violation as violation:
+            self.world.fail(violation)
+
+    def tell(self, text):
+        self.trace("tells", text)
+
+    def copy_options(self):
+        return CopyOptions(self.world.traits.memory_bytes, self.world.audit.accepts_gaps)
+
+    async def work(self):
+        source, target = ModelSource(self.world, self), WatchedTarget(self)
+        await target.open()
+        await self.command(source, target, source if self.world.traits.schemas_s else None)
+        await source.close()
+        await target.close()
+
+    async def command(self, source, target, schemas):
+        raise NotImplementedError
+
+    @contextlib.contextmanager
+    def explained(self, *kinds):
+        """Faults explain these errors, and those of the cluster."""
+        try:
+            yield
+        except (*kinds, PenstockError) as error:
+            self.trace("fails", type(error).__name__, str(error))
+            self.error = error
+            if getattr(error, "reason", None) in {Reason.INTERNAL, Reason.INVALID_ARGUMENT, Reason.INVALID_BATCH}:
+                self.fault(str(error), error)
+
+
+class RunningMirror(MirrorProcess):
+    """`penstock mirror run` as a service: started again after a failure, but not when another has replaced it."""
+
+    _runner = None
+
+    async def command(self, source, target, schemas):
+        options = MirrorOptions(records=self.copy_options())
+        while True:
+            self._runner = MirrorRunner(source, target, options, self.tell, schemas)
+            with self.explained(SourceUnavailableError):
+                try:
+                    await self._runner.run()
+                except MirrorReplacedError:
+                    self.trace("replaced")
+                    self.world.checks.count("replaced mirrors")
+                    return
+            if self._runner.has_started:
+                self.fault(f"it has ended with {self.error!r}")
+            await asyncio.sleep(0.2)
+
+    def look_at_memory(self):
+        queued = sum(one.core.queued_bytes for one in self._runner._copier.partitions())
+        if queued > (limit := self.world.traits.memory_bytes):
+            self.world.fail(Violation(f"Memory: {queued} bytes are queued, the setting is {limit}"))
+
+
+class Job(MirrorProcess):
+    """A command that ends by itself."""
+
+    error = None
+
+    def __init__(self, site, world):
+        super().__init__(site, world)
+        self.began = self.now
+
+
+class Promoting(Job):
+    def __init__(self, site, world, names, *, is_forced, with_groups=True):
+        super().__init__(site, world)
+        self.names, self.is_forced, self.with_groups = names, is_forced, with_groups
+        self.histories = {one: one.log.number for one in world.kafka.partitions()}
+
+    async def command(self, source, target, schemas):
+        audit = self.world.audit
+        if self.is_forced:
+            job = ForcedPromotionJob(target, PATIENCE_MS, self.tell)
+            with self.explained(MirrorError):
+                await job.run(self.names)
+            self.check(audit.on_forced, job.result)
+            return
+        options = PromotionOptions(QUIET_MS, PATIENCE_MS, self.copy_options(), self.with_groups)
+        with self.explained(MirrorError):
+            result = await PromotionJob(source, target, options, self.tell, schemas).run(self.names)
+            self.trace("promoted", result.ends, result.late)
+            self.check(audit.on_promoted, self, result)
+        if isinstance(self.error, PromotionRefusedError):
+            self.world.checks.count("refused promotions")
+
+
+class MovingGroup(Job):
+    """`move-group`. Afterwards the group consumes here."""
+
+    def __init__(self, site, world, group):
+        super().__init__(site, world)
+        self._group = group
+        self.mirrored = [one for one in world.audit.topics.values() if one.setting]
+
+    async def command(self, source, target, schemas):
+        with self.explained(MirrorError):
+            await move_group(source, target, self._group.group_id, PATIENCE_MS, self.tell)
+            self.check(self.world.audit.on_moved, self, self._group)
+            self.world.scheduler.after(self.rng.choice((0.1, 1.5)), self.world.movers.arrive, self._group.group_id)
+
+
+class Movers(ClientProcess):
+    """The producers and consumers in this cluster. Producers also try too early. Groups have no members."""
+
+    def __init__(self, site, world):
+        super().__init__(site)
+        self._audit, self._groups = world.audit, {}
+
+    def arrive(self, group_id):
+        self._groups[group_id] = None
+
+    async def work(self):
+        producer, admin = Producer(self.site.bootstrap, idempotence=False), Admin(self.site.bootstrap, timeout_ms=1_000)
+        producer._dependencies, admin._dependencies = self.dependencies(), self.dependencies()
+        await producer.open()
+        await admin.open()
+        await asyncio.gather(self._produce(producer), self._consume(admin))
+
+    def _copies(self):
+        return [(topic, copy) for topic in self._audit.topics.values() for copy in topic.copies]
+
+    async def _produce(self, producer):
+        while await self.pause(0.05):
+            for topic, copy in self._copies():
+                is_due = not topic.setting and not copy.has_own_records
+                if is_due or self.rng.random() < (0.2 if topic.is_closing else 0.01):
+                    record = NewRecord(HERE + self._unique().encode(), HERE)
+                    with contextlib.suppress(PenstockError):
+                        await producer.append(topic.name, copy.source.index, [record], timeout=1.0 if is_due else 0.1)
+
+    async def _consume(self, admin):
+        while await self.pause(0.3):
+            for group_id in list(self._groups):
+                offsets = {
+                    TopicPartition(topic.name, copy.source.index): CommitPoint(copy.end, None, HERE.decode())
+                    for topic, copy in self._copies()
+                    if self.rng.random() < 0.4
+                }
+                with contextlib.suppress(PenstockError):
+                    await admin.alter_offsets(group_id, offsets)

@@ -1,0 +1,71 @@
+"""Worlds whose plans are written down, so that each meets one rule whatever else changes. They have the first seeds."""
+
+from typing import NamedTuple
+
+from tests.simulation.cluster.plan import Action, Options
+from tests.simulation.mirror.plan import Traits
+
+BEGIN_S = 2.0
+"""The first copy is complete then."""
+BUSY = Traits(batches_per_s=15.0)
+
+
+class Script(NamedTuple):
+    name: str
+    steps: str
+    """With semicolons: the seconds after BEGIN_S, the kind, the node or who, the value."""
+    traits: Traits = Traits()
+    nodes: int = 1
+
+    @property
+    def options(self):
+        return Options(nodes=self.nodes, voters=self.nodes)
+
+    @property
+    def plan(self):
+        steps = (step.split() for step in self.steps.split(";"))
+        return tuple(
+            Action(BEGIN_S + float(time), kind, *((int(whom), "") if whom.isdigit() else (0, whom)), float(value))
+            for time, kind, whom, value in steps
+        )
+
+
+SCRIPTS = (
+    Script("transactions", "0 heal 1 0", Traits(backlog=40, batches_per_s=15.0, has_transactions=True)),
+    Script("retention passes", "0 kill 0 0.4; 0.1 burst 0 0.3; 0.2 delete_records 0 0.4"),
+    Script("a gap is accepted", "0 kill 0 0.4; 0.1 burst 0 0.3; 0.2 delete_records 0 0.4", Traits(accepts_gaps=True)),
+    Script("an unclean election", "0 quiet 0 0; 0.3 kill 0 0.3; 0.4 unclean 0 0.3; 0.4 burst 0 0.2"),
+    Script("a topic is made again", "0 recreate 0 0.001; 0.01 burst 0 1; 0.01 burst 0 0.9; 1.5 heal 1 0"),
+    Script("a group reads another history", "0 quiet 0 0; 0 burst 0 0.1; 0.04 unclean 0 0.3; 1.5 heal 1 0"),
+    Script(
+        "a promotion after an unclean election",
+        "0 quiet 0 0; 0.3 kill 0 0.8; 0.4 unclean 0 0.3; 0.5 throttle 0 0.6; 0.5 promote 0 0.1; 1.5 heal 1 0",
+    ),
+    Script("an election", "0 elect 0 0; 0.1 burst 0 0.1"),
+    Script(
+        "a replaced mirror wakes",
+        "0 quiet 0 0; 0.1 stall 0 1; 0.2 freeze 0 0.3; 0.3 run 1 0; 0.8 freeze 1 0.3; 0.9 burst 0 0.1; 1.2 heal 1 0",
+    ),
+    Script("a replaced mirror hears late", "0 stall 0 0.8; 1.7 run 1 0; 2.3 heal 1 0", BUSY),
+    Script("a deposed leader", "0.5 depose copy 0.1; 0.5 burst 0 0.1; 0.6 hang_up 0 0; 1 heal 1 0", nodes=3),
+    Script("an offset beyond the end", "0 reset_group 0 1; 0.5 heal 1 0", Traits(backlog=40)),
+    Script("a group runs on both sides", "0 arrive 0 0; 2 heal 1 0", BUSY),
+    Script("a group moves", "0 stall 0 0.55; 1.2 move 0 0; 1.5 heal 1 0", BUSY),
+    Script("new schemas", "0 burst 0 1", Traits(schemas_s=0.2)),
+    Script(
+        "a tombstone is missed",
+        "0 set_key 1 1; 0.3 kill 0 0.8; 0.4 set_key 1 0; 0.4 burst 1 0.1; 2 heal 1 0",
+        Traits(partitions=(1, 1), cleanings_per_s=10.0, tombstone_s=1.0),
+    ),
+    Script(
+        "a mirror is late for no tombstone",
+        "0 quiet 1 0; 0.3 kill 0 0.8; 0.4 set_key 1 1; 0.4 set_key 1 1; 0.4 set_key 1 1; 2 heal 1 0",
+        Traits(partitions=(1, 1), cleanings_per_s=10.0, tombstone_s=1.0),
+    ),
+    Script(
+        "restarts beside a node with old metadata",
+        "0 fall_behind 2 0.5; " + "; ".join(f"{0.1 + 0.15 * number:.2f} kill 0 0" for number in range(9)),
+        nodes=3,
+    ),
+)
+SEEDS = {script.name: seed for seed, script in enumerate(SCRIPTS)}

@@ -1,0 +1,89 @@
+"""Worlds of the mirror: a scripted one for each rule, each deliberate bug, and some that are drawn."""
+
+import pytest
+
+from tests.simulation import mirror
+from tests.simulation.mirror import mutants
+from tests.simulation.mirror.scripts import SCRIPTS, SEEDS
+
+FIRST_DRAWN = 100
+
+
+def facts_of(seed):
+    """The audit has found nothing. Return what happened."""
+    result = mirror.run(seed)
+    assert result.failure is None, f"replay: make replay WORLD=mirror SEED={seed}"
+    return result.facts.keys()
+
+
+def shows(script, *facts):
+    return facts_of(SEEDS[script]) >= set(facts)
+
+
+def test_rule_59_only_committed_records_are_copied():
+    assert shows("transactions", "aborted transactions", "committed transactions", "records", "promotions")
+
+
+def test_rule_60_a_source_that_has_run_away_stops_the_partition():
+    assert shows("retention passes", "reports of stops: gap", "refused promotions", "forced promotions")
+
+
+def test_rule_60_an_accepted_gap_is_stored():
+    assert shows("a gap is accepted", "accepted gaps", "promotions")
+
+
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [
+        ("an unclean election", "diverged"),
+        ("a group reads another history", "diverged"),
+        ("a promotion after an unclean election", "diverged"),
+        ("a topic is made again", "recreated"),
+    ],
+)
+def test_rule_61_another_history_stops_the_partition(script, cause):
+    assert shows(script, f"reports of stops: {cause}", "refused promotions", "forced promotions")
+
+
+def test_rule_62_a_copy_goes_on_through_an_election():
+    assert shows("an election", "promotions")
+
+
+def test_rule_63_a_replaced_mirror_writes_nothing():
+    assert shows("a replaced mirror wakes", "fenced: batches")
+    assert shows("a replaced mirror hears late", "fenced: state", "fenced: offsets", "fenced: settings")
+
+
+def test_rule_64_a_deposed_leader_tells_no_end():
+    assert shows("a deposed leader", "promotions")
+
+
+def test_rule_65_an_offset_beyond_the_end_is_copied_as_the_end():
+    assert shows("an offset beyond the end", "copied offsets")
+
+
+def test_rule_66_what_a_group_commits_here_or_moves_with_stays():
+    assert shows("a group runs on both sides", "copied offsets", "commits here")
+    assert shows("a group moves", "moved groups")
+
+
+def test_rule_67_records_wait_for_their_schemas():
+    assert shows("new schemas", "records")
+
+
+def test_rule_68_a_copy_that_was_overdue_is_promoted_unless_it_has_a_stale_key():
+    assert shows("a tombstone is missed", "refused promotions", "forced promotions")
+    facts = facts_of(SEEDS["a mirror is late for no tombstone"])
+    assert "overdue copies" in facts
+    assert "forced promotions" not in facts
+
+
+@pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_deliberate_bug_is_caught(mutant):
+    assert mutants.caught(mutant, [mutant.first_seed]) is not None
+
+
+def test_drawn_worlds():
+    assert len(SCRIPTS) <= FIRST_DRAWN
+    facts = {fact for seed in range(FIRST_DRAWN, FIRST_DRAWN + 4) for fact in facts_of(seed)}
+    assert facts >= {"records", "copied offsets", "promotions", "processes lost"}
