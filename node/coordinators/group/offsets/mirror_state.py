@@ -72,7 +72,8 @@ def state_message(state: MirrorState, now_ms: int) -> pb.MirrorPartitionState:
     """Return a state as the API shows it at this time."""
     report, progress = state.report, None
     if report is not None:
-        progress = pb.MirrorProgress(**{name: getattr(report, name) for name in _REPORTED}, age_ms=report.age_ms(now_ms))
+        reported = {name: getattr(report, name) for name in _REPORTED}
+        progress = pb.MirrorProgress(**reported, age_ms=report.age_ms(now_ms))
     return pb.MirrorPartitionState(
         source_epoch=state.source_epoch,
         may_lack_tombstones=state.may_lack_tombstones,
