@@ -67,7 +67,7 @@ class PositionInspector:
             asyncio.gather(*(self._bounds(address, portion, timeout_ms) for portion in portions)),
         )
         bounds = [one for portion in found for one in portion]
-        return [_judged(position, *said) for (position, _), *said in zip(led, faults, bounds, strict=True)]
+        return [_judged(position, fault, one) for (position, _), fault, one in zip(led, faults, bounds, strict=True)]
 
     async def _bounds(
         self, address: str, led: Sequence[LedPosition], timeout_ms: int

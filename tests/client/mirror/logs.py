@@ -87,6 +87,8 @@ class MemoryLog:
         if read.fault is not None or position.offset >= self.end:
             return [read] if read.fault else []
         base = position.offset - position.offset % self.span
+        while self.kafka and base + self.span < self.end and not self.records.keys() & range(base, base + self.span):
+            base += self.span  # Kafka has no batch for such offsets
         end = min(self.end, base + self.span)
         batch = batch_of(
             base, end, [self.records[at] for at in range(base, end) if at in self.records], kafka=self.kafka

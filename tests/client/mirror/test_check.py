@@ -90,7 +90,8 @@ async def test_a_record_that_one_side_lacks_is_a_difference():
 
 
 async def test_the_same_bytes_at_other_offsets_differ():
-    assert (await check(keyed("a1 .", span=1), keyed(". a1", span=1))).difference_count == 2
+    logs = [keyed(text, span=1, kafka=True) for text in ("a1 . b1", ". a1 b1")]
+    assert (await check(*logs)).difference_count == 2
 
 
 async def test_only_the_first_differences_are_told():
@@ -179,7 +180,7 @@ async def test_compaction_does_not_excuse_a_record_without_a_key():
 
 def moving_logs(rng, *, is_compacted):
     """Return a source and its true copy. Between any two calls they grow, and are trimmed or compacted."""
-    source, copy = MemoryLog(span=rng.randint(1, 4)), MemoryLog(span=rng.randint(1, 4))
+    source, copy = MemoryLog(span=rng.randint(1, 4), kafka=rng.random() < 0.3), MemoryLog(span=rng.randint(1, 4))
     trims = not is_compacted or rng.random() < 0.3
     appends = iter(range(90))
 
