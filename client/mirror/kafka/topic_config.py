@@ -77,7 +77,7 @@ def _convert(found: ConvertedConfig, setting: TopicSetting, given: KafkaSetting,
         setattr(config, setting.field, value)
     if given.is_own:
         config.explicit.append(setting.field)
-    if value == asked:
+    if value == asked and value >= 0:
         return
     if is_duration:
         is_unlimited, is_shown_so = not 0 <= asked <= MAX_DURATION_MS, value < 0 and asked == setting.kafka_unlimited

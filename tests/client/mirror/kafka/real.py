@@ -12,7 +12,7 @@ from benchmarks.peers.kafka import config, jars
 from benchmarks.peers.kafka.brokers import Brokers
 from benchmarks.system import UnavailableError
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.errors import SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka import open_kafka_source
 from tests.client.mirror.reading import PATIENCE_S
 
@@ -65,6 +65,13 @@ async def opened(bootstrap, properties=None, **options):
         yield source
     finally:
         await source.close()
+
+
+async def refusal(bootstrap, properties=None):
+    with pytest.raises(MirrorError) as raised:
+        async with opened(bootstrap, properties):
+            pass
+    return raised.value
 
 
 async def eventually(ask, holds=bool):
