@@ -65,7 +65,8 @@ class Cluster:
 
     async def renew(self, names: Collection[str]) -> None:
         """Learn the present leaders of these topics, and keep them."""
-        self.topics |= (await self.metadata(names)).topics
+        found = await self.metadata(names)
+        self.topics.update(found.topics)
 
     def renew_soon(self, name: str) -> "asyncio.Task[None] | None":
         """Renew the leaders of this topic and of all known ones in the background. Return the task that does so."""

@@ -120,8 +120,7 @@ def _checked(name: str, answer: Any, *allowed: int) -> Any:
         raise _CoordinatorError(f"the source left group {shown(name)} out of its answer")
     if answer.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED:
         raise MirrorError(
-            f"the mirror cannot read group {shown(name)}: give its user the permission DESCRIBE on the group at the "
-            "source, or name the groups to copy"
+            f"the mirror cannot read group {shown(name)}: its user needs DESCRIBE on the group at the source"
         )
     if answer.error_code and answer.error_code not in allowed:
         raise _CoordinatorError(f"the source did not tell group {shown(name)}: {error_text(answer.error_code)}")

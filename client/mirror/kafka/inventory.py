@@ -11,6 +11,7 @@ from penstock.client.mirror.kafka.groups import SHARE, list_groups
 from penstock.client.mirror.kafka.messages import (
     DESCRIBE_ACLS,
     DESCRIBE_CLIENT_QUOTAS,
+    DESCRIBE_CLUSTER,
     DESCRIBE_LOG_DIRS,
     DESCRIBE_USER_SCRAM_CREDENTIALS,
     LIST_TRANSACTIONS,
@@ -27,7 +28,7 @@ MAX_SHOWN_NAMES = 5
 _T = TypeVar("_T")
 
 # Kafka's numbers
-_ANY, _DENY, _ALLOW, _LITERAL, _PREFIXED = 1, 2, 3, 3, 4
+_ANY, _DENY, _ALLOW, _LITERAL, _PREFIXED, _DESCRIBE = 1, 2, 3, 3, 4, 8
 _RESOURCE_TYPES = {2: "topic", 3: "group", 4: "cluster", 5: "transactional_id"}
 _OTHER_RESOURCE_TYPES = {6: "delegation_token", 7: "user"}
 _OPERATIONS = {
@@ -122,7 +123,7 @@ def _acl(resource: Any, entry: Any) -> Acl | str:
 async def find_unmovable(cluster: Cluster) -> list[str]:
     """See `MirrorSource.unmovable`. What the user may not see, or the source does not tell, is left out."""
     await cluster.metadata(())
-    finders = (_share_groups, _scram_users, _quotas, _transactional_ids)
+    finders = (_hidden_groups, _share_groups, _scram_users, _quotas, _transactional_ids)
     return [sentence for some in await together(_if_told(find(cluster)) for find in finders) for sentence in some]
 
 
@@ -131,6 +132,16 @@ def _sentence(what: str, names: Iterable[str], advice: str) -> list[str]:
     more = f" and {len(ordered) - MAX_SHOWN_NAMES} more" if len(ordered) > MAX_SHOWN_NAMES else ""
     listed = ", ".join(shown(name) for name in ordered[:MAX_SHOWN_NAMES])
     return [f"{what} are not copied ({listed}{more}): {advice}."] if ordered else []
+
+
+async def _hidden_groups(cluster: Cluster) -> list[str]:
+    """Kafka leaves them out of its lists without a word."""
+    response = await cluster.call_any(DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
+    rights = response.authorized_operations
+    if response.error_code or not isinstance(rights, set) or _DESCRIBE in rights:
+        return []
+    advice = "give it the permission DESCRIBE on the source cluster, to learn whether there are any"
+    return [f"Groups that the mirror's user may not describe are not copied: {advice}."]
 
 
 async def _share_groups(cluster: Cluster) -> list[str]:
@@ -159,4 +170,4 @@ async def _transactional_ids(cluster: Cluster) -> list[str]:
         cluster.brokers.call(one, LIST_TRANSACTIONS, fields) for one in cluster.addresses.values()
     )
     names = [one.transactional_id for response in responses for one in response.transaction_states]
-    return _sentence("Transactional ids", names, "their producers must end their transactions, and begin anew here")
+    return _sentence("Transactional ids", names, "let their producers end their transactions before they move")

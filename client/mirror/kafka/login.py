@@ -36,11 +36,13 @@ class Login:
         """Return a new connection. Raises SourceUnavailableError and MirrorError."""
         try:
             return await self._connect(address)
-        except ConnectionLostError:
+        except ConnectionLostError as error:
+            if self.cluster_id:  # the settings have worked, so this is a broker that stops
+                raise
             with contextlib.suppress(SourceUnavailableError, TimeoutError):
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     await self._find_mismatch(address)
-            raise
+            raise SourceUnavailableError(f"{error}: check the port, and the settings for TLS and SASL") from error
 
     async def _connect(self, address: Address) -> Connection:
         connection = await Connection.open(address, self._settings.client_id, self._settings.tls)
@@ -65,11 +67,9 @@ class Login:
     async def _find_mismatch(self, address: Address) -> None:
         """Kafka closes a connection of the wrong kind without a word. Raise MirrorError if that is what it did.
 
-        Only before the first success: later the cause is a broker that stops. No secret is sent.
+        No secret is sent.
         """
         client_id, tls = self._settings.client_id, self._settings.tls
-        if self.cluster_id:
-            return
         try:
             probe = await Connection.open(address, client_id, tls)
         except ConnectionLostError:

@@ -4,13 +4,16 @@ import asyncio
 import contextlib
 import signal
 import ssl
+from dataclasses import replace
 
 import pytest
 
+from penstock.client import TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka import connection, messages, reader
+from penstock.client.mirror.kafka.cluster import Cluster
 from penstock.client.mirror.source import SourceFaultKind
 from tests.certificates import Authority
 from tests.client.mirror.kafka.real import Client, described, opened, refusal
@@ -135,8 +138,10 @@ async def test_fetches_that_come_back_early_are_not_repeated_in_a_busy_loop(pens
 
 @pytest.mark.long
 async def test_a_broker_that_is_silent_then_killed_then_of_another_cluster(tmp_path, monkeypatch):
-    ports = free_ports(2)
-    first, second = (formatted(tmp_path / name, make_plan(ports)) for name in ("first", "second"))
+    *ports, kafka_port = free_ports(3)
+    plans = [make_plan(ports) for _ in range(2)]
+    plans = [replace(plan, nodes=(replace(plan.nodes[0], kafka_port=kafka_port),)) for plan in plans]
+    first, second = (formatted(tmp_path / plan.cluster_id, plan) for plan in plans)
     async with contextlib.AsyncExitStack() as stack:
         with running(first):
             client = Client(first.bootstrap)
@@ -166,3 +171,20 @@ async def test_a_broker_that_is_silent_then_killed_then_of_another_cluster(tmp_p
             for call in (source.describe(lambda _: True), source.groups(None), source.acls()):
                 with pytest.raises(MirrorError, match="it is of cluster"):
                     await call
+
+
+async def test_a_renewal_keeps_the_topics_that_are_described_meanwhile(penstock, monkeypatch):
+    name, metadata, resume = penstock.new_topic(), Cluster.metadata, asyncio.Event()
+
+    async def slow(self, names):
+        if names:
+            await resume.wait()
+        return await metadata(self, names)
+
+    monkeypatch.setattr(Cluster, "metadata", slow)
+    async with opened(penstock.bootstrap) as source:
+        renewal = asyncio.create_task(source.sizes([TopicPartition("other", 0)]))
+        await described(source, name)
+        resume.set()
+        await renewal
+        assert source.leader_of(TopicPartition(name, 0)) == 1

@@ -74,7 +74,7 @@ async def test_scram_over_tls(kafka, properties, bits):
 
 
 async def test_mutual_tls_with_the_stores_of_keytool(secure_kafka, kafka, properties, tmp_path):
-    keytool = Path(jars.java()).resolve().with_name("keytool")
+    keytool = Path(jars.java()).with_name("keytool")
     own, trust, password = secure_kafka.authority.issue("mirror"), tmp_path / "trust.jks", ["-storepass", "changeit"]
     command = [keytool, "-importcert", "-noprompt", "-file", secure_kafka.authority.path, "-storetype", "JKS"]
     await asyncio.to_thread(subprocess.run, [*command, "-keystore", trust, *password], check=True, capture_output=True)
@@ -155,7 +155,9 @@ async def test_each_missing_permission_is_named(kafka, properties):
         topic = await described(source, name)
         for reads in (await source.fetch(1, [at(topic)], MIB, 100), await source.inspect([at(topic)])):
             assert "lacks the permission READ" in reads[0].fault.message
-        assert (await source.sizes([at(topic).partition]), await source.unmovable()) == ({}, [])
+        assert await source.sizes([at(topic).partition]) == {}
+        (sentence,) = await source.unmovable()
+        assert sentence.startswith("Groups that the mirror's user may not describe are not copied")
         allow(kafka, "User:alice", "GROUP", group, "DESCRIBE")
         assert [one.offsets for one in await eventually(lambda: source.groups(None))] == [{(name, 0): (1, "")}]
 
@@ -255,7 +257,8 @@ public class Clients {
             "group.protocol", "streams", "num.stream.threads", "2", "application.server", "127.0.0.1:40000",
             "default.key.serde", Serdes.StringSerde.class, "default.value.serde", Serdes.StringSerde.class));
         new KafkaStreams(builder.build(), settings).start();
-        var sharing = new KafkaShareConsumer<>(Map.<String, Object>of("bootstrap.servers", given[0], "group.id", "sharing"),
+        var sharing = new KafkaShareConsumer<>(
+            Map.<String, Object>of("bootstrap.servers", given[0], "group.id", "sharing"),
             new StringDeserializer(), new StringDeserializer());
         sharing.subscribe(List.of(given[1]));
         while (true) sharing.poll(java.time.Duration.ofSeconds(1));

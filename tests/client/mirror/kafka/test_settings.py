@@ -205,11 +205,14 @@ def shake_hands(client, server, host):
 TLS = {
     "PKCS12": "ssl.truststore.location={trust_p12}\nssl.truststore.password=s3cr3t\nssl.truststore.type=JKS\n"
     "ssl.keystore.location={key_p12}\nssl.keystore.password=s3cr3t",
-    "PEM": "ssl.truststore.location={wide_ca}\nssl.keystore.type=PEM\nssl.keystore.location={both}\nssl.key.password=s3cr3t",
+    "PEM": "ssl.truststore.location={wide_ca}\nssl.keystore.type=PEM\nssl.keystore.location={both}\n"
+    "ssl.key.password=s3cr3t",
     "inline": "ssl.truststore.certificates={ca_text}\nssl.keystore.key={key_text}\nssl.key.password=s3cr3t\n"
     "ssl.keystore.certificate.chain={own_text}",
-    "librdkafka": "ssl.ca.location={ca}\nssl.certificate.location={own}\nssl.key.location={key}\nssl.key.password=unused",
-    "older": "ssl.ca.location={der_ca}\nssl.certificate.pem={own_text}\nssl.key.location={old_key}\nssl.key.password=s3cr3t",
+    "librdkafka": "ssl.ca.location={ca}\nssl.certificate.location={own}\nssl.key.location={key}\n"
+    "ssl.key.password=unused",
+    "older": "ssl.ca.location={der_ca}\nssl.certificate.pem={own_text}\nssl.key.location={old_key}\n"
+    "ssl.key.password=s3cr3t",
 }
 
 
