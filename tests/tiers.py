@@ -66,6 +66,8 @@ LONG = (
     "client/cli/test_tls.py",
     "client/cli/topics/test_trim.py",
     "client/local/test_cluster.py",
+    "client/mirror/kafka/test_failures.py",
+    "client/mirror/kafka/test_source.py",
     "client/test_forks.py",
     "cluster/",
     "console/",

@@ -145,6 +145,8 @@ class Connection:
         frames.awaited = loop.create_future()
         frames.heard_s = max(loop.time(), self.throttled_until_s) + wait_s
 
+        timer: asyncio.TimerHandle
+
         def check_silence() -> None:
             nonlocal timer
             if loop.time() < frames.heard_s + SILENCE_S:

@@ -90,7 +90,7 @@ async def list_groups(cluster: Cluster) -> dict[str, ListedGroup]:
     before = (await cluster.metadata([_OFFSETS_TOPIC])).topics.get(_OFFSETS_TOPIC)
     brokers = dict(cluster.addresses)
     responses = await together(cluster.brokers.call(address, LIST_GROUPS, {}) for address in brokers.values())
-    found = {}
+    found: dict[str, ListedGroup] = {}
     for address, response in zip(brokers.values(), responses, strict=True):
         if response.error_code:
             raise _CoordinatorError(f"{address} did not list its groups: {error_text(response.error_code)}")
@@ -195,7 +195,7 @@ class _Coordinator:
             return {}
         is_batched = (await self._brokers.version(self._address, OFFSET_FETCH) or 0) >= _BATCHED_OFFSETS_SINCE
         groups = [{"group_id": name, "topics": _topics(partitions)} for name, partitions in wanted.items()]
-        answers = {}
+        answers: dict[Any, Any] = {}
         for fields in [{"groups": groups}] if is_batched else groups:
             response = await self._brokers.call(self._address, OFFSET_FETCH, {**fields, "require_stable": is_stable})
             answers |= {one.group_id: one for one in response.groups} if is_batched else {fields["group_id"]: response}

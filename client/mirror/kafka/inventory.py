@@ -16,6 +16,7 @@ from penstock.client.mirror.kafka.messages import (
     DESCRIBE_USER_SCRAM_CREDENTIALS,
     LIST_TRANSACTIONS,
     ErrorCode,
+    Fields,
     error_text,
     shown,
 )
@@ -165,7 +166,7 @@ async def _quotas(cluster: Cluster) -> list[str]:
 
 
 async def _transactional_ids(cluster: Cluster) -> list[str]:
-    fields = {"state_filters": [], "producer_id_filters": []}
+    fields: Fields = {"state_filters": [], "producer_id_filters": []}
     responses = await together(
         cluster.brokers.call(one, LIST_TRANSACTIONS, fields) for one in cluster.addresses.values()
     )

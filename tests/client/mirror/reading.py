@@ -59,7 +59,7 @@ async def answer(source, position, max_bytes=MIB):
         while True:
             leader = source.leader_of(position.partition)
             reads = [] if leader is None else await source.fetch(leader, [position], max_bytes, 200)
-            if reads and not passes(reads[0]):
+            if reads and (reads[0].batches or reads[0].fault) and not passes(reads[0]):
                 return reads[0]
             if reads or leader is None:
                 await asyncio.sleep(0.02)

@@ -127,6 +127,7 @@ async def test_partitions_take_turns_if_a_batch_is_larger_than_the_limit(client,
     positions = {one.partition: one for one in (at(topic, partition=index) for topic in topics for index in range(2))}
     for partition in positions:
         client.write(partition.topic, [bytes(5_000)] * 2, producer, partition.partition)
+    await eventually(lambda: source.inspect(list(positions.values())), lambda reads: all(one.bounds for one in reads))
     served = []
     for _ in range(8):
         reads = await source.fetch(source.leader_of(partition), list(positions.values()), 1_000, 10_000)
