@@ -18,6 +18,7 @@ from penstock.client.mirror.promotion import PromotionJob, PromotionOptions, clo
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
+from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import until
@@ -25,8 +26,22 @@ from tests.cluster.reading import until
 
 @pytest.fixture(scope="module")
 def clusters(start_cluster):
-    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1, "compaction_interval_ms": 100}
+    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1}
     return [start_cluster(1, **limits, **CALM) for _ in range(2)]
+
+
+class CompactedSource(PenstockSource):
+    """A source without some batches. A node would take minutes to remove a tombstone."""
+
+    def __init__(self, admin, compacted):
+        super().__init__(admin)
+        self.compacted = compacted
+
+    async def fetch(self, *arguments):
+        reads = await super().fetch(*arguments)
+        for batch in (batch for read in reads for batch in read.batches if batch.base_offset in self.compacted):
+            batch.batch = EMPTY_PAYLOAD
+        return reads
 
 
 @dataclass
@@ -38,10 +53,11 @@ class Sites:
     producer: Producer
     name: str
     told: list = field(default_factory=list)
+    compacted: set = field(default_factory=set)
 
     @contextlib.asynccontextmanager
     async def source(self):
-        source = PenstockSource(self.admin)
+        source = CompactedSource(self.admin, self.compacted)
         try:
             yield source
         finally:
@@ -289,22 +305,18 @@ async def test_a_group_moves_when_it_has_stopped_and_the_copy_has_reached_it(sit
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_a_copy_that_was_overdue_is_promoted_only_if_it_has_missed_no_tombstone(sites, is_deleted):
-    eager = {"cleanup_policy": "compact", "delete_retention_ms": 0, "min_dirty_ratio": 0, "max_compaction_lag_ms": 1}
-    await sites.admin.alter_topic(sites.name, eager)
+    config = {"cleanup_policy": "compact", "delete_retention_ms": 0, "min_compaction_lag_ms": 10**9}
+    await sites.admin.alter_topic(sites.name, config)
     await sites.producer.send_and_wait(sites.name, b"old", key=b"a")
     async with sites.mirror():
         await sites.reaches(1)
-    await sites.producer.send_and_wait(sites.name, None if is_deleted else b"new", key=b"a")
-    await sites.write(3)
-
-    async def is_compacted():
-        return [record[2] for record in await sites.records(sites.there)] == ([4] if is_deleted else [1, 4])
-
-    await until(is_compacted)
+    for key, value in ((b"a", None if is_deleted else b"new"), (b"b", b"1"), (b"b", b"2")):
+        await sites.producer.send_and_wait(sites.name, value, key=key)
+    sites.compacted = {0, 1, 2} if is_deleted else {0, 2}
     if is_deleted:
         with pytest.raises(PromotionRefusedError, match="has missed tombstones"):
             await sites.promote()
         assert (await sites.status()).partitions[0].may_lack_tombstones
     else:
-        assert (await sites.promote()).ends == {sites.name: [5]}
+        assert (await sites.promote()).ends == {sites.name: [4]}
         assert any("comparing the keys" in told for told in sites.told)
