@@ -4,6 +4,7 @@ from penstock.node.coordinators.group.client_assigned.core import ClientAssigned
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.group.membership.join_request import check_group_id
 from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, CoordinatorKind
 from penstock.node.coordinators.internal_log.local_coordinators import LocalCoordinators as Local
 from penstock.node.partitions.transaction_ports import TransactionKey
@@ -39,7 +40,7 @@ class LocalGroupCoordinators(Local[GroupCoordinator]):
         topic = self.topic
         if topic is None:
             return {}
-        here = {coordinator.partition.key.partition: coordinator.client_assigned for coordinator in self.all()}
+        here = {one.index: one.client_assigned for one in self.all() if one.state is CoordinatorState.ACTIVE}
         found = {}
         for group in self._host.image().groups_led_by(self.node_id):
             groups = here.get(offsets_index(group.group_id, len(topic.partitions)))

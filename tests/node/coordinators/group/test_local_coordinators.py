@@ -289,6 +289,13 @@ async def test_who_coordinates_or_why_nobody_does(node: Node) -> None:
     assert node.refusal().reason is Reason.NOT_SERVING
 
 
+async def test_groups_are_listed_while_a_coordinator_loads(node: Node) -> None:
+    node.show(image_of(leader=1))
+    node.lead()
+    assert node.refusal().reason is Reason.COORDINATOR_LOADING
+    assert node.coordinators.client_assigned_groups() == {}
+
+
 async def test_the_topic_is_made_by_those_who_may_make_a_group(node: Node) -> None:
     await node.coordinators.ensure_topic("g", 1.0)
     assert node.coordinators.offsets_partition("g").leader == 1
