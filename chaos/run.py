@@ -2,7 +2,7 @@
 
 Owns the sequence of these steps and the run's folder: `run.json` (options and plan, enough to repeat the run),
 `history.jsonl`, `verdict.json`, `report.html`, `logs/`, and `cluster/` with the nodes' data. `cluster/` is deleted at
-the end if the run is valid.
+the end if the run is valid. A run with a mirror has `source/` and `target/` instead, and the steps of `mirror.steps`.
 """
 
 import asyncio
@@ -35,6 +35,9 @@ from penstock.chaos.faults.base import Group
 from penstock.chaos.history import HistoryError, Recorder, entries
 from penstock.chaos.local import LocalOptions
 from penstock.chaos.measure import measure
+from penstock.chaos.mirror import checker as mirror_checker
+from penstock.chaos.mirror.options import SOURCE, TARGET
+from penstock.chaos.mirror.steps import MirrorSteps
 from penstock.chaos.mounts import MountError
 from penstock.chaos.nemesis import Nemesis
 from penstock.chaos.programs import prepare
@@ -46,7 +49,7 @@ from penstock.client import Admin, PenstockError
 from penstock.client.local.cluster import PENSTOCKD
 
 HISTORY, RUN, VERDICT, REPORT, LOGS = "history.jsonl", "run.json", "verdict.json", "report.html", "logs"
-WORKING = ("cluster", "disks", "shims")
+WORKING = ("cluster", "disks", "shims", SOURCE, TARGET)
 """Folders that are needed only during a run, and to find out what went wrong."""
 HEALTH_PATIENCE_S = 180.0
 """How long the cluster may take to be healthy again after everything is healed."""
@@ -113,6 +116,8 @@ class Run:
             raise RunError(f"{self._scenario.name} is not possible here: {self._scenario.missing}")
         if self._scenario.kafka and self._options.cluster_file is not None:
             raise RunError(f"{self._scenario.name} needs a cluster of its own: a cluster file has no ports for Kafka")
+        if self._scenario.mirror is not None and self._options.cluster_file is not None:
+            raise RunError(f"{self._scenario.name} needs two clusters of its own, and a cluster file describes one")
         if needs_machines and not machines.is_isolated():
             return self._perform_isolated()
         try:
@@ -121,7 +126,7 @@ class Run:
         except prepare.ProgramError as error:
             raise RunError(str(error)) from error
         try:
-            asyncio.run(self._on_the_testbed())
+            asyncio.run(self._on_the_testbed() if self._scenario.mirror is None else self._on_two_testbeds())
         except _TROUBLE as error:
             if not (self._folder / HISTORY).exists():
                 raise RunError(str(error)) from error
@@ -165,6 +170,24 @@ class Run:
                     await self._with_load(testbed, plan, recorder)
             finally:
                 await asyncio.to_thread(_copy_logs, testbed, self._folder / LOGS)
+
+    async def _on_two_testbeds(self) -> None:
+        scenario, beds = self._scenario, {}
+        async with contextlib.AsyncExitStack() as stack:
+            for name in (SOURCE, TARGET):
+                (self._folder / name).mkdir(exist_ok=True)
+                options = LocalOptions(
+                    scenario.nodes, 0, (name,), scenario.limits, program=self._options.program, direct=scenario.direct
+                )
+                beds[name] = await stack.enter_async_context(testbeds.local(self._folder / name, options))
+                stack.callback(_copy_logs, beds[name], self._folder / LOGS, f"{name}-")
+            plan = self._plan(beds[SOURCE])
+            self._write_run(beds[SOURCE], plan)
+            recorder = stack.enter_context(Recorder(self._folder / HISTORY))
+            timed = replace(scenario, duration_s=self._duration_s)
+            steps = MirrorSteps(timed, beds, recorder, self._options.seed, self._folder / LOGS)
+            async with _told(self._progress(recorder, steps)):
+                await steps.perform(plan, self._trouble, self._options.say)
 
     @asynccontextmanager
     async def _testbed(self) -> AsyncIterator[Testbed]:
@@ -239,7 +262,7 @@ class Run:
             self._trouble.append(f"the final reading failed: {error}")
         recorder.note("runner", "phase", name="end", healthy=healthy)
 
-    async def _progress(self, recorder: Recorder, workload: Workload) -> None:
+    async def _progress(self, recorder: Recorder, workload: Workload | MirrorSteps) -> None:
         while True:
             await asyncio.sleep(PROGRESS_INTERVAL_S)
             self._options.say(f"{recorder.now():6.0f} s  {workload.progress}")
@@ -282,7 +305,7 @@ def judge(folder: Path, trouble: Sequence[str] = ()) -> Document:
     """Check and measure the history in a run's folder and write `verdict.json`. Raises HistoryError, OSError."""
     history = folder / HISTORY
     began = time.monotonic()
-    verdict = check(history)
+    verdict = mirror_checker.check(history) if mirror_checker.has_mirror(history) else check(history)
     measures = measure(entries(history))
     document = {
         **verdict.to_json(),
@@ -319,12 +342,12 @@ def _observed(testbed: Testbed) -> dict[int, str]:
     return {node_id: testbed.cluster.client_address(node_id) for node_id in testbed.cluster.node_ids}
 
 
-def _copy_logs(testbed: Testbed, folder: Path) -> None:
+def _copy_logs(testbed: Testbed, folder: Path, prefix: str = "") -> None:
     folder.mkdir(exist_ok=True)
     for node_id in testbed.cluster.node_ids:
         path = testbed.cluster.log_path(node_id)
         if path is not None and path.exists():
-            shutil.copyfile(path, folder / f"node-{node_id}.log")
+            shutil.copyfile(path, folder / f"{prefix}node-{node_id}.log")
 
 
 async def _until_healthy(testbed: Testbed, patience_s: float) -> str | None:

@@ -7,6 +7,7 @@ from penstock.chaos import machines
 from penstock.chaos.disks import DEFAULT_BYTES, DiskKind
 from penstock.chaos.faults import registry
 from penstock.chaos.member.plan import WorkerClient
+from penstock.chaos.mirror.options import MirrorOptions
 from penstock.chaos.plan import Profile, Range
 from penstock.chaos.programs import prepare
 from penstock.chaos.workload import (
@@ -64,6 +65,8 @@ class Scenario:
     """Whether nodes reach each other without proxies."""
     machines: bool = False
     """Whether each node has a machine of its own, which can go silent. Then clients have no proxies either."""
+    mirror: MirrorOptions | None = None
+    """Set: there are two clusters of `nodes` each, and a mirror between them."""
 
     @property
     def clients(self) -> list[str]:
@@ -253,7 +256,8 @@ GROUP_LIMITS = {"offsets_topic_partitions": 4}
 GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
-_APART = ("change", "address", "machine", "queue")
+_OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
+_APART = ("change", "address", "machine", "queue", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
@@ -321,6 +325,35 @@ def _of_queues(name: str, summary: str, weights: Mapping[str, float], workload: 
     profile = Profile(weights, (2.0, 8.0), quiet_s=(6.0, 12.0), warm_up_s=10.0, overlap=0.2)
     kafka = any(KAFKA_WORKER in workers.clients for workers in workload.workers)
     return Scenario(name, summary, profile, 600.0, workload, limits=QUEUE_LIMITS, tail_s=10.0, kafka=kafka)
+
+
+MIRRORED = WorkloadOptions(
+    topics=(
+        TopicPlan(ORDERS, 2),
+        TopicPlan(TRANSFERS, 2),
+        TopicPlan(TRIMMED, 2, config={"timestamp_type": "append"}, drops=True),
+        TopicPlan(COMPACTED, 2, config={"cleanup_policy": "compact", "min_dirty_ratio": 0.2}, drops=True),
+    ),
+    senders=(
+        Senders(count=1, rate=40.0, headers=True, compression="lz4"),
+        Senders(count=1, rate=20.0, topics=(TRIMMED,), keyed=True, headers=True),
+        Senders(count=1, rate=40.0, topics=(COMPACTED,), sizes=(3_000, 8_000), keyed=True, keys=100, tombstones=0.1),
+    ),
+    transactors=Transactors(count=2, rate=2.0, aborted=0.25, timeout_ms=6_000),
+    trimmers=Trimmers(count=1, every_s=2.0),
+    members=(
+        Members(group="first", topics=(ORDERS, TRANSFERS), paces_s=(0.2,), most_records=(500,)),
+        Members(group="second", topics=(ORDERS, TRIMMED, COMPACTED), paces_s=(0.4,), most_records=(500,)),
+    ),
+).only("senders", "transactors", "trimmers", "members")
+"""Tombstones stay for longer than a run: a mirror that is further behind than that may refuse to promote (rule 68)."""
+
+
+def _of_mirrors(name: str, summary: str, options: MirrorOptions) -> Scenario:
+    weights = {fault.name: 1.0 for group in _OF_MIRRORS for fault in registry.GROUPS[group]}
+    profile = Profile(weights, (1.5, 6.0), {"silence-target": (2.0, 12.0)}, (1.0, 2.0), warm_up_s=1.0, overlap=0.5)
+    limits = GROUP_LIMITS | DROPPING_LIMITS
+    return Scenario(name, summary, profile, 300.0, MIRRORED, limits=limits, tail_s=5.0, direct=True, mirror=options)
 
 
 _ALL: tuple[Scenario, ...] = (
@@ -472,6 +505,16 @@ _ALL: tuple[Scenario, ...] = (
         Scenario("quick-control", "no faults: everything must be acknowledged", Profile({}), 8.0, _PATIENT, tail_s=0.0),
         quick=True,
     ),
+    _of_mirrors(
+        "mirror",
+        "topics, groups and producers move to a second cluster while the mirror, its links and nodes fail",
+        MirrorOptions(),
+    ),
+    _of_mirrors(
+        "mirror-failover",
+        "the same faults; then the source is lost under load, and the second cluster is promoted by force",
+        MirrorOptions(loses_source=True),
+    ),
     _quick("quick-kills", "kill -9", ["kill-leader", "kill-controller", "kill-all"], 22.0),
     _quick("quick-pauses", "frozen processes", ["pause-leader", "pause-controller"], 16.0),
     _quick("quick-restarts", "orderly restarts", ["rolling-restart"], 20.0),
@@ -600,6 +643,19 @@ _ALL: tuple[Scenario, ...] = (
         tail_s=9.0,
         direct=True,
         machines=True,
+    ),
+    _quick(
+        "quick-mirror",
+        "the move of `mirror` between two single nodes, while the mirror is killed and its answers are lost",
+        (),
+        7.0,
+        profile=Profile({"kill-mirror": 1.0, "silence-target": 1.0}, (0.5, 1.0), quiet_s=(0.5, 1.0), warm_up_s=0.0),
+        workload=replace(MIRRORED, topics=tuple(replace(topic, replication=1) for topic in MIRRORED.topics)),
+        nodes=1,
+        limits=GROUP_LIMITS | DROPPING_LIMITS,
+        tail_s=1.0,
+        mirror=MirrorOptions(backlog_s=1.0, quiet_s=0.5),
+        quick=False,  # longer than the others: it starts the program six times or more
     ),
     _quick("quick-membership", "a node is added, replicas move", ["add-node", "move-replicas"], 20.0, spare=1),
 )

@@ -11,6 +11,7 @@ from penstock.chaos.cluster import Cluster
 if TYPE_CHECKING:
     from penstock.chaos.disks import Disks
     from penstock.chaos.links import Links
+    from penstock.chaos.mirror.site import MirrorSite
     from penstock.chaos.roles import Roles
 
 Params = Mapping[str, Any]
@@ -51,6 +52,8 @@ class Site:
     """Empty: the workload has no consumer groups."""
     queues: tuple[str, ...] = ()
     """The names of the workload's queues."""
+    mirror: "MirrorSite | None" = None
+    """None: the run has one cluster."""
 
 
 @dataclass(frozen=True, slots=True)

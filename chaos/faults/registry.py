@@ -2,7 +2,19 @@
 
 from collections.abc import Mapping
 
-from penstock.chaos.faults import addresses, changes, clock, disks, groups, links, membership, process, queues, silence
+from penstock.chaos.faults import (
+    addresses,
+    changes,
+    clock,
+    disks,
+    groups,
+    links,
+    membership,
+    mirror,
+    process,
+    queues,
+    silence,
+)
 from penstock.chaos.faults.base import Fault
 
 GROUPS: Mapping[str, tuple[Fault, ...]] = {
@@ -16,5 +28,8 @@ GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "group": groups.FAULTS,
     "queue": queues.FAULTS,
     "change": changes.FAULTS,
+    "mirror": mirror.OF_PROCESS,
+    "mirror-link": mirror.OF_LINKS,
+    "mirror-node": mirror.OF_NODES,
 }
 FAULTS: Mapping[str, Fault] = {fault.name: fault for faults in GROUPS.values() for fault in faults}

@@ -81,6 +81,8 @@ class Senders:
     """Share of records that a queue must not give at once."""
     delay_s: float = 5.0
     """Their longest delay."""
+    headers: bool = False
+    """Whether records have headers: with a repeated name, an empty value and none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,7 +102,9 @@ class Sender(Process):
         is_tombstone = self._group.tombstones > 0 and self.rng.random() < self._group.tombstones
         record = None if is_tombstone else payload(value, size)
         fields = self._fields | self._dropping_fields(target, record)
-        headers = [(HEADER, payload(value))] if is_tombstone else []
+        headers: list[tuple[str, bytes | None]] = [(HEADER, payload(value))] if is_tombstone else []
+        if self._group.headers:
+            headers += [("tag", b"%x" % value), ("empty", b""), ("tag", None)]
         if topic in self._queued and target.key is not None:
             fields["key"] = target.key.decode()
         if self._group.delayed > 0 and self.rng.random() < self._group.delayed:

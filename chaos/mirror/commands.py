@@ -1,0 +1,55 @@
+"""The command lines of `penstock mirror`, and what the runner reads of their output. Pure."""
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+from penstock.chaos.mirror.options import MirrorOptions
+from penstock.chaos.workload.process import WorkloadError
+
+DONE = (0, 10)
+"""Exit codes of success. 10: the topics are promoted, but the source has grown or could not be asked afterwards."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorCommands:
+    """The arguments after `penstock mirror`."""
+
+    source: str
+    target: str
+    """Addresses, comma separated."""
+    options: MirrorOptions
+
+    def run(self) -> list[str]:
+        """Copy all topics."""
+        return ["run", "--from", self.source, "--bootstrap-server", self.target]
+
+    def move_group(self, group: str) -> list[str]:
+        """Move a group."""
+        return ["move-group", group, "--from", self.source, "--bootstrap-server", self.target]
+
+    def promote(self, topics: list[str]) -> list[str]:
+        """Promote the topics; by force if the source is lost."""
+        in_order = ["--from", self.source, "--quiet-time", f"{self.options.quiet_s:g}"]
+        how = ["--force", "--yes"] if self.options.loses_source else in_order
+        return ["promote", *topics, *how, "--bootstrap-server", self.target, "--format", "json"]
+
+
+def stated_ends(output: str) -> list[dict[str, Any]]:
+    """Return the field `stated` of the history for the output of `promote`. Raises WorkloadError."""
+    try:
+        document = json.loads(output)
+        if document.get("forced"):
+            return [
+                _stated(one["topic"], one["partition"], one["end"], one["source_end"], one["complete_ms"])
+                for one in document["partitions"]
+            ]
+        ends = document["ends"].items()
+        return [_stated(topic, index, end, end, None) for topic, its in ends for index, end in enumerate(its)]
+    except (ValueError, KeyError, TypeError) as error:
+        raise WorkloadError(f"the output of `penstock mirror promote` cannot be read: {error!r}") from error
+
+
+def _stated(topic: str, index: int, end: int | None, source_end: int | None, ago_ms: int | None) -> dict[str, Any]:
+    complete_s = None if ago_ms is None else ago_ms / 1000
+    return {"topic": topic, "partition": index, "end": end, "source_end": source_end, "complete_s": complete_s}

@@ -1,0 +1,375 @@
+"""The sequence of a run with two clusters, as an operator would go through it, but while faults happen.
+
+The source is written to, and the mirror starts behind it. A topic gets more partitions. Then either the groups move
+one by one, the producers stop and the topics are promoted, or the source is lost and they are promoted by force. All
+clients go on at the target. A command that fails is repeated. In the end the faults are healed, and both clusters are
+read. A lost source is started again only for that, when no mirror runs any more.
+
+Owns the clients and the processes of the program: none is left when `perform` ends.
+"""
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from math import inf
+from pathlib import Path
+from typing import Any, TypeVar
+
+from penstock.chaos.cluster import Action
+from penstock.chaos.faults import registry
+from penstock.chaos.faults.targets import do_all, start_missing, until_healthy
+from penstock.chaos.history import Recorder
+from penstock.chaos.links import Link
+from penstock.chaos.local import ANY_HOST
+from penstock.chaos.mirror.clients import RETRY_S, Clients, CopiedTrimmer, Prober, SoleMember, admin_of
+from penstock.chaos.mirror.commands import DONE, MirrorCommands, stated_ends
+from penstock.chaos.mirror.options import SOURCE, TARGET, MirrorOptions
+from penstock.chaos.mirror.processes import MirrorProcess, MirrorProcesses, MirrorService
+from penstock.chaos.mirror.reading import TargetWatcher, WholeLogReader
+from penstock.chaos.mirror.site import MirrorSite
+from penstock.chaos.nemesis import Nemesis
+from penstock.chaos.plan import Plan, waves
+from penstock.chaos.scenario import Scenario
+from penstock.chaos.testbed import Testbed
+from penstock.chaos.workload.options import ORDERS, Members, WorkloadOptions
+from penstock.chaos.workload.preparing import Preparer
+from penstock.chaos.workload.process import Common, Process, Progress
+from penstock.chaos.workload.senders import Sender
+from penstock.chaos.workload.transactors import Transactor
+from penstock.client import PenstockError
+
+GROWS_AT, GROUPS_MOVE_AT, PRODUCERS_MOVE_AT = 0.2, 0.4, 0.65
+"""When these steps begin at the earliest, as shares of the plan of faults."""
+MORE_PARTITIONS = 2
+FAILING_S = (0.0, 1.5)
+"""How long the mirror hears nothing of a source before that is lost: one of these."""
+RECOVERY_S = 40.0
+"""The longest wait before a wave of faults. Without it, a slow machine would copy nothing between the faults."""
+ROUNDS = 3
+"""If the steps take longer than the plan of faults, it is performed again, so many times in all."""
+PATIENCE_S = 180.0
+"""For each step. That of a command begins when the faults have ended."""
+STOP_PATIENCE_S = 60.0
+STALL_S = 30.0
+"""A group that gets nothing for so long in a healthy cluster will get nothing more."""
+REPEAT_S = 1.0
+KILLED_WITHIN_S = 0.3
+"""A promotion that is to be interrupted is killed so soon after it has taken a topic."""
+TOLD_CHARS = 600
+T = TypeVar("T")
+
+
+class _GivenUpError(Exception):
+    """A step was not completed; the message says which, and why."""
+
+
+class MirrorSteps:
+    """See the module. Performs one run, once."""
+
+    def __init__(
+        self, scenario: Scenario, beds: Mapping[str, Testbed], recorder: Recorder, seed: int, logs: Path
+    ) -> None:
+        self.progress = Progress()
+        self._scenario = scenario
+        self._options = scenario.mirror or MirrorOptions()
+        self._load = scenario.workload
+        self._beds = beds
+        self._access = {name: bed.access[name] for name, bed in beds.items()}
+        self._recorder = recorder
+        self._seed = seed
+        self._rng = random.Random(f"{seed}/steps")  # noqa: S311  to be repeatable, not secret
+        self._commands = MirrorCommands(self._access[SOURCE].bootstrap, self._access[TARGET].bootstrap, self._options)
+        self._processes = MirrorProcesses(self._options.program, logs, recorder)
+        self._service = MirrorService(self._processes, self._commands.run())
+        self._site = MirrorSite({name: bed.site for name, bed in beds.items()}, self._service)
+        self._clients: dict[tuple[str, str], Clients] = {}
+        """By cluster and role."""
+        self._got: dict[str, set[int]] = {members.group: set() for members in self._load.members}
+        self._watcher = TargetWatcher(self._at(TARGET, "watcher").common, self._access[TARGET], beds[TARGET].cluster)
+        self._planned_s = 0.0
+        """When the latest wave of faults ends, by the times of the plan."""
+        self._is_promoting = False
+        """Set while nobody writes to either cluster."""
+        self._faults_ended_s: float | None = None
+        self._say: Callable[[str], None] = print
+
+    async def perform(self, plan: Plan, trouble: list[str], say: Callable[[str], None]) -> None:
+        """Add to `trouble` why the verdict may be unknown. Raises ClusterError, WorkloadError, FinalReadError."""
+        self._say = say
+        compacted = [one.name for one in self._load.topics if one.config.get("cleanup_policy") == "compact"]
+        groups = {members.group: members.topics for members in self._load.members}
+        self._recorder.note("runner", "mirror", compacted=compacted, groups=groups)
+        try:
+            await self._begin()
+            try:
+                await self._with_faults(plan)
+            except _GivenUpError as error:
+                trouble.append(str(error))
+            await self._end()
+        except _GivenUpError as error:
+            trouble.append(str(error))
+        finally:
+            self._processes.close()
+            await asyncio.gather(*(clients.cancel() for clients in self._clients.values()))
+
+    # ---- before and after
+
+    async def _begin(self) -> None:
+        await self._until_healthy(SOURCE, TARGET)
+        writers = self._at(SOURCE, "writers")
+        await Preparer(writers.common, SOURCE, self._access[SOURCE]).prepare(PATIENCE_S)
+        self._phase("warm-up")
+        writers.start(self._writers(SOURCE, writers.common))
+        for members in self._load.members:
+            self._start_member(SOURCE, members)
+        await asyncio.sleep(self._options.backlog_s)
+        trimmer = CopiedTrimmer(writers.common, self._access[SOURCE], self._access[TARGET])
+        await trimmer.trim_before_copy()
+        writers.start([trimmer])
+        self._at(TARGET, "watcher").start([self._watcher])
+
+    async def _end(self) -> None:
+        self._phase("healing")
+        await self._until_healthy(TARGET)
+        self._phase("stopping")
+        await asyncio.gather(*(one.stop(STOP_PATIENCE_S) for key, one in self._clients.items() if not self._reads(key)))
+        self._processes.close()
+        self._phase("final")
+        reader = WholeLogReader(self._at(TARGET, "final").common, TARGET, self._access[TARGET])
+        await reader.read(("read_uncommitted", "read_committed"), PATIENCE_S)
+        await asyncio.gather(*(self._drain(one, reader.lasting) for one in self._load.members))
+        source = self._beds[SOURCE].cluster
+        await start_missing(source, source.node_ids)
+        await self._until_healthy(SOURCE)
+        reader = WholeLogReader(self._at(SOURCE, "final").common, SOURCE, self._access[SOURCE])
+        await reader.read(("read_committed",), PATIENCE_S)
+        self._phase("end")
+
+    def _reads(self, key: tuple[str, str]) -> bool:
+        return key[0] == TARGET and key[1] in self._got
+
+    async def _drain(self, members: Members, lasting: Mapping[str, set[int]]) -> None:
+        """Let a group that has moved read on for as long as it lacks records and gets any."""
+        if (clients := self._clients.get((TARGET, members.group))) is None:
+            return
+        got, wanted = self._got[members.group], {one for topic in members.topics for one in lasting.get(topic, ())}
+        count, since_s = len(got), self._recorder.now()
+        while not wanted <= got and self._recorder.now() < since_s + STALL_S:
+            await asyncio.sleep(RETRY_S)
+            if len(got) > count:
+                count, since_s = len(got), self._recorder.now()
+        await clients.stop(STOP_PATIENCE_S)
+        self._recorder.note("runner", "group_ended", group=members.group)
+
+    # ---- while faults happen
+
+    async def _with_faults(self, plan: Plan) -> None:
+        background = [asyncio.create_task(self._disturb(plan)), asyncio.create_task(self._service.keep_running())]
+        try:
+            await self._until(GROWS_AT)
+            await self._grow()
+            await self._within("the mirror has not created the topics", self._target_load)
+            probers = self._at(TARGET, "probers")
+            probers.start([Prober(probers.common, self._access[TARGET])])
+            await (self._fail_over() if self._options.loses_source else self._move())
+            await asyncio.sleep(self._scenario.tail_s)
+            await self._until(1.0)
+            await self._until_recovered()
+        finally:
+            for task in background:
+                task.cancel()
+            ends = await asyncio.gather(*background, return_exceptions=True)
+        if errors := [end for end in ends if isinstance(end, Exception)]:
+            raise errors[0]
+
+    async def _disturb(self, plan: Plan) -> None:
+        site = replace(self._beds[SOURCE].site, mirror=self._site)
+        try:
+            for done in range(ROUNDS):
+                for wave in waves(plan):
+                    await self._until_recovered()
+                    begins_s = wave[0].at_s
+                    now = tuple(replace(one, id=one.id + done * len(plan), at_s=one.at_s - begins_s) for one in wave)
+                    self._planned_s = max(self._planned_s, *(one.end_s for one in wave))
+                    await Nemesis(site, now, self._recorder, registry.FAULTS).run()
+                    await asyncio.sleep(self._rng.uniform(*self._scenario.profile.quiet_s))
+                self._planned_s = inf
+        finally:
+            self._planned_s, self._faults_ended_s = inf, self._recorder.now()
+
+    async def _until_recovered(self) -> None:
+        """Wait for a while until the target's logs grow, or stand still for a promotion in healthy clusters."""
+        before = self._watcher.total_end
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RECOVERY_S):
+                while self._watcher.total_end <= before and not self._is_promoting:  # noqa: ASYNC110  the watcher polls
+                    await asyncio.sleep(RETRY_S)
+                for name, bed in self._beds.items():
+                    if self._is_promoting and name not in self._site.lost:
+                        await until_healthy(bed.cluster, bed.cluster.node_ids)
+
+    async def _grow(self) -> None:
+        """Add partitions to a topic of the source, and a sender that writes to them too."""
+        topics = [one for one in self._load.topics if one.name == ORDERS]
+        grown = replace(topics[0], partitions=topics[0].partitions + MORE_PARTITIONS)
+
+        async def add() -> None:
+            async with admin_of(self._access[SOURCE]) as admin:
+                if len((await admin.describe_topic(ORDERS)).partitions) < grown.partitions:
+                    await admin.add_partitions(ORDERS, grown.partitions)
+
+        await self._within("partitions cannot be added at the source", add)
+        writers = self._at(SOURCE, "writers")
+        common = replace(writers.common, options=replace(self._load, topics=(grown,)))
+        group = replace(next(one for one in self._load.senders if ORDERS in one.topics), compression="zstd")
+        writers.start([Sender(common, SOURCE, len(self._load.senders) + 1, self._access[SOURCE], group)])
+
+    async def _move(self) -> None:
+        await self._until(GROUPS_MOVE_AT)
+        for members in self._load.members:
+            self._phase(f"move {members.group}")
+            await self._at(SOURCE, members.group).stop(STOP_PATIENCE_S)
+            await self._repeat("move_group", self._commands.move_group(members.group), group=members.group)
+            self._start_member(TARGET, members)
+        await self._until(PRODUCERS_MOVE_AT)
+        await self._at(SOURCE, "writers").stop(STOP_PATIENCE_S)
+        await self._promote(is_interrupted=True)
+
+    async def _fail_over(self) -> None:
+        await self._until(PRODUCERS_MOVE_AT)
+        await self._lose_source()
+        await self._promote(is_interrupted=self._rng.random() < 0.5)
+        for members in self._load.members:
+            self._start_member(TARGET, members)
+
+    async def _lose_source(self) -> None:
+        cluster, links = self._beds[SOURCE].cluster, self._beds[SOURCE].site.links
+        of_mirror = [Link(ANY_HOST, node_id) for node_id in cluster.node_ids]
+        async with self._site.starting:
+            self._site.lost.add(SOURCE)
+            if links is not None and (failing_s := self._rng.choice(FAILING_S)):
+                await links.cut(of_mirror, owner="loss")
+                await asyncio.sleep(failing_s)
+            await do_all(cluster, Action.PAUSE, cluster.node_ids)  # so that none reacts to another's end
+            await do_all(cluster, Action.KILL, cluster.node_ids)
+        self._recorder.note("runner", "source_lost")
+        if links is not None:
+            await links.restore(of_mirror, "loss")
+        for clients in [one for (name, _), one in self._clients.items() if name == SOURCE]:
+            clients.common.patience_s = 0.0
+            clients.common.stopping.set()
+
+    async def _promote(self, *, is_interrupted: bool) -> None:
+        """Promote all topics, and let producers go on at the target."""
+        self._phase("promote")
+        self._is_promoting = True
+        arguments = self._commands.promote([one.name for one in self._load.topics])
+        await self._repeat("promote", arguments, is_interrupted, force=self._options.loses_source)
+        await self._at(TARGET, "probers").stop(STOP_PATIENCE_S)
+
+        async def record_ends() -> None:
+            async with admin_of(self._access[TARGET]) as admin:
+                await self._watcher.record_ends(admin, "copy_ended")
+
+        await self._within("the target does not tell its ends", record_ends)
+        writers = self._at(TARGET, "writers")
+        writers.common.options = await self._within("the target does not describe its topics", self._target_load)
+        writers.start(self._writers(TARGET, writers.common))
+        self._is_promoting = False
+
+    async def _target_load(self) -> WorkloadOptions:
+        """Return the load with the partitions that the target has. Raises PenstockError."""
+        async with admin_of(self._access[TARGET]) as admin:
+            counts = [len((await admin.describe_topic(one.name)).partitions) for one in self._load.topics]
+        topics = (replace(one, partitions=count) for one, count in zip(self._load.topics, counts, strict=True))
+        return replace(self._load, topics=tuple(topics))
+
+    # ---- commands
+
+    async def _repeat(self, f: str, arguments: Sequence[str], is_interrupted: bool = False, **fields: Any) -> None:
+        """Call a command until it succeeds. `is_interrupted`: kill the first call that takes a topic."""
+        began_s = self._recorder.now()
+        while True:
+            op = self._recorder.invoke("operator", f, **fields)
+            process = self._processes.start(arguments)
+            await self._wait(process, began_s, is_interrupted)
+            self._processes.finish(process)
+            if process.code in DONE:
+                result = {"stated": stated_ends(process.output)} if f == "promote" else {}
+                self._recorder.complete(op, "operator", "ok", f, **result)
+                return
+            kind, error = ("info", "KILLED") if process.was_killed else ("fail", f"exit code {process.code}")
+            told = (process.messages + process.output).strip()[-TOLD_CHARS:]
+            self._recorder.complete(op, "operator", kind, f, error=error, message=told)
+            if self._watcher.stopped or self._is_overdue(began_s):
+                raise _GivenUpError(f"`penstock mirror {arguments[0]}` has not succeeded: {told}")
+            is_interrupted = is_interrupted and not process.was_killed
+            await asyncio.sleep(REPEAT_S)
+
+    async def _wait(self, process: MirrorProcess, began_s: float, is_interrupted: bool) -> None:
+        """Wait until a command has ended, or is to be killed."""
+        waits: list[asyncio.Task[object]] = [asyncio.create_task(process.wait())]
+        if is_interrupted:
+            waits.append(asyncio.create_task(self._until_taken()))
+        try:
+            while not any(one.done() for one in waits) and not self._is_overdue(began_s):
+                await asyncio.wait(waits, timeout=REPEAT_S, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for one in waits:
+                one.cancel()
+            await asyncio.gather(*waits, return_exceptions=True)
+
+    async def _until_taken(self) -> None:
+        await self._watcher.until_promoting()
+        await asyncio.sleep(self._rng.uniform(0, KILLED_WITHIN_S))
+
+    def _is_overdue(self, began_s: float) -> bool:
+        ended_s = self._faults_ended_s
+        return ended_s is not None and self._recorder.now() > max(began_s, ended_s) + PATIENCE_S
+
+    # ---- clients and waiting
+
+    def _at(self, cluster: str, role: str) -> Clients:
+        if (cluster, role) not in self._clients:
+            self._clients[cluster, role] = Clients(Common(self._recorder, self._load, self._seed, self.progress))
+        return self._clients[cluster, role]
+
+    def _writers(self, cluster: str, common: Common) -> Iterator[Process]:
+        for number, group in enumerate(self._load.senders, 1):
+            yield Sender(common, cluster, number, self._access[cluster], group)
+        for number in range(self._load.transactors.count):
+            yield Transactor(common, cluster, number + 1, self._access[cluster])
+
+    def _start_member(self, cluster: str, members: Members) -> None:
+        clients = self._at(cluster, members.group)
+        clients.start([SoleMember(clients.common, cluster, self._access[cluster], members, self._got[members.group])])
+
+    def _phase(self, name: str) -> None:
+        self._recorder.note("runner", "phase", name=name)
+        self._say(f"{self._recorder.now():6.0f} s  {name}")
+
+    async def _until(self, share: float) -> None:
+        """Wait until the plan has come so far. The next step then meets a wave of faults."""
+        while self._planned_s < share * self._scenario.duration_s:  # noqa: ASYNC110  it changes with each wave
+            await asyncio.sleep(RETRY_S)
+
+    async def _within(self, failure: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat requests until they succeed."""
+        began_s = self._recorder.now()
+        while True:
+            try:
+                return await attempt()
+            except PenstockError as error:
+                if self._is_overdue(began_s):
+                    raise _GivenUpError(f"{failure}: {error}") from error
+            await asyncio.sleep(RETRY_S)
+
+    async def _until_healthy(self, *names: str) -> None:
+        for name in names:
+            cluster = self._beds[name].cluster
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(until_healthy(cluster, cluster.node_ids), PATIENCE_S)
+                continue
+            raise _GivenUpError(f"the {name} is not healthy after {PATIENCE_S:.0f} s without faults")
