@@ -110,7 +110,7 @@ def _acl(resource: Any, entry: Any) -> Acl | str:
         lacking = "type of resource"
     elif entry.operation not in _OPERATIONS:
         lacking = "operation"
-    elif not entry.principal.startswith(("User:", "Role:")):
+    elif not denies and not entry.principal.startswith(("User:", "Role:")):  # `copy_acls` must see what is denied
         lacking = "type of principal"
     elif resource.pattern_type not in {_LITERAL, _PREFIXED} or entry.permission_type not in {_DENY, _ALLOW}:
         lacking = "kind of ACL"

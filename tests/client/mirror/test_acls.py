@@ -1,6 +1,7 @@
 """Which ACLs a mirror gives its target. The nodes' own decisions judge them."""
 
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -8,6 +9,7 @@ from hypothesis import strategies as st
 
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl, acl_message
 from penstock.client.mirror.acls import plan_acls
+from penstock.client.mirror.kafka import inventory
 from penstock.node.guard.access.acl_filters import acl_of_message
 from penstock.node.guard.access.decisions import RequiredPermission, acls_for, allows
 
@@ -114,3 +116,9 @@ def test_the_owner_of_a_certificate_keeps_its_rights(subject, users):
     plan = plan_acls([Acl(f"User:{subject}", "read", "topic", "orders")], ORDERS)
     assert {acl.principal for acl in plan.acls} == {f"User:{user}" for user in users}
     assert "certificate_names" in plan.notes[0]
+
+
+def test_kafkas_deny_of_a_group_of_users_holds_back_what_it_limits():
+    topic = SimpleNamespace(resource_type=2, pattern_type=3, resource_name="orders")
+    entry = SimpleNamespace(principal="Group:guests", host="*", operation=3, permission_type=2)
+    assert plan_acls([inventory._acl(topic, entry), Acl("User:*", "read", "topic", "orders")], ORDERS).acls == []

@@ -166,14 +166,16 @@ async def test_acls(kafka):
     allow(kafka, "User:bob", "TRANSACTIONAL_ID", "pay-", "WRITE", prefixed=True)
     allow(kafka, "User:bob", "BROKER", "kafka-cluster", "ALTER", permission="DENY")
     allow(kafka, "Group:ops", "TOPIC", "*", "READ", permission="DENY")
+    allow(kafka, "Group:ops", "TOPIC", "*", "READ")
     async with opened(kafka.bootstrap) as source:
         acls, sentences = await eventually(source.acls, lambda found: found[1])
     assert [one for one in acls if one.principal == "User:bob"] == [
         Acl("User:bob", "alter", "cluster", "kafka-cluster", denies=True),
         Acl("User:bob", "write", "transactional_id", "pay-", prefixed=True),
     ]
+    assert Acl("Group:ops", "read", "topic", "*", denies=True) in acls
     assert sentences == [
-        "The ACL that denies Group:ops read on topic * is not copied: Penstock has no such type of principal."
+        "The ACL that allows Group:ops read on topic * is not copied: Penstock has no such type of principal."
     ]
 
 
