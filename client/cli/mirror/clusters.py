@@ -14,6 +14,7 @@ from penstock.client.cli.common.output import say
 from penstock.client.cli.mirror.source_options import PREFIX, SourceOptions
 from penstock.client.cli.settings import Settings, address_mapping
 from penstock.client.cli.tools.backup import EXIT_INTERRUPTED
+from penstock.client.errors import RequestTimeoutError, TlsError
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.kafka import open_kafka_source
 from penstock.client.mirror.kafka.properties import parse_properties, properties_text
@@ -118,7 +119,9 @@ async def _open_penstock(settings: Settings, options: SourceOptions, stack: cont
         admin = await stack.enter_async_context(_SourceAdmin(options, timeout_ms))
         await _first_contact(admin, options.from_)
     except PenstockError as error:
-        raise MirrorError(f"the source: {in_words_of_source(error.message)}") from error
+        may_be_kafka = isinstance(error, TlsError | RequestTimeoutError)  # behind TLS, the probe cannot tell
+        advice = ". If it is a Kafka cluster, use --from-kafka" if may_be_kafka else ""
+        raise MirrorError(f"the source: {in_words_of_source(error.message)}{advice}") from error
     return admin
 
 

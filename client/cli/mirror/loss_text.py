@@ -11,6 +11,8 @@ from penstock.client.mirror.failover import ForcedPartition, ForcedPromotion
 from penstock.client.mirror.runner import OFFSETS_MS
 
 COLUMNS = ("topic", "partition", "end", "source_end", "missing")
+ALIVE_MS = 3_000
+"""A source that has answered so recently is probably not lost."""
 
 
 def loss_table(result: ForcedPromotion, *, exact: bool) -> OutputTable:
@@ -61,6 +63,8 @@ def _records(result: ForcedPromotion) -> Iterator[str]:
     ages = [one.complete_ms for one in partitions if one.complete_ms is not None]
     if len(ages) == len(partitions):
         yield f"All that the source had committed {duration_text(max(ages))} ago is here. Anything later may be lost."
+        if max(ages) < ALIVE_MS:
+            yield "The source was still answering then. If it runs, promote without --force, and nothing is lost."
     kinds = {
         "The first copy was not complete": [one for one in partitions if one.complete_ms is None],
         "No leader here can tell the end": [one for one in partitions if one.end is None],

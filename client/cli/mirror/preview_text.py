@@ -50,7 +50,7 @@ def _summary(preview: MirrorPreview, source: SourceOptions) -> Iterator[str]:
     else:
         is_unnamed = source.from_kafka and not source.schema_registry
         yield f"schemas:  not copied{'; name their registry with --schema-registry' if is_unnamed else ''}"
-    yield f"ACLs:     {'not copied; see --acls' if preview.acls is None else f'{preview.acls:,} to add'}"
+    yield f"ACLs:     {'not copied' if preview.acls is None else f'{preview.acls:,} to add'}"
 
 
 def _space_text(preview: MirrorPreview) -> str:

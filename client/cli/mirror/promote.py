@@ -1,6 +1,7 @@
 """`penstock mirror promote`: makes mirrored topics writable, with their source or without it."""
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
@@ -29,6 +30,7 @@ from penstock.client.mirror.errors import MirrorError, PromotionRefusedError
 from penstock.client.mirror.failover import ForcedPromotion, ForcedPromotionJob
 from penstock.client.mirror.promotion import QUIET_MS, Promotion, PromotionJob, PromotionOptions
 from penstock.client.mirror.schemas import release_schemas
+from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
 from penstock.protocol.errors import PenstockError
 
@@ -109,7 +111,8 @@ def promote(  # noqa: PLR0913  the options of the command
 async def _promote(
     settings: Settings, given: SourceOptions, target: MirrorTarget, choice: _Choice, options: PromotionOptions
 ) -> int:
-    names = await choice.names(target)
+    names, present = await choice.names(target), await target.topics()
+    known = present.keys() | {topic.setting.origin.topic for topic in present.values() if topic.mirror}
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
@@ -122,6 +125,9 @@ async def _promote(
         except BaseException:
             _tell_of_part(list(job.result.ends))
             raise
+        if choice.every:
+            with contextlib.suppress(MirrorError):  # it is only a note, and the topics are promoted
+                job.result.notes += await _not_copied(source.records, known)
     result = job.result
     promoted = sorted(set(names) - set(result.not_mirrored))
     try:
@@ -134,6 +140,12 @@ async def _promote(
     return EXIT_UNHEALTHY if result.late else EXIT_OK
 
 
+async def _not_copied(source: MirrorSource, known: Collection[str]) -> list[str]:
+    """Name what --all leaves behind: a topic may be younger than the mirror's last look."""
+    names = sorted((await source.describe(lambda name: name not in known)).topics)
+    return [f"the source also has {_some(names, 'topic')}, of which there is no copy here"] if names else []
+
+
 def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
     if promoted:
         say(f"promoted before the failure: {', '.join(sorted(promoted))}. Run the same command again for the rest")
@@ -142,15 +154,17 @@ def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
 
 
 async def _release(settings: Settings, target: MirrorTarget, choice: _Choice) -> bool | None:
-    """Return whether the registry was locked. None: it stays as it is."""
-    if not choice.schemas or settings.dry_run:
+    """Return whether that has unlocked the registry. None: it was not asked for."""
+    if not choice.schemas:
         return None
-    return await release_schemas(target)
+    return not settings.dry_run and await release_schemas(target)
 
 
-def _registry_lines(was_locked: bool | None) -> list[str]:
+def _registry_lines(settings: Settings, was_locked: bool | None) -> list[str]:
     if was_locked is None:
         return []
+    if settings.dry_run:
+        return ["The schema registry would take new schemas."]
     return ["The schema registry takes new schemas now." if was_locked else "The schema registry was not locked."]
 
 
@@ -178,9 +192,9 @@ def _show_promotion(
     }
     rows = [(name, index, end) for name, ends in sorted(result.ends.items()) for index, end in enumerate(ends)]
     parts: list[OutputTable | str] = [OutputTable(("topic", "partition", "end"), rows), ""] if rows else []
-    parts += _outcome_lines(settings, promoted, result.not_mirrored, registry, here)
     if result.groups:
         parts.append(printable(f"The offsets of {_some(result.groups, 'group')} were copied."))
+    parts += _outcome_lines(settings, promoted, result.not_mirrored, registry, here)
     show(settings, document, *parts, *listed("To know", result.notes))
     if not settings.is_json:
         for sentence in result.late:
@@ -190,14 +204,16 @@ def _show_promotion(
 def _outcome_lines(
     settings: Settings, promoted: Sequence[str], writable: Sequence[str], registry: bool | None, here: ClientAddresses
 ) -> list[str]:
-    lines = [f"Not mirrored, and writable already: {_some(writable, 'topic')}."] if writable else []
+    lines = _registry_lines(settings, registry)
+    if writable:
+        lines.append(f"Not mirrored, and writable already: {_some(writable, 'topic')}.")
     if promoted and settings.dry_run:
         lines.append(f"Nothing was changed; {_some(promoted, 'topic')} could be promoted.")
     elif promoted:
         lines += [f"Promoted {_some(promoted, 'topic')}. Start producers with these addresses:", *here.lines()]
     elif not writable and registry is None:
-        lines.append("No topic was promoted.")
-    return [*lines, *_registry_lines(registry)]
+        lines.append("No topic is mirrored.")
+    return lines
 
 
 def _some(names: Sequence[str], noun: str) -> str:
@@ -219,7 +235,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
         names = await choice.names(target)
         seen = await ForcedPromotionJob(target, int(settings.timeout_s * 1000), say).run(names, validate_only=True)
         if settings.dry_run:
-            _show_forced(settings, seen, None, await ClientAddresses.of(target))
+            _show_forced(settings, seen, await _release(settings, target, choice), await ClientAddresses.of(target))
         return EXIT_OK
 
     async def act(target: MirrorTarget) -> int:

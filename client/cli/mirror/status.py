@@ -1,6 +1,7 @@
 """`penstock mirror status`: how far the mirrored topics are. It asks only the cluster that is copied to."""
 
 import asyncio
+import re
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any
 
@@ -29,6 +30,8 @@ from penstock.v1 import mirror_service_pb2 as pb
 POLL_S = 0.5
 COLUMNS = ("topic", "source", "source_topic", "status", "partitions", "behind_records", "behind")
 PARTITION_COLUMNS = ("topic", "partition", "end", "source_end", "behind_records", "behind", "stopped")
+_UUID = re.compile(r"/[0-9a-f-]{36}$")
+"""Of a Penstock cluster, after its name."""
 _IN_ORDER = frozenset({pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_FIRST_COPY})
 
 
@@ -113,11 +116,15 @@ def _show(settings: Settings, mirrors: Sequence[pb.MirroredTopic], *, with_parti
 
 
 def _table(columns: tuple[str, ...], rows: Sequence[dict[str, Any]], *, exact: bool) -> OutputTable:
-    """`exact`: with times in ms, for programs."""
+    """`exact`: with whole ids and times in ms, for programs."""
 
     def cell(row: dict[str, Any], column: str) -> Cell:
         value: Cell = row["behind_ms" if column == "behind" else column]
-        return duration_text(value) if column == "behind" and isinstance(value, int) and not exact else value
+        if exact or value is None:
+            return value
+        if column == "source":
+            return _UUID.sub("", str(value))
+        return duration_text(int(value)) if column == "behind" else value
 
     names = tuple("behind_ms" if exact and one == "behind" else one for one in columns)
     return OutputTable(names, [[cell(row, one) for one in columns] for row in rows])
