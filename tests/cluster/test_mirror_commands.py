@@ -1,5 +1,6 @@
 """`penstock mirror` between two clusters of one node, by gRPC and by the source's port for Kafka's clients."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -11,8 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from penstock.client import TopicPartition, blocking
+from penstock.client import Acl, PenstockError, TopicPartition, blocking
 from penstock.client.cli import run
+from penstock.client.mirror.target import MirrorTarget
 from penstock.testing import LocalBroker
 from tests.docs.repository import ROOT
 
@@ -133,6 +135,37 @@ def test_a_topic_and_its_group_move(sites, kind, monkeypatch):
     assert "is not mirrored" in sites.text(f"status {topic}", code=1)
     sites.write(sites.source, topic, 3)
     assert sites.json(f"check {topic}", code=1)["topics"][0]["by_partition"][0]["diverged_at"] == 12
+
+
+def test_schemas_and_acls_come_along_and_a_late_record_is_told(sites, monkeypatch):
+    topic, source = sites.filled_topic(1), f"--from {sites.source.bootstrap}"
+    acl = Acl("User:alice", "read", "topic", topic)
+    with sites.admin(sites.source) as admin:
+        schema_id = admin.register_schema("numbers", '"int"', format="avro").id
+        admin.add_acls([acl])
+    preview = sites.json(f"run {source} --topics {topic} --acls --dry-run")
+    assert (preview["schemas"]["new_versions"], preview["acls"]) == (1, 1)
+    with sites.mirror(f"{source} --topics {topic} --acls") as mirror:
+        read_until(mirror, "following")
+    set_mirror = MirrorTarget.set_mirror
+
+    async def after_a_forgotten_producer(target, present, setting):
+        if setting is None:
+            with monkeypatch.context() as patch:
+                for name in sites.target.environment:
+                    patch.delenv(name)
+                await asyncio.to_thread(sites.write, sites.source, topic, 1)
+        return await set_mirror(target, present, setting)
+
+    monkeypatch.setattr(MirrorTarget, "set_mirror", after_a_forgotten_producer)
+    assert "from offset 1 to 2" in sites.text(f"promote {topic} {source} --quiet-time 0", code=10)
+    with sites.admin(sites.target) as admin:
+        assert acl in admin.list_acls()
+        assert admin.register_schema("numbers", '"int"', format="avro").id == schema_id
+        with pytest.raises(PenstockError, match="SCHEMAS_READ_ONLY"):
+            admin.register_schema("words", '"string"', format="avro")
+        assert sites.json(f"promote --schemas {source}")["schemas_released"]
+        assert admin.register_schema("words", '"string"', format="avro").id > schema_id
 
 
 def test_a_later_mirror_takes_over_and_the_earlier_one_does_not_fight(sites):

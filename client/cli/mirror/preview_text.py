@@ -20,7 +20,8 @@ def show_preview(settings: Settings, preview: MirrorPreview, source: SourceOptio
     table = OutputTable(COLUMNS, [_row(one, exact=exact) for one in preview.topics])
     lists = [*listed("To know", preview.notes), *listed("In the way", preview.obstacles)]
     verdict = "the mirror would not copy everything" if preview.obstacles else "the mirror can run"
-    parts = [*([table, ""] if preview.topics or exact else []), *_summary(preview, source), *lists]
+    parts: list[OutputTable | str] = [table, ""] if preview.topics or exact else []
+    parts += [*_summary(preview, source), *lists]
     show(settings, _document(preview), *parts, "", f"Nothing was changed; {verdict}.")
     for sentence in preview.obstacles if exact else ():
         say(f"penstock: {printable(sentence)}")

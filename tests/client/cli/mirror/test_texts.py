@@ -69,6 +69,12 @@ def test_a_forced_promotion_promises_no_time_unless_every_partition_was_complete
     assert all(words in text for words in ("10 records more", "first copy was not complete in partition 1 of t"))
 
 
+def test_force_is_not_advised_while_the_source_answers():
+    for complete_ms, is_told in ((200, True), (60_000, False)):
+        result = ForcedPromotion([ForcedPartition(TopicPartition("t", 0), 10, 10, complete_ms)])
+        assert ("without --force" in "".join(loss_statement(result))) is is_told
+
+
 def test_what_is_left_of_a_log_has_its_share_of_the_bytes():
     bounds = SourceBounds(start=100, stable_end=190, high_watermark=200)
     assert [left_of(bounds, end, 1_000) for end in (0, 150, 195)] == [(90, 900), (40, 400), (0, 0)]
