@@ -78,6 +78,22 @@ def test_rule_68_a_copy_that_was_overdue_is_promoted_unless_it_has_a_stale_key()
     assert "forced promotions" not in facts
 
 
+def test_a_mirror_goes_on_although_a_killed_one_takes_its_topic_late():
+    assert "replaced mirrors" not in facts_of(SEEDS["a killed mirror takes its topic late"])
+
+
+def test_the_lag_counts_the_time_that_the_stored_state_was_on_its_way():
+    assert shows("a new mirror reads its state late", "promotions")
+
+
+def test_an_offset_is_copied_again_when_its_group_comes_back_to_it():
+    assert shows("a group is reset twice", "promotions")
+
+
+def test_rule_61_a_promotion_tells_of_a_log_that_was_cut_and_has_grown_to_the_same_end():
+    assert shows("an unclean election at the end of a promotion", "promotions with late records")
+
+
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert mutants.caught(mutant, [mutant.first_seed]) is not None

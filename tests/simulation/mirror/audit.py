@@ -32,7 +32,8 @@ class CopiedTopic:
     copies: list[Copy] = field(default_factory=list)
     replaced: dict[str, int] = field(default_factory=dict)
     """Former tokens, each with the version of the metadata that has replaced it."""
-    opened_at: float | None = None
+    opener: object = None
+    """The job that has promoted it."""
     at_opening: list[tuple[object, int]] = field(default_factory=list)
     """Each partition's history and high watermark in the source."""
 
@@ -100,7 +101,7 @@ class Audit:
         if not topic.is_closing:
             raise Violation(f"Fenced: {topic.name} is writable, and no promotion had it")
         job = self.promotions[topic.setting["token"]]
-        topic.opened_at, topic.at_opening = self._now, [(one.log, one.log.end) for one in topic.source.partitions]
+        topic.opener, topic.at_opening = job, [(one.log, one.log.end) for one in topic.source.partitions]
         self._count("forced promotions" if job.is_forced else "promotions")
         for copy in () if job.is_forced else topic.copies:
             self._check_promoted(copy, job)
@@ -271,13 +272,17 @@ class Audit:
     def on_promoted(self, job, result):
         for name, ends in result.ends.items():
             topic = self.topics[name]
-            self._check_ends(topic, ends)
+            self._check_ends(job, topic, ends)
             if result.late:
                 self._count("promotions with late records")
             elif self._could_know(job.began):
                 self._check_nothing_missing(topic)
 
-    def _check_ends(self, topic, ends):
+    def _check_ends(self, job, topic, ends):
+        """A job whose last call gets no answer cannot tell whether a rival has opened the topic, with more."""
+        if not topic.setting and topic.opener is not job:
+            self._count("promotions that a rival has ended")
+            return
         if topic.setting or len(ends) != len(topic.copies):
             raise Violation(f"TrueEnd: {topic.name} is said to be promoted at {ends}: {topic.setting}, {topic.copies}")
         for copy, end in zip(topic.copies, ends, strict=True):
@@ -294,10 +299,10 @@ class Audit:
             if missing := [one.offset for one in kept if copy.records.get(one.offset) != one]:
                 copy.breach("Complete", f"offsets {missing} are missing, and nobody is told")
 
-    def on_forced(self, result):
+    def on_forced(self, job, result):
         for name in result.promoted:
             topic, stated = self.topics[name], [one for one in result.partitions if one.partition.topic == name]
-            self._check_ends(topic, [one.end for one in stated])
+            self._check_ends(job, topic, [one.end for one in stated])
             for copy, one in zip(topic.copies, stated, strict=True):
                 if (one.source_end or 0) > max(log.stable_end for log in copy.source.histories):
                     copy.breach("TrueEnd", f"the source is said to have had {one.source_end}")

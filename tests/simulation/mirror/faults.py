@@ -7,8 +7,15 @@ from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
 from penstock.raft.metadata.image import OFFSETS_TOPIC, offsets_index
 from penstock.storage import PartitionKey
 from tests.simulation.cluster.faults import Faults
+from tests.simulation.cluster.machine import CLIENT_PORT
 from tests.simulation.mirror.kafka_cluster import BROKERS, COMPACTED, GROUPS, TOPICS
 from tests.simulation.mirror.programs import MovingGroup, Promoting
+
+STRUCK_WRITES = (
+    *((None, 1), (None, 2), (None, 4), (None, 7)),
+    *(("state", 1), ("offsets", 1), ("settings", 1), ("settings", 2)),
+)
+"""The kind of the write, or any, and which of them."""
 
 
 class MirrorFaults(Faults):
@@ -31,14 +38,18 @@ class MirrorFaults(Faults):
         if action.who == "copy":
             keys = sorted(self._world.checks.partitions(internal=False))
             return self._world.leader_of(keys[int(100 * action.value) % len(keys)]) if keys else None
-        if action.who != "coordinator":
-            return super()._target(action)
-        image, key = self._world.checks.image, (MIRRORS_KEY, *GROUPS)[int(100 * action.value) % 3]
-        topic = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC))
-        return topic and self._world.leader_of(PartitionKey(topic.topic_id, offsets_index(key, len(topic.partitions))))
+        if action.who == "coordinator":
+            return _coordinator(self._world, (MIRRORS_KEY, *GROUPS)[int(100 * action.value) % 3])
+        return super()._target(action)
 
     def _peer(self, machine, value):
         return super()._peer(machine, value) if self._world.options.nodes > 1 else "nobody"
+
+
+def _coordinator(world, key):
+    image = world.checks.image
+    topic = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC))
+    return topic and world.leader_of(PartitionKey(topic.topic_id, offsets_index(key, len(topic.partitions))))
 
 
 class Events:
@@ -146,7 +157,11 @@ class Events:
         """Kafka also takes an offset beyond the end."""
         group = self._kafka.groups[GROUPS[number % 2]]
         for partition in self._kafka.partitions() if group.members else ():
-            self._kafka.commit(group, partition, int(1.2 * value * partition.log.end))
+            self._kafka.commit(group, partition, int(1.25 * round(value * 4) / 4 * partition.log.end))
+
+    def idle(self, number, value, rng):
+        """It keeps its members, and commits nothing."""
+        self._kafka.groups[GROUPS[number % 2]].is_idle = True
 
     def move(self, number, value, rng):
         """The group stops at the source a little after the command has begun."""
@@ -184,13 +199,16 @@ class Events:
         process.loop.pause(self._in(seconds))
 
     def kill_at_write(self, number, value, rng):
-        self._strike(self._mirror(number), rng.randint(1, 8), partial(self.kill, number, value, rng))
+        self._strike(self._mirror(number), number, value, partial(self.kill, number, value, rng))
 
     def freeze_at_write(self, number, value, rng):
-        self._strike(self._mirror(number), rng.randint(1, 8), partial(self.freeze, number, value, rng))
+        self._strike(self._mirror(number), number, value, partial(self.freeze, number, value, rng))
 
-    def _strike(self, process, writes, strike):
-        process.writes_left, process.strike = writes, lambda: self._world.is_healed or strike()
+    def _strike(self, process, number, value, strike):
+        """If the last digit of the value is even, the request has not left yet."""
+        process.counted, process.writes_left = STRUCK_WRITES[number // 6]
+        process.strikes_first = round(10_000 * value) % 2 == 0
+        process.strike = lambda: self._world.is_healed or strike()
 
     def unplug(self, number, value, rng):
         self._unplug(self._mirror(number), 3.0 * value)
@@ -200,6 +218,14 @@ class Events:
         for machine in self._world.machines.values():
             self._world.network.cut(process.site.host, machine.host)
             self._scheduler.after(seconds, self._world.network.heal, process.site.host, machine.host)
+
+    def restart_at(self, number, value, rng):
+        """It is given one address: of the coordinator of the states; with an odd number, of the controller."""
+        mirror = self._mirror(number)
+        machine = self._world.controller() if number % 2 else _coordinator(self._world, MIRRORS_KEY)
+        if machine is not None:
+            mirror.first_address = f"{machine.host}:{CLIENT_PORT}"
+            self.kill(number, value, rng)
 
     def hang_up(self, number, value, rng):
         """Its connections end, whatever is on its way."""
@@ -224,4 +250,4 @@ class Events:
         """The latest job is killed, frozen or cut off at one of its next writes."""
         for job in self._world.jobs[-1:]:
             strikes = job.crash, partial(self._freeze, job, 2.0 * value), partial(self._unplug, job, 2.0 * value)
-            self._strike(job, rng.randint(1, 7), rng.choice(strikes))
+            self._strike(job, number, value, strikes[number % 3])

@@ -77,6 +77,7 @@ class SourceTopicState:
 class SourceGroupState:
     group_id: str
     members: int = 1
+    is_idle: bool = False
     offsets: dict[SourcePartition, int] = field(default_factory=dict)
     commits: dict[SourcePartition, list[tuple[float, int, KafkaLog]]] = field(default_factory=dict)
     """All that it ever had: when, the offset, and the history of which it was."""
@@ -130,7 +131,7 @@ class KafkaCluster:
             if partition.topic.name == COMPACTED and rng.random() < traits.cleanings_per_s * TICK_S:
                 self.compact(partition, rng)
         for group in self.groups.values():
-            if group.members and rng.random() < 4 * TICK_S:
+            if group.members and not group.is_idle and rng.random() < 4 * TICK_S:
                 self._consume(group, rng)
         troubles = (*self.down_until.values(), *self.silent_until.values(), self.slow_until, self.failing_until)
         if self.deposed is not None and max(troubles) > self.now - 1.0:

@@ -10,6 +10,7 @@ from tests.simulation.cluster import plan as every_plan
 from tests.simulation.cluster.plan import WARM_UP_S, Action
 
 SECONDS = 7.0
+NUMBERS = 48
 NOT_HERE = {"crash_client", "recreate_topic", "min_isr", "add_partitions"}
 """They are about the topics and clients of other worlds."""
 AT_NODES = {
@@ -38,7 +39,8 @@ AT_SOURCE = {
     "alter": 2,
     "burst": 3,
     "old_format": 0.3,
-    "reset_group": 2,
+    "reset_group": 3,
+    "idle": 0.5,
 }
 AT_PROGRAMS = {
     "kill": 4,
@@ -47,6 +49,7 @@ AT_PROGRAMS = {
     "freeze_at_write": 3,
     "unplug": 3,
     "hang_up": 2,
+    "restart_at": 2,
     "stall": 2,
     "run": 4,
     "move": 2,
@@ -103,7 +106,7 @@ def draw(seed):
     for kinds in (AT_SOURCE, AT_PROGRAMS):
         weights = [weight * rng.choice((0, 1, 1, 4)) + 1e-9 for weight in kinds.values()]
         actions += [
-            Action(time, rng.choices(tuple(kinds), weights)[0], rng.randrange(6), value=_value(rng))
+            Action(time, rng.choices(tuple(kinds), weights)[0], rng.randrange(NUMBERS), value=_value(rng))
             for time in _times(rng, rng.choice((0.5, 1.5, 3.0)))
         ]
     for time in _times(rng, rng.choice((0.0001, 0.2, 0.5))):
@@ -131,5 +134,7 @@ def _promotion(rng, time):
         kind = rng.choice(
             (*kinds, "strike_job", "strike_job", "strike_job", "resume", "unclean", "throttle", "grow", "run", "move")
         )
-        actions.append(Action(later, kind, topic, value=_value(rng)))
+        actions.append(
+            Action(later, kind, rng.randrange(NUMBERS) if kind == "strike_job" else topic, value=_value(rng))
+        )
     return actions

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import math
+from functools import partial
 
 from penstock.client import Admin, NewRecord, Producer
 from penstock.client.mirror.copier import CopyOptions
@@ -35,21 +36,22 @@ class WatchedTarget(MirrorTarget):
     """The real one. The audit sees its writes, and its process may be struck at any of them."""
 
     def __init__(self, process):
-        super().__init__(process.site.bootstrap, timeout_ms=TIMEOUT_MS)
+        super().__init__(process.first_address or process.site.bootstrap, timeout_ms=TIMEOUT_MS)
+        process.first_address = None
         self._dependencies = process.dependencies()
         self._process, self._audit = process, process.world.audit
 
     async def _write(self, what, items, call):
-        self._process.on_write()
+        await self._process.before_write(what)
         fenced = [self._audit.is_fenced(one.topic_id, one.token) for one in items]
-        results = await call
+        results = await call()
         for asked, result, is_fenced in zip(items, results, fenced, strict=True):
             if is_fenced:
                 self._process.check(self._audit.on_fenced_write, what, asked.topic_id, not result.HasField("error"))
         return results
 
     async def copy_batches(self, address, request):
-        results = await self._write("batches", request.partitions, super().copy_batches(address, request))
+        results = await self._write("batches", request.partitions, partial(super().copy_batches, address, request))
         for asked, result in zip(request.partitions, results, strict=True):
             if not result.HasField("error"):
                 self._process.check(self._audit.on_end_told, asked, result.end_offset)
@@ -60,13 +62,13 @@ class WatchedTarget(MirrorTarget):
         for update in updates:
             if update.state.HasField("progress"):
                 self._process.check(self._audit.on_report, update)
-        return await self._write("state", updates, super().update_state(updates))
+        return await self._write("state", updates, partial(super().update_state, updates))
 
     async def copy_offsets(self, group_id, offsets, *, final):
-        return await self._write("offsets", offsets, super().copy_offsets(group_id, offsets, final=final))
+        return await self._write("offsets", offsets, partial(super().copy_offsets, group_id, offsets, final=final))
 
     async def set_mirror(self, topic, setting):
-        self._process.on_write()
+        await self._process.before_write("settings")
         self._process.trace("sets", topic.name, str(setting))
         if setting is not None and setting.is_closing:
             self._audit.promotions[setting.token] = self._process
@@ -88,19 +90,25 @@ class MirrorProcess(ClientProcess):
     def __init__(self, site, world):
         super().__init__(site)
         self.world = world
+        self.first_address = None
+        """Its whole bootstrap at the next start."""
         self.stalled_until = 0.0
         """The source's answers about topics and groups are held up."""
-        self.writes_left, self.strike = math.inf, None
-        """What happens to the process at one of its next writes."""
+        self.counted, self.writes_left, self.strike, self.strikes_first = None, math.inf, None, False
+        """What happens to the process at one of its next writes: before it, or when the request has left."""
 
     @property
     def is_running(self):
         return bool(self.incarnation) and not self.done and not self.loop.is_closed()
 
-    def on_write(self):
+    async def before_write(self, what):
+        if self.counted not in {None, what}:
+            return
         self.writes_left -= 1
         if self.writes_left == 0:
-            self.site.scheduler.after(self.rng.choice((0.0, 0.001, 0.004)), self.strike)
+            self.site.scheduler.after(0.0, self.strike)
+            if self.strikes_first:
+                await asyncio.sleep(0.001)
 
     def look_at_memory(self):
         """Only a running mirror shows its queues."""
@@ -188,7 +196,7 @@ class Promoting(Job):
             job = ForcedPromotionJob(target, PATIENCE_MS, self.tell)
             with self.explained(MirrorError):
                 await job.run(self.names)
-            self.check(audit.on_forced, job.result)
+            self.check(audit.on_forced, self, job.result)
             return
         options = PromotionOptions(QUIET_MS, PATIENCE_MS, self.copy_options(), self.with_groups)
         with self.explained(MirrorError):

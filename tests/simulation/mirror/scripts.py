@@ -63,9 +63,22 @@ SCRIPTS = (
         Traits(partitions=(1, 1), cleanings_per_s=10.0, tombstone_s=1.0),
     ),
     Script(
-        "restarts beside a node with old metadata",
-        "0 fall_behind 2 0.5; " + "; ".join(f"{0.1 + 0.15 * number:.2f} kill 0 0" for number in range(9)),
+        "a killed mirror takes its topic late",
+        "0 restart_at 1 0; 0.035 fall_behind coordinator 0.3; 0.3 restart_at 0 0; 1.5 heal 1 0",
         nodes=3,
+    ),
+    Script(
+        "a new mirror reads its state late",
+        "0 kill 0 0; 0 freeze_at_write 24 0.4001; 0.5 throttle 0 0.9; 2 heal 1 0",
+        BUSY,
+    ),
+    Script(
+        "a group is reset twice",
+        "0 quiet 0 0; 0 idle 0 0; 0 reset_group 0 0.25; 0.7 reset_group 0 1; 1.4 reset_group 0 0.25",
+    ),
+    Script(
+        "an unclean election at the end of a promotion",
+        "0 quiet 0 0; 0.1 promote 0 0.1; 0.1 strike_job 43 0.5; 1.2 unclean 0 0.3; 2 heal 1 0",
     ),
 )
 SEEDS = {script.name: seed for seed, script in enumerate(SCRIPTS)}
