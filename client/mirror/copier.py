@@ -293,7 +293,7 @@ class RecordCopier:
             if result.HasField("error"):
                 self._refused(partition, result.error)
             else:
-                partition.core.on_saved(result.state, self._clock.monotonic_ms())
+                partition.core.on_saved(result.state)
                 self._mark_due(partition)
         self._wake_fetchers()
 

@@ -43,6 +43,8 @@ class PartitionCopy(NamedTuple):
     bounds: SourceBounds | None
     """The source's. None: it could not show that it continues the copy, and `fault` says why."""
     fault: SourceFault | None
+    position: SourcePosition
+    """What the source was asked."""
 
 
 async def compare_partitions(
@@ -62,14 +64,15 @@ async def compare_partitions(
         setting = topic.setting
         for index, state in enumerate(states.get(topic.topic_id, ())):
             if (end := ends.get(TopicPartition(topic.name, index))) is not None:
-                epoch = state.source_epoch if state.HasField("source_epoch") else None
+                is_after_gap = 0 < end == state.skipped_below  # the epoch may have ended inside it
+                epoch = state.source_epoch if state.HasField("source_epoch") and not is_after_gap else None
                 partition = TopicPartition(setting.origin.topic, index)
                 asked[SourcePosition(partition, setting.origin.topic_id, end, epoch)] = topic, setting.token
     found = {}
     for position, _, bounds, fault in await source.inspect(list(asked)) if asked else ():
         continues = fault is None or fault.kind is SourceFaultKind.BELOW_START
         found[position.partition] = PartitionCopy(
-            *asked[position], position.offset, bounds if continues else None, fault
+            *asked[position], position.offset, bounds if continues else None, fault, position
         )
     return found
 
@@ -146,8 +149,8 @@ class GroupOffsetFollower:
     def __init__(self, source: MirrorSource, target: MirrorTarget) -> None:
         self._source = source
         self._target = target
-        self._copied: dict[tuple[str, bytes, int], SourceOffset] = {}
-        """By group, the topic's id here, and partition."""
+        self._copied: dict[tuple[str, str, int], SourceOffset] = {}
+        """By group, the topic's token, and partition. Under another token, a promotion may have copied others."""
         self._renew_ms = 0
 
     async def follow(self, topics: Collection[TargetTopic]) -> list[GroupOffsetCopy]:
@@ -158,23 +161,27 @@ class GroupOffsetFollower:
         if (now_ms := self._target.clock.monotonic_ms()) >= self._renew_ms:
             self._copied, self._renew_ms = {}, now_ms + RENEW_MS
         by_origin = {topic.setting.origin.topic: topic for topic in topics}
-        groups = [self._changed(group, by_origin) for group in await self._source.groups(None)] if topics else []
+        tokens = {topic.name: topic.setting.token for topic in topics}
+        by_source = {name: tokens[topic.name] for name, topic in by_origin.items()}
+        groups = [self._changed(group, by_source) for group in await self._source.groups(None)] if topics else []
         names = sorted({partition.topic for group in groups for partition in group.offsets})
         copies = await compare_partitions(self._source, self._target, [by_origin[name] for name in names])
-        ids, refused = {topic.name: topic.topic_id for topic in topics}, []
+        refused = []
         for one in await copy_groups(self._target, groups, copies, final=False):
+            key = one.group_id, tokens[one.partition.topic], one.partition.partition
+            self._copied.pop(key, None)  # it may be replaced here now, and the group may come back to it
             if one.error is None and one.offset == one.source.offset:
-                self._copied[one.group_id, ids[one.partition.topic], one.partition.partition] = one.source
+                self._copied[key] = one.source
             elif one.error and not may_pass(one.error) and one.error.reason is not Reason.GROUP_NOT_EMPTY:
                 refused.append(one)
         return refused
 
-    def _changed(self, group: SourceGroup, by_origin: dict[str, TargetTopic]) -> SourceGroup:
+    def _changed(self, group: SourceGroup, tokens: dict[str, str]) -> SourceGroup:
         offsets = {
             partition: committed
             for partition, committed in group.offsets.items()
-            if (topic := by_origin.get(partition.topic)) is not None
-            and self._copied.get((group.group_id, topic.topic_id, partition.partition)) != committed
+            if (token := tokens.get(partition.topic)) is not None
+            and self._copied.get((group.group_id, token, partition.partition)) != committed
         }
         return SourceGroup(group.group_id, group.members, offsets)
 

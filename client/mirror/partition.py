@@ -80,9 +80,8 @@ class PartitionMirrorCore:
         """Of the target's log."""
         self.end = 0
         """Of the target's log, as last answered. Committed (rule 64)."""
-        self.source_start = 0
-        self.source_end = 0
-        """The last stable offset at the last answer."""
+        self.source_start = self.source_end = 0
+        """The start of the source's log and its last stable offset, at the last answer."""
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
@@ -111,6 +110,7 @@ class PartitionMirrorCore:
         self._queue: deque[EpochRun] = deque()
         self._sent_runs: int | None = None
         """How many runs of the queue are in the request that is on its way. None: there is no request."""
+        self._sent_ms = 0
 
     # ---- state
 
@@ -274,7 +274,7 @@ class PartitionMirrorCore:
         if self._sent_runs is not None:
             return None
         request, runs = self._choose_request(now_ms, interval_ms)
-        self._sent_runs = None if request is None else runs
+        self._sent_runs, self._sent_ms = None if request is None else runs, now_ms
         return request
 
     def _choose_request(self, now_ms: int, interval_ms: int) -> tuple[TargetRequest | None, int]:
@@ -320,15 +320,15 @@ class PartitionMirrorCore:
         if self._lag is not None:
             self._lag.on_copied(end)
 
-    def on_saved(self, state: pb.MirrorPartitionState, now_ms: int) -> None:
+    def on_saved(self, state: pb.MirrorPartitionState) -> None:
         """The target has answered SaveState."""
         self._sent_runs, self.target_trouble = None, ""
         self._stored.CopyFrom(state)
         if self._lag is not None:
             return
         progress = state.progress
-        self._lag = MirrorLagTracker(
-            now_ms - progress.age_ms - progress.behind_ms, has_caught_up=progress.has_caught_up
+        self._lag = MirrorLagTracker(  # not from now: the answer may have been long on its way
+            self._sent_ms - progress.age_ms - progress.behind_ms, has_caught_up=progress.has_caught_up
         )
         self._epoch = state.source_epoch if state.HasField("source_epoch") else NO_EPOCH
         self.may_lack_tombstones, self.skipped_below = state.may_lack_tombstones, state.skipped_below

@@ -26,6 +26,7 @@ from penstock.client.mirror.source import (
     SchemaCopier,
     SourceBounds,
     SourceCluster,
+    SourceFaultKind,
     SourceGroup,
     SourcePosition,
 )
@@ -121,6 +122,8 @@ class PromotionJob:
         """Those that are not promoted yet."""
         self._taken: dict[str, None] = {}
         """Those of them to give back."""
+        self._positions: list[SourcePosition] = []
+        """The ends of the copies with their source epochs, at the last look."""
 
     async def run(self, names: Sequence[str]) -> Promotion:
         """Promote the topics, or none of them. Raises PromotionRefusedError, MirrorError and PenstockError."""
@@ -309,6 +312,7 @@ class PromotionJob:
             if copy.bounds is not None and copy.bounds.high_watermark != copy.end:
                 end = copy.bounds.high_watermark
                 _refuse([f"{_name(partition)} ends at {end} at the source, and at {copy.end} here. Try again"])
+        self._positions = [copy.position for copy in copies.values()]
         return ""
 
     async def _open(self, topic: TargetTopic, ends: Ends) -> None:
@@ -334,11 +338,25 @@ class PromotionJob:
     async def _look_for_late_records(self, topics: Sequence[TargetTopic], ends: Ends) -> None:
         await self._clock.sleep_ms(min(LOOK_MS, self._options.quiet_ms))
         try:
-            growth = list(_growth(ends, await self._source_ends(topics)))
+            growth = _growth(ends, await self._source_ends(topics))
+            self.result.late = [f"{one} during the promotion: those records are not here" for one in growth]
+            if not self.result.late:
+                await self._persist(self._look_for_divergence, "it does not show its history", "Compare both sides")
         except MirrorError as error:
             self.result.late = [f"the source could not be asked for late records: {error}"]
-        else:
-            self.result.late = [f"{one} during the promotion: those records are not here" for one in growth]
+
+    async def _look_for_divergence(self) -> str:
+        """A log may have been cut, and have grown to the same end (rule 61). Return what has failed for now."""
+        late: dict[str, str] = {}
+        for position, _, bounds, fault in await self._source.inspect(self._positions):
+            name = _name(position.partition)
+            if fault is not None and fault.kind is SourceFaultKind.DIVERGED:
+                text = f"{name} has got other records at the source during the promotion: those records are not here"
+                late.setdefault(position.partition.topic, f"{text} ({fault.message})")
+            elif fault is not None and bounds is None:
+                return f"{name}: {fault.message}"
+        self.result.late = list(late.values())
+        return ""
 
 
 def _refuse(reasons: Sequence[str]) -> None:

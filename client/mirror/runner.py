@@ -1,7 +1,7 @@
 """A running mirror: takes the wanted topics, and keeps their settings, partitions, schemas and offsets up to date.
 
-It takes a topic by replacing its token (rule 63), and only from nobody, from itself, or from the process that had it
-when this one started. So of two mirrors the later one wins, and the earlier one ends.
+It takes a topic by replacing its token (rule 63). The topics that it finds at its start it takes once from whoever has
+them; after that, only from nobody or from itself. So of two mirrors the later one wins, and the earlier one ends.
 """
 
 from collections import Counter
@@ -14,6 +14,7 @@ from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.errors import MirrorError, MirrorReplacedError, SourceUnavailableError
 from penstock.client.mirror.groups import GroupOffsetFollower
+from penstock.client.mirror.partition import PartitionStop
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceTopic
 from penstock.client.mirror.target import MirrorTarget
@@ -121,8 +122,9 @@ class MirrorRunner:
         self._copier: RecordCopier | None = None
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
-        self._inherited: set[str] | None = None
-        """The tokens that topics had at the start."""
+        self._untaken: set[str] | None = None
+        """The topics of the start that it has not had yet. Their tokens do not tell whether a process is later: the
+        first answer may be old, and the request of a killed process may still take effect."""
         self._configs: dict[bytes, topic_service_pb2.TopicConfig] = {}
         """By topic id: the settings that this process has given."""
         self._troubled_ms: dict[str, int] = {}
@@ -180,9 +182,9 @@ class MirrorRunner:
         present = await self._target.topics()  # first: a copy that is newer than the source's list would seem gone
         cluster = await self._source.describe(selection.wants)
         plans = plan_topics(cluster, present, selection)
-        if self._inherited is None:
+        if self._untaken is None:
             check_names(selection, plans, cluster)
-            self._inherited = {topic.setting.token for topic in present.values() if topic.mirror}
+            self._untaken = {plan.name for plan in plans if plan.action is not TopicAction.SKIP}
         own = [plan for plan in plans if self._is_own(plan)]
         self._let_go(copier, own, present)
         self._tell_of_others(plans)
@@ -214,7 +216,7 @@ class MirrorRunner:
         if plan.action is not TopicAction.CONTINUE or plan.present is None:
             return plan.action is TopicAction.CREATE
         token = plan.present.setting.token
-        return not token or token.startswith(self._prefix) or token in (self._inherited or ())
+        return not token or token.startswith(self._prefix) or plan.name in (self._untaken or ())
 
     def _let_go(self, copier: RecordCopier, own: Sequence[TopicPlan], present: dict[str, TargetTopic]) -> None:
         for name in sorted(copier.topics.keys() - {plan.name for plan in own if plan.present is not None}):
@@ -239,11 +241,12 @@ class MirrorRunner:
         topic, source = plan.present, plan.source
         if topic is not None:
             topic = await self._take(copier, topic)
-            copier.hold(topic, source, plan.stop)
+            self._hold(copier, topic, source, plan.stop)
         if source is None:
             return
         if topic is None:
             topic = await self._create(plan.name, source, cluster_id, machines)
+            self._hold(copier, topic, source)
         topic = await self._target.grow(topic, source.partitions)
         copier.hold(topic, source)
         self._messages.say("notes", plan.name, "\n".join(f"topic {plan.name}: {note}" for note in source.notes))
@@ -251,6 +254,13 @@ class MirrorRunner:
         if self._configs.get(topic.topic_id) != config:
             await self._target.set_config(topic, config)
             self._configs[topic.topic_id] = config
+
+    def _hold(
+        self, copier: RecordCopier, topic: TargetTopic, source: SourceTopic | None, stop: PartitionStop | None = None
+    ) -> None:
+        copier.hold(topic, source, stop)
+        if self._untaken is not None:
+            self._untaken.discard(topic.name)
 
     async def _take(self, copier: RecordCopier, topic: TargetTopic) -> TargetTopic:
         """Each hold has a token of its own, so that what an earlier one has sent is refused."""

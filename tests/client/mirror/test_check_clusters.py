@@ -10,6 +10,7 @@ from penstock.client.mirror.check import CheckVerdict, check_partitions, pairs_o
 from penstock.client.mirror.copier import CopyOptions
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
@@ -130,3 +131,18 @@ async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(nodes, si
     await sites.mirror("ran-away", "ran-away", CopyOptions(accepts_gap=True))
     (result,) = await sites.check("ran-away")
     assert (result.verdict, result.start, result.equal_records) == (CheckVerdict.EQUAL, 3, 1)
+
+
+async def test_a_copy_that_ends_with_such_a_gap_can_be_promoted(nodes, sites):
+    there = nodes[0].bootstrap
+    async with opened(there) as (admin, _):
+        await admin.create_topic("emptied")
+        await write(there, "emptied", [b"copied"])
+        await sites.mirror("emptied", "emptied")
+        await asyncio.to_thread(restart, nodes[0])
+        await write(there, "emptied", [b"deleted", b"deleted"])
+        await admin.trim_topic("emptied", {0: 3})
+    async with opened(there) as (_, source):
+        options = PromotionOptions(quiet_ms=0, records=CopyOptions(accepts_gap=True))
+        promotion = await PromotionJob(source, sites.target, options, lambda _: None).run(["emptied"])
+    assert (promotion.ends, promotion.late) == ({"emptied": [3]}, [])

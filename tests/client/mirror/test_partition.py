@@ -59,7 +59,7 @@ class Copy:
         request = self.core.next_request(self.now_ms, 1000)
         if isinstance(request, SaveState):
             self.state.MergeFrom(request.state or pb.MirrorPartitionState())
-            self.core.on_saved(self.state, self.now_ms)
+            self.core.on_saved(self.state)
             return "state?" if request.state is None else f"epoch {self.state.source_epoch}"
         if request is None:
             return None
