@@ -49,7 +49,7 @@ def _topic(topic: Any) -> TopicMetadata:
         {one.partition_index: PartitionLeader(one.leader_id, one.leader_epoch) for one in topic.partitions},
         min((len(one.replica_nodes) for one in topic.partitions), default=0),  # one that moves has more
         topic.is_internal,
-        not isinstance(rights, set) or _READ in rights,
+        not rights or _READ in rights,  # Kafka 2.4 sends no rights as an empty set; a told one has DESCRIBE
     )
 
 

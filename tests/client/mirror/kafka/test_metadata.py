@@ -1,6 +1,10 @@
 """Which of several brokers' answers counts."""
 
-from penstock.client.mirror.kafka.metadata import ClusterMetadata, PartitionLeader, TopicMetadata, merged
+from types import SimpleNamespace
+
+import pytest
+
+from penstock.client.mirror.kafka.metadata import ClusterMetadata, PartitionLeader, TopicMetadata, merged, metadata_of
 from penstock.protocol.address import Address
 
 ONE, TWO = Address("one", 1), Address("two", 2)
@@ -38,3 +42,10 @@ def test_a_broker_that_another_does_not_list_is_not_believed():
     fresh = ClusterMetadata({2: TWO}, {"t": topic(b"b", (2, 0))})
     stale = ClusterMetadata(BOTH, {"t": topic(b"a", (1, 4)), "gone": topic(b"c", (1, 0))})
     assert merged({ONE: stale, TWO: fresh}, stale.topics) == fresh
+
+
+@pytest.mark.parametrize(("rights", "is_readable"), [(None, True), (set(), True), ({3, 8}, True), ({8}, False)])
+def test_a_topic_is_readable_unless_the_broker_tells_rights_without_read(rights, is_readable):
+    fields = {"error_code": 0, "topic_id": None, "partitions": [], "is_internal": False}
+    response = SimpleNamespace(brokers=[], topics=[SimpleNamespace(name="t", authorized_operations=rights, **fields)])
+    assert metadata_of(response).topics["t"].is_readable is is_readable
