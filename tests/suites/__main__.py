@@ -31,6 +31,7 @@ from tests.suites import (
 from tests.suites.applications import debezium, flink, mirror_maker, quix
 from tests.suites.churn import suite as churn
 from tests.suites.known import Comparison, Known, compare, parse
+from tests.suites.move import suite as move
 from tests.suites.results import Outcome, Result
 
 LIST = Path(__file__).with_name("known-differences.txt")
@@ -48,6 +49,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "flink": flink.run,
     "quix-streams": quix.run,
     "mirror-maker": mirror_maker.run,
+    "kafka-move": move.run,
     "h2spec": grpc_judges.run_h2spec,
     "grpc-interop": grpc_judges.run_interop,
 }

@@ -72,12 +72,19 @@ def cluster(
 @contextmanager
 def kafka(folder: Path, settings: Mapping[str, str]) -> Iterator[str]:
     """Run one broker of Kafka with its files in a folder, and return its address."""
-    nodes = config.make_nodes(folder, free_ports(2))
+    with kafka_cluster(folder, settings, 1) as brokers:
+        yield brokers.bootstrap
+
+
+@contextmanager
+def kafka_cluster(folder: Path, settings: Mapping[str, str], count: int) -> Iterator[Brokers]:
+    """Run `count` brokers of Kafka with their files in a folder."""
+    nodes = config.make_nodes(folder, free_ports(2 * count))
     brokers = Brokers(nodes, BROKER_JVM)
     try:
         brokers.format(lambda node: {**config.broker_properties(node, nodes, synced=False), **settings})
         brokers.launch()
-        yield brokers.bootstrap
+        yield brokers
     finally:
         brokers.kill()
 

@@ -55,11 +55,12 @@ class Brokers:
         self._processes = {}
 
     def launch(self) -> None:
-        """Start the brokers and wait until they are ready. Raises RuntimeError, TimeoutError."""
+        """Start the brokers that do not run, and wait until all are ready. Raises RuntimeError, TimeoutError."""
         from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
 
         for node in self._nodes:
-            self._processes[node.name] = self._spawn(node, config.MAIN, [str(_properties_path(node))])
+            if node.name not in self._processes:
+                self._processes[node.name] = self._spawn(node, config.MAIN, [str(_properties_path(node))])
         deadline = time.monotonic() + START_TIMEOUT_S
         for node in self._nodes:
             while not _listens(node):
@@ -81,6 +82,12 @@ class Brokers:
         for process in self._processes.values():
             process.wait()
         self._processes = {}
+
+    def kill_one(self, node_id: int) -> None:
+        """Kill one broker. `launch` starts it again."""
+        process = self._processes.pop(next(node.name for node in self._nodes if node.node_id == node_id))
+        process.kill()
+        process.wait()
 
     def end_in_order(self) -> None:
         """Stop the brokers so that they can be launched again."""

@@ -12,6 +12,7 @@ from benchmarks.system import UnavailableError
 
 HERE = Path(__file__).parent
 POM = HERE / "pom.xml"
+CONNECT_POM = HERE / "connect.xml"
 CACHE = HERE.parents[1] / ".cache"
 OLDEST_JAVA = 17
 """Kafka 4 brokers need this version."""

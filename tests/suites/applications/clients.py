@@ -32,6 +32,10 @@ class Clients:
         new = NewTopic(topic, PARTITIONS, config=dict(settings or {}))
         self._admin.create_topics([new], request_timeout=CALL_TIMEOUT_S)[topic].result()
 
+    def topics(self) -> set[str]:
+        """Return the names of all topics."""
+        return set(self._admin.list_topics(timeout=CALL_TIMEOUT_S).topics)
+
     def leaders(self, topic: str) -> dict[int, int]:
         """Return the leader of each partition; nothing if there is no such topic. Never creates it."""
         found = self._admin.list_topics(timeout=CALL_TIMEOUT_S).topics.get(topic)
@@ -83,9 +87,28 @@ class Clients:
 
         return arrived
 
-    def read(self, topic: str) -> list[Message]:
-        """Read all committed records of a topic anew. Raises StalledError."""
+    def bounds(self, topic: str) -> list[tuple[int, int]]:
+        """Return the start and the end of each partition."""
         consumer = self._consumer()
+        try:
+            partitions = [TopicPartition(topic, number) for number in range(PARTITIONS)]
+            return [consumer.get_watermark_offsets(partition, CALL_TIMEOUT_S) for partition in partitions]
+        finally:
+            consumer.close()
+
+    def delete_records(self, topic: str, below: int) -> None:
+        """Move the start of each partition to this offset."""
+        partitions = [TopicPartition(topic, number, below) for number in range(PARTITIONS)]
+        for deleted in self._admin.delete_records(partitions, request_timeout=CALL_TIMEOUT_S).values():
+            deleted.result()
+
+    def delete(self, topic: str) -> None:
+        """Delete a topic."""
+        self._admin.delete_topics([topic], request_timeout=CALL_TIMEOUT_S)[topic].result()
+
+    def read(self, topic: str, isolation: str = "read_committed") -> list[Message]:
+        """Read all records of a topic anew. Raises StalledError."""
+        consumer = self._consumer(isolation=isolation)
         records, deadline = [], time.monotonic() + WAIT_TIMEOUT_S
         try:
             unfinished = self._assign(consumer, topic)
@@ -108,8 +131,8 @@ class Clients:
         consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in partitions])
         return partitions
 
-    def _consumer(self, group: str = "suite") -> Consumer:
-        reading = {"isolation.level": "read_committed", "enable.partition.eof": True, "enable.auto.commit": False}
+    def _consumer(self, group: str = "suite", isolation: str = "read_committed") -> Consumer:
+        reading = {"isolation.level": isolation, "enable.partition.eof": True, "enable.auto.commit": False}
         return Consumer({**self._settings, **reading, "group.id": group})
 
 

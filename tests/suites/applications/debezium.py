@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from confluent_kafka import Message
 
+from benchmarks.peers.kafka.jars import CONNECT_POM
 from penstock.client.local.ports import free_ports
 from tests.suites import running
 from tests.suites.applications import judge, postgres
@@ -101,7 +102,7 @@ class Worker:
 
     def __init__(self, harness: Harness, bootstrap: str) -> None:
         """Start it. Raises UnavailableError."""
-        libraries, plugin = kafka_jars(HERE / "connect.xml"), fetch_jars(HERE / "debezium.xml")
+        libraries, plugin = kafka_jars(CONNECT_POM), fetch_jars(HERE / "debezium.xml")
         self._url = f"http://127.0.0.1:{free_ports(1)[0]}"
         (harness.folder / "plugins").mkdir()
         (harness.folder / "plugins" / "debezium").symlink_to(plugin)

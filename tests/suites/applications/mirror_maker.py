@@ -7,10 +7,11 @@ from collections.abc import Hashable, Iterable
 
 from confluent_kafka import Message
 
+from benchmarks.peers.kafka.jars import CONNECT_POM
 from tests.suites import running
 from tests.suites.applications import judge
 from tests.suites.applications.clients import PARTITIONS, WEEK_MS, Clients, number_in_key
-from tests.suites.applications.harness import HERE, Harness, Load, kafka_jars, kill_node, play
+from tests.suites.applications.harness import Harness, Load, kafka_jars, kill_node, play
 from tests.suites.results import Result
 
 TOPICS = {
@@ -41,7 +42,7 @@ def run() -> list[Result]:
 
 
 def _scenario(harness: Harness) -> None:
-    libraries = kafka_jars(HERE / "connect.xml")
+    libraries = kafka_jars(CONNECT_POM)
     kafka_jars()
     kafka = harness.enter_context(running.kafka(harness.folder, {"min.insync.replicas": "1"}))
     cluster = harness.enter_context(running.cluster(nodes=3))

@@ -6,7 +6,7 @@
     <groupId>penstock.benchmarks</groupId>
     <artifactId>kafka-jars</artifactId>
     <version>1</version>
-    <relativePath>../../../benchmarks/peers/kafka/pom.xml</relativePath>
+    <relativePath>pom.xml</relativePath>
   </parent>
   <artifactId>connect</artifactId>
   <packaging>pom</packaging>
