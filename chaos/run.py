@@ -36,8 +36,8 @@ from penstock.chaos.history import HistoryError, Recorder, entries
 from penstock.chaos.local import LocalOptions
 from penstock.chaos.measure import measure
 from penstock.chaos.mirror import checker as mirror_checker
-from penstock.chaos.mirror.options import SOURCE, TARGET
 from penstock.chaos.mirror.steps import MirrorSteps
+from penstock.chaos.mirror_options import SOURCE, TARGET
 from penstock.chaos.mounts import MountError
 from penstock.chaos.nemesis import Nemesis
 from penstock.chaos.programs import prepare

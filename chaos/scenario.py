@@ -7,7 +7,7 @@ from penstock.chaos import machines
 from penstock.chaos.disks import DEFAULT_BYTES, DiskKind
 from penstock.chaos.faults import registry
 from penstock.chaos.member.plan import WorkerClient
-from penstock.chaos.mirror.options import MirrorOptions
+from penstock.chaos.mirror_options import MirrorOptions
 from penstock.chaos.plan import Profile, Range
 from penstock.chaos.programs import prepare
 from penstock.chaos.workload import (

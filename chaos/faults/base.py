@@ -1,5 +1,6 @@
 """Defines faults. A fault is drawn from a seed (pure), injected, and healed. Then it says whether it had an effect."""
 
+import asyncio
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,7 +12,7 @@ from penstock.chaos.cluster import Cluster
 if TYPE_CHECKING:
     from penstock.chaos.disks import Disks
     from penstock.chaos.links import Links
-    from penstock.chaos.mirror.site import MirrorSite
+    from penstock.chaos.mirror_processes import MirrorService
     from penstock.chaos.roles import Roles
 
 Params = Mapping[str, Any]
@@ -54,6 +55,19 @@ class Site:
     """The names of the workload's queues."""
     mirror: "MirrorSite | None" = None
     """None: the run has one cluster."""
+
+
+@dataclass(slots=True)
+class MirrorSite:
+    """Two clusters, and the mirror between them."""
+
+    clusters: Mapping[str, Site]
+    """By their names. The mirror alone uses the links that the nodes advertise."""
+    service: "MirrorService"
+    lost: set[str] = field(default_factory=set)
+    """Clusters whose nodes no fault may start again."""
+    starting: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while a fault may start nodes, and while a cluster is lost."""
 
 
 @dataclass(frozen=True, slots=True)

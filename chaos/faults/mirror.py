@@ -8,14 +8,13 @@ from typing import ClassVar
 
 from penstock.chaos import toxics
 from penstock.chaos.faults import process
-from penstock.chaos.faults.base import Effect, Fault, FaultError, Hit, Injected, Params, Shape, Site
+from penstock.chaos.faults.base import Effect, Fault, FaultError, Hit, Injected, MirrorSite, Params, Shape, Site
 from penstock.chaos.faults.disturbed import CutLinks, Cutting, Strain, StrainedLinks, both_ways, links_of, new_owner
 from penstock.chaos.faults.targets import named
 from penstock.chaos.links import Cut, Link, Links
 from penstock.chaos.local import ANY_HOST
-from penstock.chaos.mirror.options import SOURCE, TARGET
-from penstock.chaos.mirror.processes import MirrorService
-from penstock.chaos.mirror.site import MirrorSite
+from penstock.chaos.mirror_options import SOURCE, TARGET
+from penstock.chaos.mirror_processes import MirrorService
 from penstock.chaos.toxics import BOTH, Stream
 
 NO_MIRROR = "there is a mirror only in the scenarios `mirror` and `mirror-failover`"

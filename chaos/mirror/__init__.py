@@ -1,7 +1,8 @@
 """Scenarios with two clusters, between which `penstock mirror` runs as a program. Nothing here imports its code.
 
-`steps` has the sequence of a run, `clients` and `reading` its load and observations, `processes` and `commands` the
-program, and `checker` the anomalies. The faults are in penstock.chaos.faults.mirror.
+`steps` has the sequence of a run, `clients` and `reading` its load and observations, `commands` the program's
+arguments, and `checker` the anomalies. The faults are in penstock.chaos.faults.mirror, and the program's processes in
+penstock.chaos.mirror_processes.
 
 The history is that of penstock.chaos.history. A client's host is the name of its cluster, `source` or `target`. Senders
 and transactors write the same entries as with one cluster. These writes are added:

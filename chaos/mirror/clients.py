@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Iterable
 
 from penstock.chaos.history import payload, value_of
-from penstock.chaos.mirror.options import SOURCE, TARGET
+from penstock.chaos.mirror_options import SOURCE, TARGET
 from penstock.chaos.workload.options import ORDERS, Access, Members
 from penstock.chaos.workload.process import Common, Process, WorkloadError
 from penstock.client import Admin, CommitPoint, Consumer, PenstockError, Producer, Record, TopicPartition

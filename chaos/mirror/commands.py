@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-from penstock.chaos.mirror.options import MirrorOptions
+from penstock.chaos.mirror_options import MirrorOptions
 from penstock.chaos.workload.process import WorkloadError
 
 DONE = (0, 10)

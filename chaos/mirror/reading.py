@@ -10,7 +10,7 @@ import grpc
 from penstock.chaos.cluster import Cluster
 from penstock.chaos.history import value_of
 from penstock.chaos.mirror.clients import RETRY_S, admin_of
-from penstock.chaos.mirror.options import TARGET
+from penstock.chaos.mirror_options import TARGET
 from penstock.chaos.workload.options import COMPACTED, Access
 from penstock.chaos.workload.process import Common, FinalReadError, Process
 from penstock.client import Admin, Consumer, PenstockError, Record, TopicPartition

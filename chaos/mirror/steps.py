@@ -19,16 +19,16 @@ from typing import Any, TypeVar
 
 from penstock.chaos.cluster import Action
 from penstock.chaos.faults import registry
+from penstock.chaos.faults.base import MirrorSite
 from penstock.chaos.faults.targets import do_all, start_missing, until_healthy
 from penstock.chaos.history import Recorder
 from penstock.chaos.links import Link
 from penstock.chaos.local import ANY_HOST
 from penstock.chaos.mirror.clients import RETRY_S, Clients, CopiedTrimmer, Prober, SoleMember, admin_of
 from penstock.chaos.mirror.commands import DONE, MirrorCommands, stated_ends
-from penstock.chaos.mirror.options import SOURCE, TARGET, MirrorOptions
-from penstock.chaos.mirror.processes import MirrorProcess, MirrorProcesses, MirrorService
 from penstock.chaos.mirror.reading import TargetWatcher, WholeLogReader
-from penstock.chaos.mirror.site import MirrorSite
+from penstock.chaos.mirror_options import SOURCE, TARGET, MirrorOptions
+from penstock.chaos.mirror_processes import MirrorProcess, MirrorProcesses, MirrorService
 from penstock.chaos.nemesis import Nemesis
 from penstock.chaos.plan import Plan, waves
 from penstock.chaos.scenario import Scenario

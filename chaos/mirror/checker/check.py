@@ -11,7 +11,7 @@ from penstock.chaos.checker.verdict import Anomaly, Verdict
 from penstock.chaos.history import entries
 from penstock.chaos.mirror.checker import groups, promotion, records
 from penstock.chaos.mirror.checker.facts import MirrorFacts, facts_of
-from penstock.chaos.mirror.options import SOURCE, TARGET
+from penstock.chaos.mirror_options import SOURCE, TARGET
 
 
 class Check(Protocol):

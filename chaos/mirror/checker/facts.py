@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from penstock.chaos.checker.verdict import Anomaly, Operation
 from penstock.chaos.history import Entry, HistoryError, host_of
-from penstock.chaos.mirror.options import SOURCE, TARGET
+from penstock.chaos.mirror_options import SOURCE, TARGET
 
 Partition = tuple[str, int]
 COMMITTED, UNCOMMITTED = "read_committed", "read_uncommitted"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from penstock.chaos.checker.verdict import Anomaly
 from penstock.chaos.history import host_of
 from penstock.chaos.mirror.checker.facts import COMMITTED, Call, MirrorFacts, Partition, anomaly, operation_of
-from penstock.chaos.mirror.options import TARGET
+from penstock.chaos.mirror_options import TARGET
 
 
 class GroupSkips:

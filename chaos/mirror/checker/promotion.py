@@ -5,7 +5,7 @@ from typing import Any
 
 from penstock.chaos.checker.verdict import Anomaly
 from penstock.chaos.mirror.checker.facts import Call, MirrorFacts, Partition, Write, anomaly, operation_of
-from penstock.chaos.mirror.options import SOURCE, TARGET
+from penstock.chaos.mirror_options import SOURCE, TARGET
 
 
 class EarlyWrite:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from penstock.chaos.checker.verdict import Anomaly
 from penstock.chaos.mirror.checker.facts import UNCOMMITTED, Known, MirrorFacts, Partition, Stored, anomaly
-from penstock.chaos.mirror.options import SOURCE, TARGET
+from penstock.chaos.mirror_options import SOURCE, TARGET
 
 TRIMMED, COMPACTED, BEYOND, MISSING = "trimmed", "compacted", "lost with the source", "missing"
 
