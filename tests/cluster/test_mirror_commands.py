@@ -15,6 +15,7 @@ import pytest
 from penstock.client import Acl, PenstockError, TopicPartition, blocking
 from penstock.client.cli import run
 from penstock.client.mirror.target import MirrorTarget
+from penstock.protocol.reasons import Reason
 from penstock.testing import LocalBroker
 from tests.docs.repository import ROOT
 
@@ -166,6 +167,24 @@ def test_schemas_and_acls_come_along_and_a_late_record_is_told(sites, monkeypatc
             admin.register_schema("words", '"string"', format="avro")
         assert sites.json(f"promote --schemas {source}")["schemas_released"]
         assert admin.register_schema("words", '"string"', format="avro").id > schema_id
+
+
+@pytest.mark.parametrize("how", ["--quiet-time 0", "--force --yes"])
+def test_a_promotion_shows_its_ends_even_if_the_cluster_fails_right_after_it(sites, how, monkeypatch):
+    """A second call could not show them: the topic is no longer mirrored."""
+    topic, source = sites.filled_topic(), f"--from {sites.source.bootstrap}"
+    with sites.mirror(f"{source} --topics {topic}"):
+        sites.text(f"status {topic} --wait --timeout 100")
+    list_brokers = MirrorTarget.list_brokers
+
+    async def only_while_mirrored(target):
+        if not (await target.topics())[topic].mirror:
+            raise PenstockError(Reason.NOT_SERVING, "no broker served the call")
+        return await list_brokers(target)
+
+    monkeypatch.setattr(MirrorTarget, "list_brokers", only_while_mirrored)
+    shown = sites.json(f"promote {topic} {source} {how}")
+    assert (shown["partitions"][0]["end"] if shown.get("forced") else shown["ends"][topic][0]) == 10
 
 
 def test_a_later_mirror_takes_over_and_the_earlier_one_does_not_fight(sites):

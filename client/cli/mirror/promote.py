@@ -113,6 +113,7 @@ async def _promote(
 ) -> int:
     names, present = await choice.names(target), await target.topics()
     known = present.keys() | {topic.setting.origin.topic for topic in present.values() if topic.mirror}
+    here = await ClientAddresses.of(target)  # first: a later failure would hide the ends for good
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
@@ -132,7 +133,6 @@ async def _promote(
     promoted = sorted(set(names) - set(result.not_mirrored))
     try:
         registry = await _release(settings, target, choice)
-        here = await ClientAddresses.of(target)
     except PenstockError:
         _tell_of_part(list(result.ends), result.late)
         raise
@@ -240,13 +240,14 @@ def _force(settings: Settings, choice: _Choice) -> int:
 
     async def act(target: MirrorTarget) -> int:
         job = ForcedPromotionJob(target, int(settings.timeout_s * 1000), say)
+        here = await ClientAddresses.of(target)  # first, as above
         try:
             await job.run(names)
             registry = await _release(settings, target, choice)
         except (MirrorError, PenstockError):
             _tell_of_part(job.result.promoted)
             raise
-        _show_forced(settings, job.result, registry, await ClientAddresses.of(target))
+        _show_forced(settings, job.result, registry, here)
         return EXIT_OK
 
     if (code := with_target(settings, look)) != EXIT_OK or settings.dry_run:
