@@ -318,6 +318,7 @@ class Broker:
                 partial(create_internal_topic, self._client, self._view),
                 self._producer_ids,
                 wall,
+                self._raft.barrier,
             )
         )
         stack.callback(self._transactions.close)

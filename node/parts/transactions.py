@@ -31,6 +31,7 @@ from penstock.node.partitions.transaction_ports import (
     TransactionKey,
     TransactionRegistrationStatus,
 )
+from penstock.node.requests.closed_topics import ends_without_marker
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.coordination.router import CoordinatorRequestRouter
 from penstock.node.services.coordination.transaction_service import (
@@ -91,6 +92,8 @@ class TransactionSubsystemDependencies:
     """Creates an internal topic. Returns once this node knows it."""
     producer_ids: ProducerIdManager
     wall: RetentionClock
+    barrier: Callable[[float], Awaitable[int]]
+    """RaftNode.barrier."""
 
 
 class TransactionSubsystem:
@@ -238,6 +241,8 @@ class TransactionSubsystem:
             else:
                 ended.set_exception(error)
 
+        if await ends_without_marker(self._parts.locator, self._parts.barrier, participant, transaction):
+            return True
         partition = self._parts.locator.leader_of(participant.topic_id, participant.partition)
         partition.end_transaction(transaction, committed, done)
         return await ended

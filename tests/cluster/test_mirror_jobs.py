@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from penstock.client import Consumer, NewRecord, Producer, TopicPartition
+from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.mirror import runner as runners
 from penstock.client.mirror.copier import CopyOptions
@@ -320,3 +320,23 @@ async def test_a_copy_that_was_overdue_is_promoted_only_if_it_has_missed_no_tomb
     else:
         assert (await sites.promote()).ends == {sites.name: [4]}
         assert any("comparing the keys" in told for told in sites.told)
+
+
+@pytest.mark.parametrize("is_mirrored", [True, False])
+async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_mirrored):
+    if is_mirrored:
+        async with sites.mirror():
+            await sites.reaches(0)
+    else:
+        await sites.target.create_topic(sites.name, 1, config={"restoring": "nightly"})
+    times = {"delivery_timeout_ms": 1000, "request_timeout_ms": 500}
+    async with Producer(sites.here, transactional_id=sites.name, **times) as early:
+        with pytest.raises(PenstockError):
+            async with early.transaction() as transaction:
+                await (await transaction.send(sites.name, b"early"))
+
+    async def has_ended():
+        return (await sites.target.describe_transaction(sites.name)).state in {"aborted", "empty"}
+
+    await until(has_ended)
+    assert await sites.target.log_ends([(await sites.target.topics())[sites.name]]) == {(sites.name, 0): 0}
