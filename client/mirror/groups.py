@@ -137,6 +137,31 @@ async def copy_groups(
     return results
 
 
+async def copy_moved_groups(
+    source: MirrorSource, target: MirrorTarget, topics: Collection[TargetTopic], results: Sequence[GroupOffsetCopy]
+) -> list[GroupOffsetCopy]:
+    """Try those offsets again that were kept, as final ones. Return all results.
+
+    A group may have been moved, and then have gone on at the source. Its offsets are read again first: the former
+    ones may be older than the move.
+    """
+    kept = {(one.group_id, one.partition) for one in results if one.is_kept}
+    if not kept:
+        return list(results)
+    names = {partition.topic for _, partition in kept}
+    here = {topic.setting.origin.topic: topic for topic in topics if topic.name in names}
+    groups = []
+    for group in await source.groups(sorted({group_id for group_id, _ in kept})):
+        offsets = {
+            at: committed
+            for at, committed in group.offsets.items()
+            if at.topic in here and (group.group_id, TopicPartition(here[at.topic].name, at.partition)) in kept
+        }
+        groups.append(SourceGroup(group.group_id, group.members, offsets))
+    copies = await compare_partitions(source, target, here.values())
+    return [one for one in results if not one.is_kept] + await copy_groups(target, groups, copies, final=True)
+
+
 def may_pass(error: PenstockError) -> bool:
     """Return whether the refusal of an offset may be gone at the next attempt."""
     passing = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
@@ -166,13 +191,15 @@ class GroupOffsetFollower:
         groups = [self._changed(group, by_source) for group in await self._source.groups(None)] if topics else []
         names = sorted({partition.topic for group in groups for partition in group.offsets})
         copies = await compare_partitions(self._source, self._target, [by_origin[name] for name in names])
-        refused = []
-        for one in await copy_groups(self._target, groups, copies, final=False):
+        for group in groups:  # whatever fails, they may be replaced here now, and the group may come back to them
+            for at in group.offsets:
+                self._copied.pop((group.group_id, by_source[at.topic], at.partition), None)
+        results, refused = await copy_groups(self._target, groups, copies, final=False), []
+        for one in await copy_moved_groups(self._source, self._target, topics, results):
             key = one.group_id, tokens[one.partition.topic], one.partition.partition
-            self._copied.pop(key, None)  # it may be replaced here now, and the group may come back to it
             if one.error is None and one.offset == one.source.offset:
                 self._copied[key] = one.source
-            elif one.error and not may_pass(one.error) and one.error.reason is not Reason.GROUP_NOT_EMPTY:
+            elif one.error and not may_pass(one.error):
                 refused.append(one)
         return refused
 

@@ -16,6 +16,7 @@ from penstock.client.mirror.groups import (
     PartitionCopy,
     compare_partitions,
     copy_groups,
+    copy_moved_groups,
     may_pass,
     with_distinct_origins,
 )
@@ -279,14 +280,17 @@ class PromotionJob:
 
     async def _copy_groups(self, ends: Ends) -> str:
         """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""
+        source, target, topics = self._source, self._target, self._topics.values()
         try:
-            groups = await self._source.groups(None)
+            readers = [one.group_id for one in await source.groups(None) if not ends.keys().isdisjoint(one.offsets)]
+            groups = await source.groups(readers)
+            copies = await compare_partitions(source, target, topics)
+            if why := _not_compared(copies, ends):
+                return why
+            results = await copy_groups(target, groups, copies, final=False)
+            results = await copy_moved_groups(source, target, topics, results)
         except SourceUnavailableError as error:
             return str(error)
-        copies = await compare_partitions(self._source, self._target, self._topics.values())
-        if why := _not_compared(copies, ends):
-            return why
-        results = await copy_groups(self._target, groups, copies, final=False)
         errors = {one.group_id: one.error for one in results if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
@@ -294,7 +298,6 @@ class PromotionJob:
         self.result.notes += [
             f"group {group_id!r} keeps its offsets here: {error.message}"
             for group_id, error in sorted(errors.items())
-            if error.reason is not Reason.GROUP_NOT_EMPTY
         ]
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
         return ""

@@ -112,7 +112,10 @@ class SourceGroup:
     """Counted before the offsets were read."""
     offsets: Mapping[TopicPartition, SourceOffset]
     is_settled: bool = True
-    """No undecided transaction has offsets for the group, and `offsets` are all. If not, some may be left out."""
+    """No undecided transaction has offsets for the group, and `offsets` are all. If not, some may be left out.
+
+    It holds only for a group that was asked for by its id.
+    """
 
 
 class MirrorSource(Protocol):

@@ -340,3 +340,29 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
 
     await until(has_ended)
     assert await sites.target.log_ends([(await sites.target.topics())[sites.name]]) == {(sites.name, 0): 0}
+
+
+async def test_a_group_that_reads_another_topic_here_gets_its_offsets(sites):
+    await sites.target.create_topic("other", 1)
+    await sites.write(3)
+    await sites.admin.alter_offsets("both", {TopicPartition(sites.name, 0): 1})
+    async with Consumer(sites.here, group="both", topics=["other"]) as consumer:
+        while not consumer.assignment():
+            await consumer.poll(1, timeout=0.1)
+        async with sites.mirror():
+            await sites.reaches(3)
+            assert (await sites.promote()).groups == ["both"]
+        assert (await sites.target.group_offsets("both"))[TopicPartition(sites.name, 0)].offset == 1
+
+
+async def test_a_group_that_was_moved_and_goes_on_at_the_source_is_followed(sites):
+    partition = TopicPartition(sites.name, 0)
+    await sites.write(9)
+    await sites.admin.alter_offsets("back", {partition: 1})
+    async with sites.mirror():
+        await sites.move("back")
+        await sites.admin.alter_offsets("back", {partition: 5})
+        await sites.has_offset("back", 5)
+    await sites.admin.alter_offsets("back", {partition: 9})
+    await sites.promote()
+    await sites.has_offset("back", 9)

@@ -152,14 +152,14 @@ async def test_copied_offsets_replace_only_what_they_may(nodes: Nodes, via: int)
     assert await after(9, final=True) == (True, 8)
 
 
-async def test_a_group_with_members_and_a_queue_take_no_offsets(nodes: Nodes) -> None:
+async def test_a_group_with_members_takes_offsets_and_a_queue_does_not(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create()
     await mirrored.copy(stored(0, 3))
     await mirrored.offset("reading", 2, metadata="kept")
     member = await Member(nodes, "reading", "m", [mirrored.name]).join()
     await member.has(1)
     assert member.committed == {(mirrored.name, 0): 2}
-    assert reason(await mirrored.offset("reading", 3)) is Reason.GROUP_NOT_EMPTY
+    assert reason(await mirrored.offset("reading", 3)) is None
     await member.stop()
     queues = QueueServiceStub(nodes.channels[1])
     create = queue_service_pb2.CreateQueueRequest(queue="jobs", topics=[mirrored.name])

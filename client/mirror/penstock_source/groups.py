@@ -1,7 +1,7 @@
 """Reads the source's consumer groups, many at a time.
 
 To show that a group is settled, its coordinator waits for open transactions and writes a record without effect. All
-groups are read every few seconds. So then those with members, which cannot move anyway, are not shown to be settled.
+groups are read every few seconds. So only those that are asked for by id are shown to be settled.
 """
 
 from collections.abc import Collection
@@ -29,7 +29,7 @@ async def read_groups(caller: AdminCaller, group_ids: Collection[str] | None) ->
     async def read(group_id: str) -> None:
         try:
             members = listed[group_id] if group_ids is None else await _members(caller, group_id)
-            found[group_id] = await _with_offsets(caller, group_id, members, settled=not listed.get(group_id))
+            found[group_id] = await _with_offsets(caller, group_id, members, settled=group_ids is not None)
         except UnknownGroupError:
             return
 

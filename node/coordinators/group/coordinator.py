@@ -245,7 +245,7 @@ class GroupCoordinator(BaseCoordinator):
         if self._group(request.group_id) is None and has_valid_offset(call.request, self._dependencies.image().topics):
             await self.membership.ensure_group(request.group_id)
             self._check_group(request.group_id)
-        return call.response(await self._committer.begin(call.request, lambda: call))
+        return call.response(await self._committer.begin(call.request, lambda: call, beside_members=True))
 
     async def _outside_stream(
         self,
