@@ -12,7 +12,7 @@ from penstock.v1 import record_pb2
 
 RUN_BATCHES = 2_000
 """A node appends those of one request in one step of its event loop."""
-BATCH_OVERHEAD_BYTES = 200
+BATCH_OVERHEAD_BYTES = 600
 """The memory that a batch takes besides its payload."""
 
 

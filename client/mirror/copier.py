@@ -12,6 +12,7 @@ from typing import TypeVar
 from google.rpc import status_pb2
 
 from penstock.client.errors import error_of
+from penstock.client.mirror.batches import BATCH_OVERHEAD_BYTES
 from penstock.client.mirror.errors import SourceUnavailableError
 from penstock.client.mirror.partition import AppendBatches, PartitionMirrorCore, PartitionStop, SaveState
 from penstock.client.mirror.schema_barrier import SchemaBarrier
@@ -36,6 +37,9 @@ SHORT_WAIT_MS = 10
 GATHER_MS = 20
 """The pause after a small fetch, so that a trickle of records does not cost a request for each."""
 RETRY_MS = 250
+LONGEST_FETCH_RETRY_MS, LONGEST_APPEND_RETRY_MS = 2_000, 20_000
+"""The pause doubles with each failure in a row. After a failed append, the records must be read again."""
+FIRST_PAYLOAD_SHARE = 1 / 16
 TICK_MS = 100
 LEAST_INTERVAL_MS = 1_000
 REPORTS_PER_SECOND = 200
@@ -154,15 +158,20 @@ class RecordCopier:
 
     async def _fetch_from(self, leader: int) -> None:
         """Fetch for as long as a node of the source leads any partition."""
+        payload_share = FIRST_PAYLOAD_SHARE  # of the memory that batches take: small ones are mostly overhead
         while led := [one for one in self.partitions() if self._source.leader_of(one.core.source) == leader]:
             max_bytes = self._fetch_bytes()
             asked, wait_ms = self._wanting(led, max_bytes)
             if not asked:
                 await wait_for_event(self._answered, TICK_MS)
                 continue
-            reads = await self._source.fetch(leader, list(asked), max_bytes, wait_ms)
+            reads = await self._source.fetch(leader, list(asked), round(max_bytes * payload_share), wait_ms)
             size = await self._take([(asked[read.position], read) for read in reads])
-            if size < max_bytes // 8:
+            if size:
+                overhead = BATCH_OVERHEAD_BYTES * sum(len(read.batches) for read in reads)
+                payload_share = max(FIRST_PAYLOAD_SHARE / 2, min(2 * payload_share, 1 - overhead / size))
+            del reads
+            if size < max_bytes // 32:
                 await self._clock.sleep_ms(GATHER_MS)
         self._fetchers.discard(leader)
 
@@ -198,7 +207,7 @@ class RecordCopier:
             size += partition.core.queued_bytes - before
             self._after_answer(partition, read)
             if read.fault is not None and read.fault.kind is not SourceFaultKind.BELOW_START:
-                partition.fetch_ms = now_ms + RETRY_MS
+                partition.fetch_ms = now_ms + _backoff_ms(partition.core.failed_fetches, LONGEST_FETCH_RETRY_MS)
         return size
 
     async def _copy_schemas(self, reads: Sequence[tuple[HeldPartition, SourceRead]]) -> bool:
@@ -314,8 +323,12 @@ class RecordCopier:
             self.on_doubt()
 
     def _fail(self, partition: HeldPartition, error: PenstockError) -> None:
-        partition.core.on_failed(error.message)
-        partition.send_ms = self._clock.monotonic_ms() + RETRY_MS
+        core, now_ms = partition.core, self._clock.monotonic_ms()
+        before = core.failed_appends
+        core.on_failed(error.message)
+        partition.send_ms = now_ms + RETRY_MS
+        if core.failed_appends > before:
+            partition.fetch_ms = now_ms + _backoff_ms(core.failed_appends, LONGEST_APPEND_RETRY_MS)
         self._due[partition] = None
         self._target.refresh_leaders()
 
@@ -348,6 +361,10 @@ class RecordCopier:
             for (partition, _), result in zip(states, results, strict=True):
                 if result.HasField("error"):
                     self._drop_if_lost(partition.topic, error_of(result.error))
+
+
+def _backoff_ms(failures: int, longest_ms: int) -> int:
+    return min(longest_ms, RETRY_MS << min(max(0, failures - 1), 10))
 
 
 def _update(partition: HeldPartition, state: pb.MirrorPartitionState | None) -> pb.MirrorStateUpdate:

@@ -76,19 +76,18 @@ class PartitionMirrorCore:
         """The source's delete.retention.ms. None: it does not compact."""
         self.topic_stop: PartitionStop | None = None
         """Set while the source does not have the topic."""
-        self.start = 0
-        """Of the target's log."""
-        self.end = 0
-        """Of the target's log, as last answered. Committed (rule 64)."""
+        self.start = self.end = 0
+        """Of the target's log, as last answered. The end is committed (rule 64)."""
         self.source_start = self.source_end = 0
         """The start of the source's log and its last stable offset, at the last answer."""
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
-        self.source_trouble = ""
-        self.schema_trouble = ""
-        self.target_trouble = ""
-        """Why the last request failed. Empty: it did not."""
+        self.schema_trouble = self.offsets_trouble = ""
+        """Why schemas, and the offsets of groups, are not copied now."""
+        self.failed_fetches = self.failed_appends = 0
+        """In a row. Questions for an end may succeed while records cannot be read or written, and do not count."""
+        self._source_trouble = self._target_trouble = ""
         self._source_topic_id = source_topic_id
         self._accepts_gap = accepts_gap
         self._knows_end = False
@@ -122,7 +121,7 @@ class PartitionMirrorCore:
     @property
     def trouble(self) -> str:
         """What delays the copy now. Empty: nothing."""
-        return self.target_trouble or self.source_trouble or self.schema_trouble
+        return self._target_trouble or self._source_trouble or self.schema_trouble
 
     @property
     def has_caught_up(self) -> bool:
@@ -143,7 +142,7 @@ class PartitionMirrorCore:
         if self._lag is None:
             return None
         stop = self.stop or self._former_stop
-        problem = self.trouble or (TOMBSTONES_PROBLEM if self.may_lack_tombstones else "")
+        problem = self.trouble or self.offsets_trouble or (TOMBSTONES_PROBLEM if self.may_lack_tombstones else "")
         progress = pb.MirrorProgress(
             end_offset=self.end,
             source_start_offset=self.source_start,
@@ -184,7 +183,13 @@ class PartitionMirrorCore:
 
     def on_fetched(self, read: SourceRead, now_ms: int) -> None:
         """Take an answer of `MirrorSource.fetch`. It is ignored if the position has changed meanwhile."""
-        if read.position != self.position or not self._is_readable(read) or not read.batches:
+        if read.position != self.position:
+            return
+        if read.batches:
+            self.failed_fetches = 0
+        elif read.fault is not None and read.fault.kind is not SourceFaultKind.BELOW_START:
+            self.failed_fetches += 1
+        if not self._is_readable(read) or not read.batches:
             return
         if (rewritten := self._rewritten_offset(read.batches)) is not None:
             self._diverge(f"offset {rewritten} has another leader epoch than before")
@@ -216,9 +221,12 @@ class PartitionMirrorCore:
         if bounds is not None:
             self.source_start, self.source_end = bounds.start, bounds.stable_end
         if fault is None:
-            self.source_trouble, self._former_stop = "", None
+            self._former_stop = None
             if bounds is not None:
                 self._wanted_start = max(self._wanted_start, min(bounds.start, read.position.offset))
+                if self._knows_end and self.end >= bounds.stable_end:
+                    self.failed_fetches = self.failed_appends = 0
+            self._end_troubles(of_source=True, of_target=self._knows_end and self._sent_runs is None)
         elif fault.kind is SourceFaultKind.DIVERGED:
             self._diverge(fault.message)
         elif fault.kind is SourceFaultKind.UNREADABLE:
@@ -227,8 +235,14 @@ class PartitionMirrorCore:
             if read.position == self.position and bounds.start > self._offset:
                 self._on_start_passed(bounds.start)
         else:
-            self.source_trouble = f"the source cannot be read: {fault.message}"
+            self._source_trouble = f"the source cannot be read: {fault.message}"
         return fault is None
+
+    def _end_troubles(self, *, of_source: bool = False, of_target: bool = False) -> None:
+        if of_source and not self.failed_fetches:
+            self._source_trouble = ""
+        if of_target and not self.failed_appends:
+            self._target_trouble = ""
 
     def _diverge(self, detail: str) -> None:
         text = f"the source has lost records that were copied, and may have others at their offsets ({detail})"
@@ -245,10 +259,10 @@ class PartitionMirrorCore:
         return newer.base_offset if newer is not None and newer.base_offset < self._read_end else None
 
     def _on_start_passed(self, start: int) -> None:
-        """The source's log starts above the position (rule 60)."""
+        """The source's log starts above the position (rule 60). A first copy begins where retention deletes next."""
         has_begun = self._epoch != NO_EPOCH or self.has_caught_up
         if has_begun and start > self.skipped_below:
-            if not self._accepts_gap:
+            if self.has_caught_up and not self._accepts_gap:
                 text = f"the source has deleted offsets {self._offset} to {start - 1} before they were copied"
                 self._stop = stop_of(pb.MIRROR_STOP_CAUSE_GAP, text)
                 return
@@ -312,7 +326,10 @@ class PartitionMirrorCore:
         """The target has answered AppendBatches."""
         for _ in range(self._sent_runs or 0):
             self.queued_bytes -= self._queue.popleft().size_bytes
-        self._sent_runs, self.target_trouble = None, ""
+        if self._sent_runs:
+            self.failed_appends = 0
+        self._sent_runs = None
+        self._end_troubles(of_target=True)
         self.end, self.start, self._knows_end = end, start, True
         if end != (self._queue[0].batches[0].base_offset if self._queue else self._offset):
             self._drop_queue()
@@ -322,7 +339,8 @@ class PartitionMirrorCore:
 
     def on_saved(self, state: pb.MirrorPartitionState) -> None:
         """The target has answered SaveState."""
-        self._sent_runs, self.target_trouble = None, ""
+        self._sent_runs = None
+        self._end_troubles(of_target=True)
         self._stored.CopyFrom(state)
         if self._lag is not None:
             return
@@ -338,8 +356,9 @@ class PartitionMirrorCore:
 
     def on_failed(self, why: str) -> None:
         """A request to the target has failed. It may have had an effect, or may still have one."""
+        self.failed_appends += bool(self._queue)
         self._sent_runs, self._knows_end = None, False
-        self.target_trouble = f"this cluster cannot be written to: {why}"
+        self._target_trouble = f"this cluster cannot be written to: {why}"
         self._drop_queue()
 
     def _drop_queue(self) -> None:

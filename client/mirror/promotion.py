@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.mirror.check import PartitionCheck, PartitionPair, check_partitions
 from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
@@ -32,7 +33,7 @@ from penstock.client.mirror.source import (
     SourcePosition,
 )
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TargetTopic, stop_of_topic
+from penstock.client.mirror.topics import TargetTopic, deletes_sooner, stop_of_topic
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -146,8 +147,12 @@ class PromotionJob:
 
     async def _promote(self, topics: Sequence[TargetTopic]) -> None:
         await self._check_stops()
-        ends = await self._wait_for_quiet(topics)
+        ends = await self._source_ends(topics)
+        await self._note_retention(topics)
+        ends = await self._wait_for_quiet(topics, ends)
         if self._options.validate_only:
+            copies = await compare_partitions(self._source, self._target, topics)
+            _refuse([f"{_name(at)}: {one.fault.message}" for at, one in copies.items() if one.fault and not one.bounds])
             return
         cluster = await self._describe(topics)
         await for_each(topics, lambda topic: self._take(topic, cluster), TOPICS_AT_ONCE)
@@ -172,9 +177,19 @@ class PromotionJob:
         mirrors = await self._target.list_mirrors(self._topics)
         _refuse([f"topic {one.name} is stopped: {one.problem}" for one in mirrors if one.stopped_partitions])
 
-    async def _wait_for_quiet(self, topics: Sequence[TargetTopic]) -> Ends:
+    async def _note_retention(self, topics: Sequence[TargetTopic]) -> None:
+        """Retention begins with the promotion. The settings may be chosen, or older than those of the source."""
+        cluster = await self._describe(topics)
+        present = {one.name: one.config for one in await self._target.list_topics()}
+        for topic in (topic for topic in topics if topic.name in present):
+            there = config_of(cluster.topics[topic.setting.origin.topic].config)
+            if note := deletes_sooner(present[topic.name], there):
+                self.result.notes.append(f"topic {topic.name} will delete records sooner than the source: {note}")
+                self._tell(self.result.notes[-1])
+
+    async def _wait_for_quiet(self, topics: Sequence[TargetTopic], first: Ends) -> Ends:
         """Return the source's ends once they have not moved for a time. Refuses as soon as one does."""
-        first = ends = await self._source_ends(topics)
+        ends = first
         deadline_ms = self._clock.monotonic_ms() + self._options.quiet_ms
         _refuse(list(_open_transactions(first)))
         self._tell(f"making sure for {self._options.quiet_ms / 1000:g} s that nobody writes at the source")
@@ -296,8 +311,7 @@ class PromotionJob:
             return passing[0]
         self.result.groups = sorted({one.group_id for one in results if not one.is_kept} - errors.keys())
         self.result.notes += [
-            f"group {group_id!r} keeps its offsets here: {error.message}"
-            for group_id, error in sorted(errors.items())
+            f"group {group_id!r} keeps its offsets here: {error.message}" for group_id, error in sorted(errors.items())
         ]
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
         return ""

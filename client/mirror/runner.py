@@ -295,11 +295,14 @@ class MirrorRunner:
             try:
                 refused = await follower.follow([topic.present for topic in copier.topics.values()])
             except (MirrorError, PenstockError) as error:
-                self._messages.say("groups", "", f"cannot copy the offsets of groups; trying again: {error}")
+                trouble = f"cannot copy the offsets of groups; trying again: {error}"
             else:
-                self._messages.say("groups", "", "")
+                trouble = ""
                 for group_id, why in {one.group_id: one.error for one in reversed(refused)}.items():
                     self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")
+            self._messages.say("groups", "", trouble)
+            for partition in copier.partitions():
+                partition.core.offsets_trouble = trouble
             await self._target.clock.sleep_ms(OFFSETS_MS)
 
     # ---- problems

@@ -1,10 +1,12 @@
 """Which topics are mirrored, under which names and with which settings, and what must be done for each. Pure."""
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from fnmatch import fnmatchcase
 
+from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.admin.topic_config import ConfigValue, config_message, names_of_none
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
@@ -192,6 +194,18 @@ def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
     named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS)
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in named)
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)
+
+
+def deletes_sooner(here: TopicConfig, there: TopicConfig) -> str:
+    """Return the setting by which retention would delete records here that the source keeps. Empty: there is none."""
+    if "delete" not in here.cleanup_policy:
+        return ""
+    for name in ("retention_ms", "retention_bytes"):
+        limit = getattr(here, name)
+        other = getattr(there, name) if "delete" in there.cleanup_policy else None
+        if limit and limit < (other or math.inf):
+            return f"{name} is {limit} here, and {other or 'unlimited'} there"
+    return ""
 
 
 def tombstone_retention_ms(source: SourceTopic) -> int | None:

@@ -91,7 +91,8 @@ class Sites:
 
     async def reaches(self, *ends):
         async def holds():
-            return tuple(one.progress.end_offset for one in (await self.status()).partitions) == ends
+            reports = [one.progress for one in (await self.status()).partitions]
+            return tuple(one.end_offset for one in reports) == ends and all(one.has_caught_up for one in reports)
 
         await until(holds)
 
@@ -336,7 +337,7 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
                 await (await transaction.send(sites.name, b"early"))
 
     async def has_ended():
-        return (await sites.target.describe_transaction(sites.name)).state in {"aborted", "empty"}
+        return all(one.state == "empty" for one in await sites.target.list_transactions())
 
     await until(has_ended)
     assert await sites.target.log_ends([(await sites.target.topics())[sites.name]]) == {(sites.name, 0): 0}
@@ -366,3 +367,13 @@ async def test_a_group_that_was_moved_and_goes_on_at_the_source_is_followed(site
     await sites.admin.alter_offsets("back", {partition: 9})
     await sites.promote()
     await sites.has_offset("back", 9)
+
+
+async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(sites):
+    await sites.admin.alter_topic(sites.name, {"retention_bytes": 10**6})
+    async with sites.mirror():
+        await sites.reaches(0)
+    await sites.admin.alter_topic(sites.name, {"retention_bytes": 10**9})
+    (note,) = (await sites.promote()).notes
+    assert note.endswith("retention_bytes is 1000000 here, and 1000000000 there")
+    assert note in sites.told

@@ -14,6 +14,8 @@ from penstock.client.network.session import ClientSession
 from penstock.client.tasks import cancelled_afterwards
 
 CHECK_TIMEOUT_MS = 5_000
+LEAST_RESPONSE_BYTES = 1024 * 1024
+"""A stream keeps its limit, but the window may grow. The credit limits a response too."""
 RESPONSES_IN_WINDOW = 4
 """So the node reads the next response while this one is checked."""
 
@@ -104,7 +106,7 @@ class LeaderReader:
                 )
                 refused.append(SourceRead(position, fault=fault or unavailable(text)))
         if self._stream is None and len(self._window):
-            response_bytes = min(max(1, max_bytes // RESPONSES_IN_WINDOW), 1 << 30)
+            response_bytes = min(max(LEAST_RESPONSE_BYTES, max_bytes // RESPONSES_IN_WINDOW), 1 << 30)
             connections, receive = self._session.connections, self._window.receive
             self._stream = SourceStream(connections, address, response_bytes, receive, self._changed)
         return refused

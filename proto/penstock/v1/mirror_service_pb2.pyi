@@ -305,7 +305,7 @@ class CopiedOffsetResult(_message.Message):
     """Nothing was changed: the present offset was committed in this cluster, or it is final and the request is not."""
     @_builtins.property
     def error(self) -> _status_pb2.Status:
-        """as of CommitOffsets without a member, or MIRROR_FENCED"""
+        """as of CommitOffsets, or MIRROR_FENCED"""
 
     def __init__(
         self,

@@ -75,7 +75,7 @@ class MirrorServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CopyOffsets(self, request, context):
-        """Sets committed offsets of a group without members, and creates the group if needed. Any node answers.
+        """Sets committed offsets of a group, also while it has members, and creates the group if needed. Any node answers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -40,7 +40,7 @@ class MirrorServiceStub:
     CopyBatches: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyBatchesRequest, _mirror_service_pb2.CopyBatchesResponse]
     """Appends batches at the offsets that they have, and moves the starts of logs. Answered by the partitions' leader."""
     CopyOffsets: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyOffsetsRequest, _mirror_service_pb2.CopyOffsetsResponse]
-    """Sets committed offsets of a group without members, and creates the group if needed. Any node answers."""
+    """Sets committed offsets of a group, also while it has members, and creates the group if needed. Any node answers."""
     UpdateMirrorState: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.UpdateMirrorStateRequest, _mirror_service_pb2.UpdateMirrorStateResponse]
     """Stores what a mirror must remember of partitions, and how far it is. Any node answers. It may be repeated."""
     ListMirrors: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.ListMirrorsRequest, _mirror_service_pb2.ListMirrorsResponse]
@@ -58,7 +58,7 @@ class MirrorServiceAsyncStub(MirrorServiceStub):
     CopyBatches: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyBatchesRequest, _mirror_service_pb2.CopyBatchesResponse]  # type: ignore[assignment]
     """Appends batches at the offsets that they have, and moves the starts of logs. Answered by the partitions' leader."""
     CopyOffsets: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyOffsetsRequest, _mirror_service_pb2.CopyOffsetsResponse]  # type: ignore[assignment]
-    """Sets committed offsets of a group without members, and creates the group if needed. Any node answers."""
+    """Sets committed offsets of a group, also while it has members, and creates the group if needed. Any node answers."""
     UpdateMirrorState: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.UpdateMirrorStateRequest, _mirror_service_pb2.UpdateMirrorStateResponse]  # type: ignore[assignment]
     """Stores what a mirror must remember of partitions, and how far it is. Any node answers. It may be repeated."""
     ListMirrors: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.ListMirrorsRequest, _mirror_service_pb2.ListMirrorsResponse]  # type: ignore[assignment]
@@ -85,7 +85,7 @@ class MirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _mirror_service_pb2.CopyOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirror_service_pb2.CopyOffsetsResponse, _abc.Awaitable[_mirror_service_pb2.CopyOffsetsResponse]]:
-        """Sets committed offsets of a group without members, and creates the group if needed. Any node answers."""
+        """Sets committed offsets of a group, also while it has members, and creates the group if needed. Any node answers."""
 
     @_abc_1.abstractmethod
     def UpdateMirrorState(

@@ -129,8 +129,10 @@ def test_the_first_copy_begins_at_the_sources_start_also_inside_a_batch():
 @pytest.mark.parametrize("begun", ["records", "caught up while empty"])
 def test_a_source_that_has_run_away_stops_the_partition_and_nothing_is_deleted(begun):
     copy = Copy()
-    copy.fetch(batch(0, 2)) if begun == "records" else copy.inspect(0)
+    if begun == "records":
+        copy.fetch(batch(0, 2))
     copy.flush()
+    copy.inspect(copy.end)
     copy.fetch(start=10, fault=SourceFaultKind.BELOW_START)
     assert (copy.flush(), copy.start, copy.core.position) == ([], 0, None)
     assert copy.progress.stop_cause == pb.MIRROR_STOP_CAUSE_GAP
@@ -138,8 +140,10 @@ def test_a_source_that_has_run_away_stops_the_partition_and_nothing_is_deleted(b
     assert "--accept-gap" in copy.progress.problem
 
 
-def test_an_accepted_gap_is_stored_before_it_is_filled():
-    copy = Copy(2, pb.MirrorPartitionState(source_epoch=0), accepts_gap=True)
+@pytest.mark.parametrize("has_caught_up", [True, False])
+def test_a_gap_that_is_accepted_or_in_the_first_copy_is_stored_before_it_is_filled(has_caught_up):
+    progress = pb.MirrorProgress(has_caught_up=has_caught_up)
+    copy = Copy(2, pb.MirrorPartitionState(source_epoch=0, progress=progress), accepts_gap=has_caught_up)
     copy.fetch(start=10, fault=SourceFaultKind.BELOW_START)
     copy.step()
     assert (copy.state.skipped_below, copy.end) == (10, 2)
@@ -169,7 +173,27 @@ def test_after_a_failure_it_goes_on_from_whatever_end_the_target_has(end):
     assert "no answer" in copy.progress.problem
     copy.end = end
     assert copy.flush() == ["end?"]
-    assert (copy.core.position.offset, copy.progress.problem) == (end, "")
+    assert copy.core.position.offset == end
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+@pytest.mark.parametrize("is_nothing_left", [False, True])
+def test_a_failure_with_records_is_reported_until_records_pass_or_none_are_left(side, is_nothing_left):
+    copy = Copy(0, pb.MirrorPartitionState(source_epoch=0))
+    for count in (1, 2):
+        copy.fetch(fault=SourceFaultKind.UNAVAILABLE) if side == "source" else copy.fetch(batch(0, 2))
+        if side == "target":
+            fail_append(copy)
+        copy.flush()
+        copy.inspect(2)
+        assert copy.progress.problem
+        assert copy.core.failed_fetches + copy.core.failed_appends == count
+    if is_nothing_left:
+        copy.inspect(0)
+    else:
+        copy.fetch(batch(0, 2))
+        copy.flush()
+    assert (copy.progress.problem, copy.core.failed_fetches, copy.core.failed_appends) == ("", 0, 0)
 
 
 def test_a_newer_epoch_below_what_may_still_arrive_stops_the_partition():

@@ -158,7 +158,7 @@ class Audit:
                 rule, f"it ends at {copy.end}, the source at {log.stable_end}; differs at {copy.differs_at(log)}"
             )
         if had_records and (lost := copy.lost_offset(batch.base_offset, batch.last_offset)) is not None:
-            if not self.accepts_gaps or copy.state.state.skipped_below <= lost:
+            if copy.state.state.skipped_below <= lost:
                 copy.breach("NoGap", f"offset {lost} was deleted before it was copied, and nobody is told")
             self._count("accepted gaps")
 
@@ -192,7 +192,10 @@ class Audit:
             self._on_commit(key.commit.group_id, copy, offsets_pb2.CommitValue.FromString(value))
 
     def _on_state(self, copy, value):
-        copy.state = stored = offsets_pb2.MirrorValue.FromString(value)
+        former, copy.state = copy.state, (stored := offsets_pb2.MirrorValue.FromString(value))
+        has_skipped = former and former.state.skipped_below < stored.state.skipped_below
+        if has_skipped and former.state.progress.has_caught_up and not self.accepts_gaps:
+            copy.breach("NoGap", f"it goes on from offset {stored.state.skipped_below}, and nobody has allowed that")
         if stored.state.may_lack_tombstones:
             self._count("overdue copies")
         if stored.state.HasField("progress"):
