@@ -337,7 +337,7 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
                 await (await transaction.send(sites.name, b"early"))
 
     async def has_ended():
-        return all(one.state == "empty" for one in await sites.target.list_transactions())
+        return all(one.state == "empty" for one in (await sites.target.list_transactions()).transactions)
 
     await until(has_ended)
     assert await sites.target.log_ends([(await sites.target.topics())[sites.name]]) == {(sites.name, 0): 0}
