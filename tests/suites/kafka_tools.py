@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 from typing import NamedTuple
@@ -24,6 +25,7 @@ class Call(NamedTuple):
 
 
 _GROUPS = "kafka-consumer-groups.sh $SERVER"
+_CSV = shlex.quote(str(running.FOLDER / "offsets.csv"))
 _OFFSETS = "kafka-get-offsets.sh $SERVER --topic orders --time"
 _CONFIGS = "kafka-configs.sh $SERVER"
 _SHARES = "kafka-share-groups.sh $SERVER"
@@ -54,6 +56,12 @@ CALLS = (
     Call("consumer-groups.describe", f"{_GROUPS} --describe --group perf", r"^perf\s+orders\s+2\s+(\d+)\s+\1\s+0\s"),
     Call("consumer-groups.describe-state", f"{_GROUPS} --describe --group perf --state", r"^perf\s.*\sEmpty\s+0"),
     Call("consumer-groups.describe-members", f"{_GROUPS} --describe --group perf --members --verbose", "CONSUMER-ID"),
+    Call(
+        "consumer-groups.export-and-import",
+        f"{_GROUPS} --group perf --reset-offsets --all-topics --to-current --dry-run --export > {_CSV} && "
+        f"{_GROUPS} --group back --reset-offsets --from-file {_CSV} --execute",
+        r"^back\s+orders\s+2\s+[1-9]\d*\s*$",
+    ),
     Call(
         "consumer-groups.reset-to-time",
         f"{_GROUPS} --reset-offsets --group perf --topic orders --to-datetime 2001-01-01T00:00:00.000 --execute",
