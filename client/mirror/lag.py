@@ -19,10 +19,12 @@ class _EndSample(NamedTuple):
 class MirrorLagTracker:
     """The samples of one partition that the copy has not reached yet. All times are monotonic."""
 
-    def __init__(self, since_ms: int, *, has_caught_up: bool) -> None:
+    def __init__(self, since_ms: int, *, has_caught_up: bool, doubt_ms: int = 0) -> None:
         self.since_ms = since_ms
         """All that the source had committed then is copied. Before `has_caught_up`: when the copy began."""
         self.has_caught_up = has_caught_up
+        self.doubt_ms = doubt_ms
+        """So much earlier the true `since_ms` may be, while it is still taken from another process's report."""
         self._samples: deque[_EndSample] = deque()
 
     def on_source_end(self, asked_ms: int, end: int) -> None:
@@ -37,7 +39,8 @@ class MirrorLagTracker:
         """The target has committed all below this offset."""
         while self._samples and self._samples[0].end <= end:
             self.since_ms, self.has_caught_up = max(self.since_ms, self._samples.popleft().asked_ms), True
+            self.doubt_ms = 0
 
     def behind_ms(self, now_ms: int) -> int:
-        """Return the lag. It is never less than the true one."""
+        """Return the lag. With `doubt_ms`, it is never less than the true one."""
         return max(0, now_ms - self.since_ms)

@@ -20,6 +20,8 @@ from penstock.v1 import mirror_service_pb2 as pb
 
 APPEND_BYTES = 4 * 1024 * 1024
 """Runs are joined up to this size."""
+STATE_TIMEOUT_MS = 10_000
+"""For so long a state is sent again. Its report may be as old when it arrives, and its age counts only from then."""
 PROBLEM_CHARACTERS = 1_000
 CAUSE_CHARACTERS = 500
 """Of what the source has said, so that the next step is not cut off."""
@@ -273,7 +275,9 @@ class PartitionMirrorCore:
     def _is_overdue(self, now_ms: int) -> bool:
         """Whether the source may have removed a tombstone that was not read yet (rule 68)."""
         retention_ms = self.tombstone_retention_ms
-        return retention_ms is not None and not self.may_lack_tombstones and self.behind_ms(now_ms) >= retention_ms
+        if retention_ms is None or self._lag is None or self.may_lack_tombstones:
+            return False
+        return self._lag.behind_ms(now_ms) + self._lag.doubt_ms >= retention_ms
 
     def _enqueue(self, runs: Sequence[EpochRun]) -> None:
         self._queue.extend(runs)
@@ -346,7 +350,9 @@ class PartitionMirrorCore:
             return
         progress = state.progress
         self._lag = MirrorLagTracker(  # not from now: the answer may have been long on its way
-            self._sent_ms - progress.age_ms - progress.behind_ms, has_caught_up=progress.has_caught_up
+            self._sent_ms - progress.age_ms - progress.behind_ms,
+            has_caught_up=progress.has_caught_up,
+            doubt_ms=STATE_TIMEOUT_MS if state.HasField("progress") else 0,
         )
         self._epoch = state.source_epoch if state.HasField("source_epoch") else NO_EPOCH
         self.may_lack_tombstones, self.skipped_below = state.may_lack_tombstones, state.skipped_below

@@ -7,6 +7,7 @@ from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.clock import Clock
 from penstock.client.errors import is_unknown
+from penstock.client.mirror.partition import STATE_TIMEOUT_MS
 from penstock.client.mirror.topics import TargetTopic, resets_for
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import UnknownCallError
@@ -24,7 +25,6 @@ from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
 
 COPY_METHOD = "/penstock.v1.MirrorService/CopyBatches"
 COPY_TIMEOUT_MS = 10_000
-STATE_TIMEOUT_MS = 10_000
 REQUEST_ITEMS = 1_000
 """Partitions or offsets in one request."""
 

@@ -78,6 +78,10 @@ def test_rule_68_a_copy_that_was_overdue_is_promoted_unless_it_has_a_stale_key()
     assert "forced promotions" not in facts
 
 
+def test_rule_68_the_deadline_allows_for_a_report_that_was_late():
+    assert shows("a late report hides a missed tombstone", "overdue copies", "refused promotions")
+
+
 def test_a_mirror_goes_on_although_a_killed_one_takes_its_topic_late():
     assert "replaced mirrors" not in facts_of(SEEDS["a killed mirror takes its topic late"])
 

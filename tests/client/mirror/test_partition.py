@@ -220,9 +220,10 @@ def test_a_long_cause_leaves_room_for_the_next_step():
 
 @pytest.mark.parametrize(
     ("behind_ms", "retention_ms", "base", "is_flagged"),
-    [(60_000, 50_000, 7, True), (40_000, 50_000, 7, False), (60_000, None, 7, False), (60_000, 50_000, 5, False)],
+    [(40_000, 50_000, 7, True), (39_000, 50_000, 7, False), (60_000, None, 7, False), (60_000, 50_000, 5, False)],
 )
 def test_tombstones_may_be_missing_if_an_overdue_copy_meets_a_gap(behind_ms, retention_ms, base, is_flagged):
+    """The stored report may have been 10 s on its way."""
     progress = pb.MirrorProgress(behind_ms=behind_ms // 2, age_ms=behind_ms // 2, has_caught_up=True)
     copy = Copy(5, pb.MirrorPartitionState(source_epoch=0, progress=progress))
     copy.core.tombstone_retention_ms = retention_ms

@@ -80,5 +80,11 @@ SCRIPTS = (
         "an unclean election at the end of a promotion",
         "0 quiet 0 0; 0.1 promote 0 0.1; 0.1 strike_job 43 0.5; 1.2 unclean 0 0.3; 2 heal 1 0",
     ),
+    Script(
+        "a late report hides a missed tombstone",
+        "0 set_key 1 1; 0.3 freeze_at_write 24 0.6; 0.75 broker_silent 0 0.62; 0.75 broker_silent 1 0.62; "
+        "0.75 broker_silent 2 0.62; 0.8 set_key 1 0; 0.8 burst 1 0.1; 2.55 kill 0 0",
+        Traits(partitions=(1, 1), cleanings_per_s=10.0, tombstone_s=1.0),
+    ),
 )
 SEEDS = {script.name: seed for seed, script in enumerate(SCRIPTS)}
