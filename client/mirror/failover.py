@@ -163,7 +163,7 @@ class ForcedPromotionJob:
             for partition, committed in (await self._target.group_offsets(group_id)).items()
             if committed.offset < self._starts.get(partition, 0)
         ]
-        await self._target.copy_offsets(group_id, offsets, final=False)
+        await self._target.copy_offsets(group_id, offsets, final=True)  # also those of `move-group`
 
 
 def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitionState) -> ForcedPartition:

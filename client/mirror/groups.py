@@ -30,6 +30,7 @@ from penstock.v1 import mirror_service_pb2 as pb
 GROUPS_AT_ONCE = 16
 RENEW_MS = 600_000
 """An offset that has not changed is copied again after so long, or it would expire here."""
+TOLERATED_ROUNDS = 3
 MOVE_POLL_MS = 500
 
 
@@ -45,6 +46,7 @@ class PartitionCopy(NamedTuple):
     fault: SourceFault | None
     position: SourcePosition
     """What the source was asked."""
+    has_caught_up: bool
 
 
 async def compare_partitions(
@@ -59,7 +61,7 @@ async def compare_partitions(
     ends = await target.log_ends(topics)
     mirrors = await target.list_mirrors([topic.name for topic in topics], include_partitions=True)  # after the ends
     states = {one.topic_id: one.partitions for one in mirrors}
-    asked: dict[SourcePosition, tuple[TargetTopic, str]] = {}
+    asked: dict[SourcePosition, tuple[TargetTopic, str, bool]] = {}
     for topic in topics:
         setting = topic.setting
         for index, state in enumerate(states.get(topic.topic_id, ())):
@@ -67,12 +69,14 @@ async def compare_partitions(
                 is_after_gap = 0 < end == state.skipped_below  # the epoch may have ended inside it
                 epoch = state.source_epoch if state.HasField("source_epoch") and not is_after_gap else None
                 partition = TopicPartition(setting.origin.topic, index)
-                asked[SourcePosition(partition, setting.origin.topic_id, end, epoch)] = topic, setting.token
+                position = SourcePosition(partition, setting.origin.topic_id, end, epoch)
+                asked[position] = topic, setting.token, state.progress.has_caught_up
     found = {}
     for position, _, bounds, fault in await source.inspect(list(asked)) if asked else ():
         continues = fault is None or fault.kind is SourceFaultKind.BELOW_START
+        topic, token, has_caught_up = asked[position]
         found[position.partition] = PartitionCopy(
-            *asked[position], position.offset, bounds if continues else None, fault, position
+            topic, token, position.offset, bounds if continues else None, fault, position, has_caught_up
         )
     return found
 
@@ -137,31 +141,6 @@ async def copy_groups(
     return results
 
 
-async def copy_moved_groups(
-    source: MirrorSource, target: MirrorTarget, topics: Collection[TargetTopic], results: Sequence[GroupOffsetCopy]
-) -> list[GroupOffsetCopy]:
-    """Try those offsets again that were kept, as final ones. Return all results.
-
-    A group may have been moved, and then have gone on at the source. Its offsets are read again first: the former
-    ones may be older than the move.
-    """
-    kept = {(one.group_id, one.partition) for one in results if one.is_kept}
-    if not kept:
-        return list(results)
-    names = {partition.topic for _, partition in kept}
-    here = {topic.setting.origin.topic: topic for topic in topics if topic.name in names}
-    groups = []
-    for group in await source.groups(sorted({group_id for group_id, _ in kept})):
-        offsets = {
-            at: committed
-            for at, committed in group.offsets.items()
-            if at.topic in here and (group.group_id, TopicPartition(here[at.topic].name, at.partition)) in kept
-        }
-        groups.append(SourceGroup(group.group_id, group.members, offsets))
-    copies = await compare_partitions(source, target, here.values())
-    return [one for one in results if not one.is_kept] + await copy_groups(target, groups, copies, final=True)
-
-
 def may_pass(error: PenstockError) -> bool:
     """Return whether the refusal of an offset may be gone at the next attempt."""
     passing = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
@@ -177,11 +156,12 @@ class GroupOffsetFollower:
         self._copied: dict[tuple[str, str, int], SourceOffset] = {}
         """By group, the topic's token, and partition. Under another token, a promotion may have copied others."""
         self._renew_ms = 0
+        self._failed_rounds = 0
 
-    async def follow(self, topics: Collection[TargetTopic]) -> list[GroupOffsetCopy]:
-        """Copy the offsets that have changed. Return those that were refused for good.
+    async def follow(self, topics: Collection[TargetTopic]) -> dict[str, str]:
+        """Copy the offsets that have changed. Return the groups that are not followed, and why.
 
-        Raises the errors of both clusters.
+        Raises the errors of both clusters, and a refusal that may pass if it has not for some calls.
         """
         if (now_ms := self._target.clock.monotonic_ms()) >= self._renew_ms:
             self._copied, self._renew_ms = {}, now_ms + RENEW_MS
@@ -194,14 +174,19 @@ class GroupOffsetFollower:
         for group in groups:  # whatever fails, they may be replaced here now, and the group may come back to them
             for at in group.offsets:
                 self._copied.pop((group.group_id, by_source[at.topic], at.partition), None)
-        results, refused = await copy_groups(self._target, groups, copies, final=False), []
-        for one in await copy_moved_groups(self._source, self._target, topics, results):
-            key = one.group_id, tokens[one.partition.topic], one.partition.partition
+        results = await copy_groups(self._target, groups, copies, final=False)
+        for one in results:
             if one.error is None and one.offset == one.source.offset:
-                self._copied[key] = one.source
-            elif one.error and not may_pass(one.error):
-                refused.append(one)
-        return refused
+                self._copied[one.group_id, tokens[one.partition.topic], one.partition.partition] = one.source
+        passing = next((one.error for one in results if one.error is not None and may_pass(one.error)), None)
+        self._failed_rounds = 0 if passing is None else self._failed_rounds + 1
+        if passing is not None and self._failed_rounds >= TOLERATED_ROUNDS:
+            raise passing
+        running = {group.group_id for group in groups if group.members}
+        why = "it has moved, but has members at the source. Move it again, or delete it here"
+        return {one.group_id: why for one in results if one.is_kept and one.group_id in running} | {
+            one.group_id: one.error.message for one in results if one.error is not None and not may_pass(one.error)
+        }
 
     def _changed(self, group: SourceGroup, tokens: dict[str, str]) -> SourceGroup:
         offsets = {
@@ -312,3 +297,5 @@ def _check_reached(partition: TopicPartition, committed: SourceOffset, copy: Par
         raise _NotYetError(
             f"the copy of {name} has not reached offset {committed.offset}; see `penstock mirror status`"
         )
+    if not copy.has_caught_up:  # until then it goes on after a gap, unasked (rule 60)
+        raise _NotYetError(f"the first copy of {name} is not complete; see `penstock mirror status`")

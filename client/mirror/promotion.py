@@ -14,10 +14,10 @@ from penstock.client.mirror.check import PartitionCheck, PartitionPair, check_pa
 from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
 from penstock.client.mirror.errors import MirrorError, PromotionRefusedError, SourceUnavailableError
 from penstock.client.mirror.groups import (
+    GroupOffsetCopy,
     PartitionCopy,
     compare_partitions,
     copy_groups,
-    copy_moved_groups,
     may_pass,
     with_distinct_origins,
 )
@@ -152,7 +152,10 @@ class PromotionJob:
         ends = await self._wait_for_quiet(topics, ends)
         if self._options.validate_only:
             copies = await compare_partitions(self._source, self._target, topics)
-            _refuse([f"{_name(at)}: {one.fault.message}" for at, one in copies.items() if one.fault and not one.bounds])
+            faults = {at: one.fault for at, one in copies.items() if one.fault is not None}
+            _refuse(
+                [f"{_name(at)}: {one.message}" for at, one in faults.items() if one.kind is SourceFaultKind.DIVERGED]
+            )
             return
         cluster = await self._describe(topics)
         await for_each(topics, lambda topic: self._take(topic, cluster), TOPICS_AT_ONCE)
@@ -302,10 +305,9 @@ class PromotionJob:
             copies = await compare_partitions(source, target, topics)
             if why := _not_compared(copies, ends):
                 return why
-            results = await copy_groups(target, groups, copies, final=False)
-            results = await copy_moved_groups(source, target, topics, results)
         except SourceUnavailableError as error:
             return str(error)
+        results = await copy_groups(target, groups, copies, final=False)
         errors = {one.group_id: one.error for one in results if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
@@ -314,7 +316,21 @@ class PromotionJob:
             f"group {group_id!r} keeps its offsets here: {error.message}" for group_id, error in sorted(errors.items())
         ]
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
+        await self._note_kept([one for one in results if one.is_kept])
         return ""
+
+    async def _note_kept(self, kept: Sequence[GroupOffsetCopy]) -> None:
+        """A group may have gone on at the source after it has moved. To take those offsets could make it skip."""
+        by_group: dict[str, list[GroupOffsetCopy]] = {}
+        for one in kept:
+            by_group.setdefault(one.group_id, []).append(one)
+        for group_id, offsets in sorted(by_group.items()):
+            here = await self._target.group_offsets(group_id)
+            if again := sum(
+                max(0, one.offset - here[one.partition].offset) for one in offsets if one.partition in here
+            ):
+                text = f"group {group_id!r} has moved, and then gone on at the source"
+                self.result.notes.append(f"{text}: it keeps its offsets here, and will get {again} offsets again")
 
     async def _look_last(self, ends: Ends) -> str:
         """Make sure that the source still ends where the copies do, with their history. Return what has failed."""

@@ -298,7 +298,7 @@ class MirrorRunner:
                 trouble = f"cannot copy the offsets of groups; trying again: {error}"
             else:
                 trouble = ""
-                for group_id, why in {one.group_id: one.error for one in reversed(refused)}.items():
+                for group_id, why in refused.items():
                     self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")
             self._messages.say("groups", "", trouble)
             for partition in copier.partitions():

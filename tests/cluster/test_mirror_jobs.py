@@ -270,15 +270,19 @@ async def test_a_topic_that_was_made_again_is_not_continued_and_can_be_forced(si
     assert "remade" not in [one.group_id for one in await sites.target.list_groups()]
 
 
-async def test_a_forced_promotion_raises_offsets_that_the_start_has_passed(sites):
+@pytest.mark.parametrize("is_moved", [False, True])
+async def test_a_forced_promotion_raises_offsets_that_the_start_has_passed(sites, is_moved):
+    group = sites.name
     await sites.write(9)
-    await sites.admin.alter_offsets("passed", {TopicPartition(sites.name, 0): 2})
+    await sites.admin.alter_offsets(group, {TopicPartition(sites.name, 0): 2})
     await sites.admin.trim_topic(sites.name, 6)
     async with sites.mirror():
-        await sites.has_offset("passed", 2)
+        await sites.has_offset(group, 2)
         await sites.reaches(9)
+        if is_moved:
+            await sites.move(group)
     await ForcedPromotionJob(sites.target, 30_000, sites.told.append).run([sites.name])
-    await sites.has_offset("passed", 6)
+    await sites.has_offset(group, 6)
 
 
 async def test_a_group_moves_when_it_has_stopped_and_the_copy_has_reached_it(sites):
@@ -356,17 +360,18 @@ async def test_a_group_that_reads_another_topic_here_gets_its_offsets(sites):
         assert (await sites.target.group_offsets("both"))[TopicPartition(sites.name, 0)].offset == 1
 
 
-async def test_a_group_that_was_moved_and_goes_on_at_the_source_is_followed(sites):
+async def test_a_group_that_was_moved_and_goes_on_at_the_source_keeps_its_offsets_and_is_named(sites):
     partition = TopicPartition(sites.name, 0)
     await sites.write(9)
     await sites.admin.alter_offsets("back", {partition: 1})
     async with sites.mirror():
         await sites.move("back")
         await sites.admin.alter_offsets("back", {partition: 5})
-        await sites.has_offset("back", 5)
-    await sites.admin.alter_offsets("back", {partition: 9})
-    await sites.promote()
-    await sites.has_offset("back", 9)
+        await sites.admin.alter_offsets("sentinel", {partition: 5})
+        await sites.has_offset("sentinel", 5)
+        (note,) = (await sites.promote()).notes
+    assert note.endswith("it keeps its offsets here, and will get 4 offsets again")
+    await sites.has_offset("back", 1)
 
 
 async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(sites):
