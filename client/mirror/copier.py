@@ -6,14 +6,14 @@ source's ends and reports the lag. A partition that fails waits by itself, and t
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from google.rpc import status_pb2
 
 from penstock.client.errors import error_of
 from penstock.client.mirror.batches import BATCH_OVERHEAD_BYTES
-from penstock.client.mirror.errors import SourceUnavailableError
+from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, SourceUnavailableError
 from penstock.client.mirror.partition import AppendBatches, PartitionMirrorCore, PartitionStop, SaveState
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SourceFaultKind, SourcePosition, SourceRead, SourceTopic
@@ -39,6 +39,8 @@ GATHER_MS = 20
 RETRY_MS = 250
 LONGEST_FETCH_RETRY_MS, LONGEST_APPEND_RETRY_MS = 2_000, 20_000
 """The pause doubles with each failure in a row. After a failed append, the records must be read again."""
+REFUSED_MS = 10_000
+"""The pause after the source has refused its schemas."""
 FIRST_PAYLOAD_SHARE = 1 / 16
 TICK_MS = 100
 LEAST_INTERVAL_MS = 1_000
@@ -95,6 +97,8 @@ class RecordCopier:
         self.copied_bytes = 0
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when a topic is no longer held, or the source does not know one."""
+        self.outlasts_refusals = False
+        """Of the schemas' MirrorErrors, only the final ones end the tasks."""
         self._source = source
         self._target = target
         self._schemas = schemas
@@ -135,8 +139,11 @@ class RecordCopier:
             self._mark_due(topic.partitions[-1])
         for partition in topic.partitions:
             partition.core.topic_stop = stop
-            if source is not None:
+            if source is not None and not source.problem:
                 partition.core.tombstone_retention_ms = tombstone_retention_ms(source)
+            elif source is not None and partition.core.tombstone_retention_ms is None:
+                last_known = replace(source, config=present.config)  # rule 68 holds without the source's settings too
+                partition.core.tombstone_retention_ms = tombstone_retention_ms(last_known)
 
     def drop(self, name: str) -> None:
         """Copy a topic no longer."""
@@ -216,10 +223,13 @@ class RecordCopier:
             return True
         try:
             await self._schemas.wait()
-        except (SourceUnavailableError, PenstockError) as error:
+        except (MirrorError, PenstockError) as error:
+            is_refusal = not isinstance(error, SourceUnavailableError | PenstockError)
+            if isinstance(error, FINAL_ERRORS) or (is_refusal and not self.outlasts_refusals):
+                raise
             for partition, _ in reads:
                 partition.core.schema_trouble = f"records wait for their schemas: {error}"
-            await self._clock.sleep_ms(LEAST_INTERVAL_MS)
+            await self._clock.sleep_ms(REFUSED_MS if is_refusal else LEAST_INTERVAL_MS)
             return False
         for partition, read in reads:
             partition.core.on_schemas_copied(read)

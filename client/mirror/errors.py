@@ -15,6 +15,18 @@ class MirrorReplacedError(MirrorError):
     """A later process has taken over all topics. Starting this one again would take them back."""
 
 
+class OtherClusterError(MirrorError):
+    """Another cluster answers at the source's address."""
+
+
+class SchemaConflictError(MirrorError):
+    """A schema of the source cannot be copied, because the target has another one in its place."""
+
+
+FINAL_ERRORS = (MirrorReplacedError, OtherClusterError, SchemaConflictError)
+"""Only these end a mirror that has started. Every other refusal may be mended while it runs."""
+
+
 class PromotionRefusedError(MirrorError):
     """No topic was promoted. `reasons` has a sentence for each obstacle."""
 

@@ -85,8 +85,8 @@ class PartitionMirrorCore:
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
-        self.schema_trouble = self.offsets_trouble = ""
-        """Why schemas, and the offsets of groups, are not copied now."""
+        self.schema_trouble = self.offsets_trouble = self.settings_trouble = ""
+        """Why schemas, the offsets of groups, and the topic's settings are not copied now."""
         self.failed_fetches = self.failed_appends = 0
         """In a row. Questions for an end may succeed while records cannot be read or written, and do not count."""
         self._source_trouble = self._target_trouble = ""
@@ -144,7 +144,8 @@ class PartitionMirrorCore:
         if self._lag is None:
             return None
         stop = self.stop or self._former_stop
-        problem = self.trouble or self.offsets_trouble or (TOMBSTONES_PROBLEM if self.may_lack_tombstones else "")
+        trouble = self.trouble or self.offsets_trouble or self.settings_trouble
+        problem = trouble or (TOMBSTONES_PROBLEM if self.may_lack_tombstones else "")
         progress = pb.MirrorProgress(
             end_offset=self.end,
             source_start_offset=self.source_start,

@@ -131,10 +131,13 @@ class _PreviewJob:
         for plan in plans:
             if plan.action is TopicAction.SKIP:
                 self.result.notes.append(plan.note)
+            elif plan.action is TopicAction.WAIT:
+                self.result.obstacles.append(plan.note)
             elif plan.action is TopicAction.PROMOTING:
                 self.result.notes.append(f"topic {plan.name} is left out: it is being promoted")
             elif plan.source is not None:
                 copied.append((plan, plan.source))
+                self.result.notes += [plan.note] if plan.note else []
             elif plan.stop is not None:
                 self.result.obstacles.append(f"topic {plan.name}: {plan.stop.problem}")
         reads = await self._inspect(copied)

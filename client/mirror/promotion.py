@@ -185,8 +185,12 @@ class PromotionJob:
         cluster = await self._describe(topics)
         present = {one.name: one.config for one in await self._target.list_topics()}
         for topic in (topic for topic in topics if topic.name in present):
-            there = config_of(cluster.topics[topic.setting.origin.topic].config)
-            if note := deletes_sooner(present[topic.name], there):
+            there = cluster.topics[topic.setting.origin.topic]
+            if there.problem:
+                text = f"the retention of topic {topic.name} cannot be compared with the source's: {there.problem}"
+                self.result.notes.append(text)
+                self._tell(text)
+            elif note := deletes_sooner(present[topic.name], config_of(there.config)):
                 self.result.notes.append(f"topic {topic.name} will delete records sooner than the source: {note}")
                 self._tell(self.result.notes[-1])
 

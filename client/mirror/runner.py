@@ -12,7 +12,7 @@ from itertools import count
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
-from penstock.client.mirror.errors import MirrorError, MirrorReplacedError, SourceUnavailableError
+from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
 from penstock.client.mirror.groups import GroupOffsetFollower
 from penstock.client.mirror.partition import PartitionStop
 from penstock.client.mirror.schema_barrier import SchemaBarrier
@@ -43,6 +43,7 @@ WATCH_MS = 1_000
 TOLD_TROUBLE_MS = 10_000
 """What delays a topic is told when it has lasted for so long."""
 TOPICS_AT_ONCE = 8
+_NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.WAIT})
 _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
 
 
@@ -128,6 +129,10 @@ class MirrorRunner:
         self._configs: dict[bytes, topic_service_pb2.TopicConfig] = {}
         """By topic id: the settings that this process has given."""
         self._troubled_ms: dict[str, int] = {}
+        self._look_trouble = ""
+        """Why the last look at topics and schemas has failed."""
+        self._problems: dict[str, str] = {}
+        """By the names here: why a topic's settings do not follow."""
 
     def progress(self) -> list[TopicProgress]:
         """Return how far the topics are that this process copies."""
@@ -142,12 +147,12 @@ class MirrorRunner:
     async def run(self) -> None:
         """Copy until it is cancelled. Raises MirrorReplacedError and other MirrorErrors.
 
-        Once it has started, it waits for clusters that fail. Before, it raises their errors.
+        Once it has started, it waits for clusters that fail or refuse, and raises only FINAL_ERRORS.
         """
         await self._target.check_support()
         async with background_tasks() as tasks:
             copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
-            self._copier, copier.on_doubt = copier, tasks.wake
+            self._copier, copier.on_doubt, copier.outlasts_refusals = copier, tasks.wake, True
             if self._schemas is not None:
                 await self._schemas.wait()
             is_settled = await self._follow_topics(copier)
@@ -168,10 +173,14 @@ class MirrorRunner:
             is_settled = await self._follow_topics(copier)
             if self._schemas is not None:
                 await self._schemas.wait()
-        except (SourceUnavailableError, PenstockError) as error:
-            self._messages.say("topics", "", f"cannot look for new topics, settings and schemas; trying again: {error}")
-            return False
-        self._messages.say("topics", "", "")
+        except FINAL_ERRORS:
+            raise
+        except (MirrorError, PenstockError) as error:
+            self._look_trouble = f"cannot look for new topics, settings and schemas; trying again: {error}"
+            is_settled = not isinstance(error, SourceUnavailableError | PenstockError)  # a refusal needs a person
+        else:
+            self._look_trouble = ""
+        self._messages.say("topics", "", self._look_trouble)
         return is_settled
 
     # ---- topics
@@ -184,7 +193,8 @@ class MirrorRunner:
         plans = plan_topics(cluster, present, selection)
         if self._untaken is None:
             check_names(selection, plans, cluster)
-            self._untaken = {plan.name for plan in plans if plan.action is not TopicAction.SKIP}
+            self._untaken = {plan.name for plan in plans if plan.action not in _NOT_COPIED}
+        self._problems = {plan.name: plan.source.problem for plan in plans if plan.source is not None}
         own = [plan for plan in plans if self._is_own(plan)]
         self._let_go(copier, own, present)
         self._tell_of_others(plans)
@@ -249,6 +259,8 @@ class MirrorRunner:
             self._hold(copier, topic, source)
         topic = await self._target.grow(topic, source.partitions)
         copier.hold(topic, source)
+        if source.problem:
+            return
         self._messages.say("notes", plan.name, "\n".join(f"topic {plan.name}: {note}" for note in source.notes))
         config = config_of(source, self._options.topics, topic.replication_factor)
         if self._configs.get(topic.topic_id) != config:
@@ -313,6 +325,8 @@ class MirrorRunner:
             for name, topic in copier.topics.items():
                 self._tell_of_stops(name, topic)
                 self._tell_of_trouble(name, topic)
+                for partition in topic.partitions:
+                    partition.core.settings_trouble = self._look_trouble or self._problems.get(name, "")
 
     def _tell_of_stops(self, name: str, topic: HeldTopic) -> None:
         stopped = [(one.index, one.core.stop) for one in topic.partitions if one.core.stop is not None]

@@ -30,6 +30,10 @@ class SourceTopic:
     """What CreateTopic needs for a topic that behaves like this one. Without `restoring` and `mirror`."""
     notes: Sequence[str] = ()
     """A sentence for each of its settings that cannot move as it is."""
+    problem: str = ""
+    """Why its settings cannot be read, as a part of a sentence. `config` then tells nothing."""
+    is_of_service: bool = False
+    """It has the state of a service that belongs to the source, and is copied only on request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +183,6 @@ class SchemaCopier(Protocol):
         """Return when the target has every schema that the source had when the call began. One call at a time.
 
         It is called several times a second while records flow, so it must cost little if nothing is new. Raises
-        SourceUnavailableError, PenstockError, and MirrorError if an id or a version has other content in the target.
+        SourceUnavailableError, PenstockError, SchemaConflictError, and MirrorError if the source refuses.
         """
         ...

@@ -52,6 +52,10 @@ class TopicSelection:
         is_named = not self.patterns or any(fnmatchcase(name, pattern) for pattern in self.patterns)
         return is_named and not any(fnmatchcase(name, pattern) for pattern in self.excluded)
 
+    def asks_for(self, name: str) -> bool:
+        """Return whether a topic is wanted by more than a pattern for all: by one that begins as its name does."""
+        return name in self.renames or any(one[:1] == name[:1] and fnmatchcase(name, one) for one in self.patterns)
+
     def name_here(self, name: str) -> str:
         """Return the name of a topic's copy."""
         return self.renames.get(name, name)
@@ -69,6 +73,7 @@ class TargetTopic:
     """The setting as it is stored. Empty: the topic is not mirrored."""
     explicit: Sequence[str] = ()
     """See TopicConfig.explicit."""
+    config: pb.TopicConfig = field(default_factory=pb.TopicConfig, compare=False, repr=False)
 
     @classmethod
     def of(cls, topic: pb.Topic) -> "TargetTopic":
@@ -81,6 +86,7 @@ class TargetTopic:
             topic.replication_factor,
             config.mirror,
             tuple(config.explicit),
+            config,
         )
 
     @property
@@ -97,7 +103,9 @@ class TopicAction(Enum):
     PROMOTING = auto()
     """A promotion has it."""
     SKIP = auto()
-    """Another topic has its name here."""
+    """Another topic has its name here, or it is a service's."""
+    WAIT = auto()
+    """It is created when the source tells its settings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +121,7 @@ class TopicPlan:
     stop: PartitionStop | None = None
     """Set if `source` is None."""
     note: str = ""
-    """Why it is skipped."""
+    """Why it is skipped or waits, or why its settings do not follow."""
 
 
 def plan_topics(
@@ -134,15 +142,26 @@ def plan_topics(
         if here is not None and source_name in copied:
             stop = stop_of_topic(cluster, origins[name])
             action = TopicAction.PROMOTING if here.setting.is_closing else TopicAction.CONTINUE
-            plans.append(TopicPlan(action, name, None if stop else source, here, stop))
+            problem = source.problem if source is not None and stop is None else ""
+            note = problem and f"topic {name} keeps the settings that it has here: {problem}"
+            plans.append(TopicPlan(action, name, None if stop else source, here, stop, note))
         elif here is not None:
             plans.append(TopicPlan(TopicAction.SKIP, name, source, here, note=_name_taken(name, origins.get(name))))
         elif renamed_to.get(name, source_name) != source_name:
             note = f"topic {source_name} is left out: topic {renamed_to[name]} gets the name {name} here"
             plans.append(TopicPlan(TopicAction.SKIP, name, source, note=note))
         else:
-            plans.append(TopicPlan(TopicAction.CREATE, name, source))
+            plans.append(_plan_new(name, cluster.topics[source_name], selection))
     return sorted(plans, key=lambda plan: plan.name)
+
+
+def _plan_new(name: str, source: SourceTopic, selection: TopicSelection) -> TopicPlan:
+    if source.is_of_service and not selection.asks_for(source.name):
+        note = f"topic {name} is left out: it belongs to a service of the source. To copy it, name it with --topics"
+        return TopicPlan(TopicAction.SKIP, name, source, note=note)
+    if source.problem:
+        return TopicPlan(TopicAction.WAIT, name, source, note=f"topic {name} is not copied yet: {source.problem}")
+    return TopicPlan(TopicAction.CREATE, name, source)
 
 
 def _name_taken(name: str, origin: MirrorOrigin | None) -> str:

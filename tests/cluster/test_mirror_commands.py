@@ -255,3 +255,16 @@ def test_within_one_cluster_only_renamed_topics_are_copied(sites, kind, capsys):
     assert run([*line, "--rename", f"{topic}=twin"]) == 0
     preview = json.loads(capsys.readouterr().out)
     assert ([one["topic"] for one in preview["topics"]], preview["schemas"]) == (["twin"], None)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="it has no /dev/fd")
+def test_properties_may_come_through_a_pipe_and_name_the_source(sites):
+    topic = sites.filled_topic()
+    reading, writing = os.pipe()
+    os.write(writing, f"bootstrap.servers={sites.source.bootstrap}".encode())
+    os.close(writing)
+    try:
+        preview = sites.json(f"run --command-config /dev/fd/{reading} --topics {topic} --dry-run")
+    finally:
+        os.close(reading)
+    assert preview["records"] == 10

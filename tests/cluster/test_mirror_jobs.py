@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 
@@ -10,16 +10,24 @@ from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicP
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.mirror import runner as runners
 from penstock.client.mirror.copier import CopyOptions
-from penstock.client.mirror.errors import MirrorError, MirrorReplacedError, PromotionRefusedError
+from penstock.client.mirror.errors import (
+    MirrorError,
+    MirrorReplacedError,
+    OtherClusterError,
+    PromotionRefusedError,
+    SchemaConflictError,
+)
 from penstock.client.mirror.failover import ForcedPromotionJob
 from penstock.client.mirror.groups import move_group
 from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.preview import preview_mirror
 from penstock.client.mirror.promotion import PromotionJob, PromotionOptions, close_topic
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
+from penstock.v1.topic_service_pb2 import TopicConfig
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import until
 
@@ -64,10 +72,10 @@ class Sites:
             await source.close()
 
     @contextlib.asynccontextmanager
-    async def mirror(self, *, accepts_gap=False, **selection):
+    async def mirror(self, *, accepts_gap=False, schemas=None, **selection):
         options = MirrorOptions(TopicSelection([self.name], **selection), CopyOptions(accepts_gap=accepts_gap))
         async with self.source() as source:
-            runner = MirrorRunner(source, self.target, options, self.told.append)
+            runner = MirrorRunner(source, self.target, options, self.told.append, schemas)
             task = asyncio.create_task(runner.run())
 
             async def has_started():
@@ -103,6 +111,15 @@ class Sites:
         await until(holds)
         return await self.status()
 
+    async def has_problem(self, words):
+        """Empty: none."""
+
+        async def holds():
+            problem = (await self.status()).problem
+            return words in problem if words else not problem
+
+        await until(holds)
+
     async def has_offset(self, group, offset):
         async def holds():
             groups = [one.group_id for one in await self.target.list_groups()]
@@ -135,6 +152,7 @@ async def sites(clusters, request, monkeypatch):
     for name, time_ms in (("TOPICS_MS", 300), ("TOPICS_SOON_MS", 200), ("OFFSETS_MS", 100), ("WATCH_MS", 50)):
         monkeypatch.setattr(runners, name, time_ms)
     monkeypatch.setattr("penstock.client.mirror.copier.LEAST_INTERVAL_MS", 150)
+    monkeypatch.setattr("penstock.client.mirror.copier.REFUSED_MS", 100)
     there, here = (cluster.bootstrap for cluster in clusters)
     async with BackupAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
         name = request.node.name[5:].replace("[", "-").rstrip("]")
@@ -382,3 +400,77 @@ async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(si
     (note,) = (await sites.promote()).notes
     assert note.endswith("retention_bytes is 1000000 here, and 1000000000 there")
     assert note in sites.told
+
+
+async def test_a_topic_whose_settings_cannot_be_read_waits_or_keeps_them(sites, monkeypatch):
+    describe, denied, new = PenstockSource.describe, set(), f"{sites.name}-new"
+
+    async def without_settings(self, is_wanted):
+        cluster = await describe(self, is_wanted)
+        for name in denied & cluster.topics.keys():
+            cluster.topics[name] = replace(cluster.topics[name], config=TopicConfig(), problem="no permission")
+        return cluster
+
+    monkeypatch.setattr(PenstockSource, "describe", without_settings)
+    await sites.admin.alter_topic(sites.name, {"retention_bytes": 10**9})
+    async with sites.mirror(), sites.source() as source:
+        denied |= {sites.name, new}
+        await sites.admin.create_topic(new, 1)
+        await sites.has_problem("no permission")
+        preview = await preview_mirror(source, sites.target, MirrorOptions(TopicSelection([sites.name, new])))
+        assert [one.name for one in preview.topics] == [sites.name]
+        assert preview.obstacles == [f"topic {new} is not copied yet: no permission"]
+        assert f"topic {sites.name} keeps the settings that it has here: no permission" in preview.notes
+    sites.told.clear()
+    async with sites.mirror(renames={new: new}):
+        await sites.admin.add_partitions(sites.name, 2)
+        await sites.write(3)
+        await sites.reaches(3, 0)
+        assert (await sites.target.describe_topic(sites.name)).config.retention_bytes == 10**9
+        assert (len(sites.told), new in await sites.target.topics()) == (2, False), sites.told
+        denied.remove(new)
+
+        async def is_created():
+            return new in await sites.target.topics()
+
+        await until(is_created)
+        notes = (await sites.promote()).notes
+    assert notes == [f"the retention of topic {sites.name} cannot be compared with the source's: no permission"]
+
+
+class Refusing:
+    """A copier of no schemas, or a source's `describe`, that fails on request."""
+
+    error = None
+
+    async def copy(self):
+        if self.error is not None:
+            raise self.error
+
+
+@pytest.mark.parametrize(("who", "ending"), [("source", OtherClusterError), ("registry", SchemaConflictError)])
+async def test_a_refusal_does_not_end_a_mirror_that_has_started(sites, monkeypatch, who, ending):
+    describe, refusing = PenstockSource.describe, {"source": Refusing(), "registry": Refusing()}
+
+    async def guarded(self, is_wanted):
+        await refusing["source"].copy()
+        return await describe(self, is_wanted)
+
+    async def was_told():
+        return any("status 401" in one for one in sites.told)
+
+    async def outlast():
+        async with sites.mirror(schemas=refusing["registry"]) as task:
+            refusing[who].error = MirrorError("status 401")
+            await sites.write(2)
+            await sites.has_problem("status 401")
+            await until(was_told)
+            refusing[who].error = None
+            await sites.reaches(2)
+            await sites.has_problem("")
+            refusing[who].error = ending("for good")
+            await asyncio.wait([task], timeout=30)
+
+    monkeypatch.setattr(PenstockSource, "describe", guarded)
+    with pytest.raises(MirrorError, match="for good"):
+        await outlast()

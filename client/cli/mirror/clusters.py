@@ -17,7 +17,7 @@ from penstock.client.cli.tools.backup import EXIT_INTERRUPTED
 from penstock.client.errors import RequestTimeoutError, TlsError
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.kafka import open_kafka_source
-from penstock.client.mirror.kafka.properties import parse_properties, properties_text
+from penstock.client.mirror.kafka.properties_file import PropertiesFile
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.port_probe import speaks_only_kafka
 from penstock.client.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings
@@ -26,7 +26,6 @@ from penstock.client.mirror.target import MirrorTarget
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.text_files import FileError, read_bytes
 
 PROBE_AFTER_S = 0.5
 """A source that has not answered by then is asked whether it is Kafka."""
@@ -79,12 +78,12 @@ async def open_source(
     settings: Settings, options: SourceOptions, target: MirrorTarget, *, with_schemas: bool = False
 ) -> AsyncIterator[OpenSource]:
     """Connect to the source. Raises MirrorError."""
-    registry = _registry_of(options) if with_schemas else None
+    file = PropertiesFile.read(Path(options.command_config)) if options.command_config else None
+    registry = _registry_of(options, file) if with_schemas else None
     async with contextlib.AsyncExitStack() as stack:
         source: MirrorSource
         schemas: PenstockSchemaCopier | RegistrySchemaCopier | None = None
-        if options.from_kafka:
-            file = Path(options.command_config) if options.command_config else None
+        if options.is_kafka:
             source = await open_kafka_source(options.from_kafka, file, unverified=options.unverified)
             stack.push_async_callback(source.close)
             is_target = await _shares_topics(source, target)
@@ -100,17 +99,9 @@ async def open_source(
         yield OpenSource(source, None if is_target else schemas, is_target)
 
 
-def _registry_of(options: SourceOptions) -> RegistrySettings | None:
+def _registry_of(options: SourceOptions, file: PropertiesFile | None) -> RegistrySettings | None:
     """The file for Kafka may name a registry too, and have its credentials."""
-    properties: dict[str, str] = {}
-    if name := options.command_config:
-        try:
-            properties = parse_properties(properties_text(read_bytes(Path(name)), name))
-        except FileError as error:
-            raise MirrorError(str(error)) from None
-        except ValueError as error:
-            raise MirrorError(f"{name}: {error}") from None
-    return RegistrySettings.from_properties(properties, options.schema_registry or None)
+    return RegistrySettings.from_properties(file.values if file else {}, options.schema_registry or None)
 
 
 async def _open_penstock(settings: Settings, options: SourceOptions, stack: contextlib.AsyncExitStack) -> BackupAdmin:

@@ -49,7 +49,7 @@ def _summary(preview: MirrorPreview, source: SourceOptions) -> Iterator[str]:
         versions = f"{count_text(plan.versions, 'version')} of {count_text(plan.subjects, 'subject')}"
         yield f"schemas:  {versions}, {plan.new_versions:,} of them new here"
     else:
-        is_unnamed = source.from_kafka and not source.schema_registry
+        is_unnamed = source.is_kafka and not source.schema_registry
         yield f"schemas:  not copied{'; name their registry with --schema-registry' if is_unnamed else ''}"
     yield f"ACLs:     {'not copied' if preview.acls is None else f'{preview.acls:,} to add'}"
 

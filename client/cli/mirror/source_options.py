@@ -25,7 +25,7 @@ _TRUTH = {"true": True, "1": True, "yes": True, "false": False, "0": False, "no"
 
 @dataclass(frozen=True, slots=True)
 class SourceOptions:
-    """The source of a command. Exactly one of the first two fields is set. Empty: not given."""
+    """The source of a command. At most one of the first two fields is set. Empty: not given."""
 
     from_kafka: str = ""
     from_: str = ""
@@ -35,6 +35,11 @@ class SourceOptions:
     from_address_map: str = ""
     credentials: Mapping[str, str] = field(default_factory=dict, repr=False)
     """For a Penstock cluster, as the variables that a client reads."""
+
+    @property
+    def is_kafka(self) -> bool:
+        """Without `from_kafka`, its address is in `command_config`."""
+        return not self.from_
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,24 +119,28 @@ def _credentials(given: Mapping[str, Any]) -> dict[str, str]:
     return {f"PENSTOCK_{name.removeprefix('from_').upper()}": given[name] for name in _CREDENTIALS if name in given}
 
 
-def _check(given: Mapping[str, Any], name_of: Callable[[str], str]) -> None:
+def _check_addresses(given: Mapping[str, Any], name_of: Callable[[str], str]) -> None:
     addresses = _addresses(given)
-    if not addresses:
+    if not addresses and "command_config" not in given:
         raise typer.BadParameter(
             "name the source: --from-kafka HOST:PORT for Kafka, or --from HOST:PORT for Penstock; or set "
             f"{variable_of('from_kafka')} or {variable_of('from_')}"
         )
     if len(addresses) > 1:
         raise typer.BadParameter(f"{' and '.join(map(name_of, addresses))} cannot be used together")
-    [(kind, servers)] = addresses.items()
-    try:
-        parse_bootstrap(servers)
-    except InvalidRequestError as error:
-        raise typer.BadParameter(error.message, param_hint=name_of(kind)) from None
-    for name in _OF_PENSTOCK if kind == "from_kafka" else ():
+    for kind, servers in addresses.items():
+        try:
+            parse_bootstrap(servers)
+        except InvalidRequestError as error:
+            raise typer.BadParameter(error.message, param_hint=name_of(kind)) from None
+
+
+def _check(given: Mapping[str, Any], name_of: Callable[[str], str]) -> None:
+    _check_addresses(given, name_of)
+    for name in () if "from_" in given else _OF_PENSTOCK:
         if name in given:
             raise typer.BadParameter(f"{name_of(name)} goes with --from. For Kafka, use --command-config")
-    for name in _OF_KAFKA if kind == "from_" else ():
+    for name in _OF_KAFKA if "from_" in given else ():
         if name in given:
             raise typer.BadParameter(f"{name_of(name)} goes with --from-kafka")
     if str(given.get("unverified", False)).lower() not in _TRUTH:

@@ -10,12 +10,15 @@ from typing import TYPE_CHECKING
 
 from penstock._extras import install_command
 from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.kafka.properties_file import PropertiesFile
 
 if TYPE_CHECKING:
     from penstock.client.mirror.kafka.source import KafkaSource
 
 
-async def open_kafka_source(bootstrap: str, properties: Path | None, *, unverified: bool = False) -> "KafkaSource":
+async def open_kafka_source(
+    bootstrap: str, properties: Path | PropertiesFile | None, *, unverified: bool = False
+) -> "KafkaSource":
     """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError for what trying again cannot mend.
 
     `bootstrap`: addresses, with commas; if empty, those of the file. `properties`: the file that Kafka's tools take

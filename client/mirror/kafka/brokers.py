@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
-from penstock.client.mirror.errors import SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka.connection import Connection, ConnectionLostError
 from penstock.client.mirror.kafka.login import Login
 from penstock.client.mirror.kafka.messages import Api, Fields, Response
@@ -19,6 +19,8 @@ MAX_CONNECTIONS = 8
 """To one broker, besides those for fetches."""
 RECONNECT_PAUSE_S = 0.25
 """From a failure to connect until the next attempt."""
+REFUSAL_PAUSE_S = 10.0
+"""For so long a refused login or certificate is not tried again: a user may get locked out."""
 
 
 class _Pool:
@@ -36,6 +38,8 @@ class Brokers:
         self._pools: dict[tuple[Address, bool], _Pool] = {}
         self._open: set[Connection] = set()
         self._is_closed = False
+        self._refusals: dict[Address, tuple[float, MirrorError]] = {}
+        """Until when each holds."""
 
     async def call(self, address: Address, api: Api, fields: Fields) -> Response:
         """Return the broker's response. All requests only read, so one is repeated if its connection was too old."""
@@ -71,10 +75,16 @@ class Brokers:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(max(0.0, pool.next_attempt_s - loop.time()))
         if not self._is_closed:
+            self._refusals = {key: one for key, one in self._refusals.items() if loop.time() < one[0]}
+            if address in self._refusals:
+                refusal = self._refusals[address][1]
+                raise type(refusal)(*refusal.args)
             try:
                 connection = await self.login.connect(address)
-            except Exception:
+            except Exception as error:
                 pool.next_attempt_s = loop.time() + RECONNECT_PAUSE_S
+                if isinstance(error, MirrorError) and not isinstance(error, SourceUnavailableError):
+                    self._refusals[address] = loop.time() + REFUSAL_PAUSE_S, error
                 raise
             self._open.add(connection)
             if self._keeps(connection):

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Iterator, Sequence
 from typing import TypeVar
 
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.client.mirror.kafka.brokers import Brokers
 from penstock.client.mirror.kafka.messages import METADATA, Api, Fields, Response
 from penstock.client.mirror.kafka.metadata import ClusterMetadata, PartitionLeader, TopicMetadata, merged, metadata_of
@@ -145,7 +145,8 @@ def _failure(failures: Sequence[MirrorError], *, is_silent: bool) -> MirrorError
     refusals = [one for one in failures if not isinstance(one, SourceUnavailableError)]
     causes = "; ".join(str(one) for one in (refusals or failures)[:MAX_SHOWN_FAILURES])
     if refusals and not is_silent:
-        return MirrorError(f"the mirror cannot use the source: {causes}")
+        kind = OtherClusterError if all(isinstance(one, OtherClusterError) for one in refusals) else MirrorError
+        return kind(f"the mirror cannot use the source: {causes}")
     return SourceUnavailableError(f"no broker of the source answers: {causes or f'waited {METADATA_TIMEOUT_S:g} s'}")
 
 

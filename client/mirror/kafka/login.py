@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.client.mirror.kafka.connection import Connection, ConnectionLostError
 from penstock.client.mirror.kafka.messages import (
     METADATA,
@@ -62,7 +62,7 @@ class Login:
             raise SourceUnavailableError(f"{address}: it tells no cluster id")
         self.cluster_id = self.cluster_id or cluster_id
         if cluster_id != self.cluster_id:
-            raise MirrorError(f"{address}: it is of cluster {shown(cluster_id)}, not of {shown(self.cluster_id)}")
+            raise OtherClusterError(f"{address}: it is of cluster {shown(cluster_id)}, not of {shown(self.cluster_id)}")
 
     async def _find_mismatch(self, address: Address) -> None:
         """Kafka closes a connection of the wrong kind without a word. Raise MirrorError if that is what it did.

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import math
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -26,6 +27,14 @@ EMPTY_PAUSE_S = 0.05
 """Before a Fetch is repeated that came back early and empty, as one above the last stable offset does."""
 RENEWAL_WAIT_S = 1.0
 """A call that has nothing but faults waits so long for new metadata, so that the next one goes to the right leader."""
+QUOTA_WINDOW_S = 15.0
+"""Kafka measures a quota over 11 s by default. What it holds back for longer, sending nothing else, never fits."""
+OVER_QUOTA_PAUSE_S = 60.0
+"""For so long a partition whose next batch does not fit is not asked for, because it holds up all others."""
+_OVER_QUOTA = unavailable(
+    "Kafka throttles the mirror, and the next batch does not fit into its quota: raise its consumer_byte_rate there, "
+    "to above a tenth of the largest batch"
+)
 _PASSING = {SourceFaultKind.UNAVAILABLE, SourceFaultKind.UNKNOWN_TOPIC}
 
 
@@ -35,6 +44,17 @@ class _Progress:
     """When the partition last got records."""
     is_behind: bool = True
     unreadable: SourceRead | None = None
+    over_quota_until_s: float = -math.inf
+
+
+@dataclass(slots=True)
+class _Throttling:
+    """A broker's answers in a row that had nothing, because they would have exceeded the quota."""
+
+    first: TopicPartition
+    """Its batch would have been the first."""
+    since_s: float
+    answers: int = 0
 
 
 class PartitionReader:
@@ -45,6 +65,7 @@ class PartitionReader:
         self._verifies = verifies
         self._progress: dict[TopicPartition, _Progress] = {}
         self._turns = itertools.count(1)
+        self._throttlings: dict[Address, _Throttling] = {}
 
     async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
         """See MirrorSource. The answers are in the order of the positions."""
@@ -64,6 +85,9 @@ class PartitionReader:
             requests.setdefault((self._cluster.addresses[query.leader], repeat), []).append(query)
         answers = await together(inspect_at(self._cluster, address, some) for (address, _), some in requests.items())
         found = {read.position: self._with_unreadable(read) for read in itertools.chain(reads, *answers)}
+        for position, _, bounds, _ in found.values():
+            if bounds is not None:  # throttled answers do not tell
+                self._progress_of(position.partition).is_behind = position.offset < bounds.stable_end
         return [found[position] for position in positions]
 
     def _with_unreadable(self, read: SourceRead) -> SourceRead:
@@ -86,7 +110,10 @@ class PartitionReader:
         self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
     ) -> list[SourceRead]:
         """See MirrorSource."""
-        queries, reads = self._queries(positions)
+        now_s = asyncio.get_running_loop().time()
+        paused = {one for one in positions if now_s < self._progress_of(one.partition).over_quota_until_s}
+        queries, reads = self._queries([one for one in positions if one not in paused])
+        reads += [SourceRead(one, fault=_OVER_QUOTA) for one in positions if one in paused]
         moved = unavailable(f"broker {leader} is not the leader any more")
         reads += [SourceRead(query.position, fault=moved) for query in queries if query.leader != leader]
         if queries := [query for query in queries if query.leader == leader]:
@@ -113,15 +140,41 @@ class PartitionReader:
                     await asyncio.sleep(max(deadline_s - loop.time(), EMPTY_PAUSE_S))
                     return []
                 left_s = max(0.0, deadline_s - max(loop.time(), connection.throttled_until_s))
-                fields = self._request(queries, max_bytes, left_s)
+                halvings = self._throttlings[address].answers if address in self._throttlings else 0
+                fields = self._request(queries, max_bytes >> halvings, left_s)
                 response = await connection.call(FETCH if self._verifies else FETCH_BY_NAME, fields, left_s)
-            reads = await self._reads(address, queries, response)
+            if response.throttle_time_ms and not response.responses and not response.error_code:
+                reads = self._throttled(address, queries, connection.throttled_until_s)
+            else:
+                self._throttlings.pop(address, None)
+                reads = await self._reads(address, queries, response)
             left_s = deadline_s - loop.time()
             if any(read.batches or read.fault for read in reads):
                 return reads
             await asyncio.sleep(max(0.0, min(left_s, EMPTY_PAUSE_S)))
             if left_s <= EMPTY_PAUSE_S:
                 return reads
+
+    def _throttled(self, address: Address, queries: list[Query], until_s: float) -> list[SourceRead]:
+        """Kafka has sent nothing in place of too much (KIP-219). Return the fault of a partition that never fits.
+
+        Each such answer halves the next request, so that in the end only the first batch is too much.
+        """
+        now_s = asyncio.get_running_loop().time()
+        behind = [one.position for one in queries if self._progress_of(one.position.partition).is_behind]
+        if not behind:
+            return []
+        first = min(behind, key=lambda one: self._progress[one.partition].turn)
+        throttling = self._throttlings.get(address)
+        if throttling is None or throttling.first != first.partition:
+            throttling = self._throttlings[address] = _Throttling(first.partition, now_s)
+        throttling.answers += 1
+        if until_s - throttling.since_s < QUOTA_WINDOW_S:
+            return []
+        del self._throttlings[address]
+        progress = self._progress[first.partition]
+        progress.turn, progress.over_quota_until_s = next(self._turns), until_s + OVER_QUOTA_PAUSE_S
+        return [SourceRead(first, fault=_OVER_QUOTA)]
 
     def _request(self, queries: list[Query], max_bytes: int, wait_s: float) -> Fields:
         """Kafka fills a response in the order of the request, and only its first batch may exceed the limits.

@@ -11,12 +11,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka.properties import JaasEntry, parse_jaas, parse_properties, properties_text
+from penstock.client.mirror.kafka.properties import JaasEntry, parse_jaas
+from penstock.client.mirror.kafka.properties_file import PropertiesFile
 from penstock.client.mirror.kafka.tls import broker_context, provider_context
 from penstock.protocol.address import Address
-from penstock.protocol.text_files import FileError, read_bytes
 
-MAX_PROPERTIES_BYTES = 1 << 20
 MAX_CLIENT_ID = 1_000
 CLIENT_ID = "penstock-mirror"
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
@@ -69,20 +68,17 @@ class ConnectionSettings:
     sasl: Password | ClientCredentials | None = None
 
 
-def read_settings(bootstrap: str, path: Path | None) -> ConnectionSettings:
+def read_settings(bootstrap: str, properties: Path | PropertiesFile | None) -> ConnectionSettings:
     """Return the settings of a properties file, with the files that it names. Raises MirrorError."""
     try:
         given = _addresses(bootstrap)
     except ValueError as error:
         raise MirrorError(f"the address of the source is wrong: {error}") from error
+    file = PropertiesFile.read(properties) if isinstance(properties, Path) else properties
     try:
-        text = "" if path is None else properties_text(read_bytes(path, MAX_PROPERTIES_BYTES), str(path))
-    except FileError as error:
-        raise MirrorError(str(error)) from error
-    try:
-        return _settings(given, {key: value.strip(_TRIMMED) for key, value in parse_properties(text).items()})
+        return _settings(given, {key: value.strip(_TRIMMED) for key, value in file.values.items()} if file else {})
     except ValueError as error:
-        raise MirrorError(str(error) if path is None else f"{path}: {error}") from None
+        raise MirrorError(str(error) if file is None else f"{file.path}: {error}") from None
 
 
 def _settings(given: tuple[Address, ...], values: Mapping[str, str]) -> ConnectionSettings:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka.cluster import Cluster, chunks
@@ -18,11 +19,24 @@ _TOPIC = 2
 """Kafka's number for the type of resource."""
 _SET_BY_TOPIC = 1
 """Kafka's number for the source of a setting."""
+_INTERNAL = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
+"""Kafka's own, in case that a broker does not mark them."""
+_SERVICE_NAMES = frozenset({"_schemas", "__remote_log_metadata"})
+_SERVICE_PREFIXES = (
+    "_confluent",
+    "_redpanda.",
+    "__redpanda.",
+    "__amazon_msk_",
+    "__CruiseControl",
+    "__KafkaCruiseControl",
+)
+_KSQL_PREFIX = "_confluent-ksql-"
+"""ksqlDB is an application, and these topics have its queries and tables."""
 
 
-def is_internal(name: str) -> bool:
-    """Whether a topic holds the state of the cluster, or of a service that Penstock has in another form."""
-    return name == "_schemas" or name.startswith(("__", "_confluent", "_redpanda."))
+def is_of_service(name: str) -> bool:
+    """Whether a topic belongs to a service that comes with the cluster. Many grow for as long as that runs."""
+    return name in _SERVICE_NAMES or (name.startswith(_SERVICE_PREFIXES) and not name.startswith(_KSQL_PREFIX))
 
 
 async def describe_topics(
@@ -46,7 +60,7 @@ async def _describe(cluster: Cluster, is_wanted: Callable[[str], bool], *, verif
     topics = {
         name: topic
         for name, topic in sorted(everything.items())
-        if not topic.is_internal and not is_internal(name) and is_wanted(name)
+        if not topic.is_internal and name not in _INTERNAL and is_wanted(name)
     }
     for name, topic in topics.items():
         _check(name, topic, verifies=verifies)
@@ -56,7 +70,9 @@ async def _describe(cluster: Cluster, is_wanted: Callable[[str], bool], *, verif
         for name, settings in (await _settings(cluster, names)).items():
             topic, replicas = topics[name], max(1, topics[name].replication_factor)
             topic_id, partitions = topic.topic_id if verifies else b"", max(topic.leaders) + 1
-            found[name] = SourceTopic(name, topic_id, partitions, replicas, *converted_config(settings, replicas))
+            problem, values = (settings, {}) if isinstance(settings, str) else ("", settings)
+            config, notes = converted_config(values, replicas)
+            found[name] = SourceTopic(name, topic_id, partitions, replicas, config, notes, problem, is_of_service(name))
     return found
 
 
@@ -70,23 +86,26 @@ def _check(name: str, topic: TopicMetadata, *, verifies: bool) -> None:
         )
 
 
-async def _settings(cluster: Cluster, names: Sequence[str]) -> dict[str, dict[str, KafkaSetting]]:
+async def _settings(cluster: Cluster, names: Sequence[str]) -> dict[str, dict[str, KafkaSetting] | str]:
+    """Return for each topic its settings, or why they cannot be read."""
     resources = [{"resource_type": _TOPIC, "resource_name": name, "configuration_keys": None} for name in names]
     response = await cluster.call_any(DESCRIBE_CONFIGS, {"resources": resources})
-    results, found = {result.resource_name: result for result in response.results}, {}
-    for name in names:
-        result = results.get(name)
-        if result is not None and result.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-            raise MirrorError(
-                f"the mirror cannot read the settings of topic {shown(name)}: give its user the permission "
-                "DESCRIBE_CONFIGS on the topic at the source, or leave the topic out"
-            )
-        if result is None or result.error_code or not result.configs:
-            cause = error_text(result.error_code, result.error_message) if result and result.error_code else "no answer"
+    results = {result.resource_name: result for result in response.results}
+    return {name: _settings_of(name, results.get(name)) for name in names}
+
+
+def _settings_of(name: str, result: Any) -> dict[str, KafkaSetting] | str:
+    if result is None or not (result.error_code or result.configs):
+        raise _ChangedError(f"the source tells no settings of topic {shown(name)}: no answer")
+    if result.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+        return "its settings cannot be read: give the mirror's user the permission DESCRIBE_CONFIGS on it at the source"
+    if result.error_code:
+        cause = error_text(result.error_code, result.error_message)
+        if result.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             raise _ChangedError(f"the source tells no settings of topic {shown(name)}: {cause}")
-        found[name] = {
-            one.name: KafkaSetting(one.value, one.config_source == _SET_BY_TOPIC)
-            for one in result.configs
-            if one.value is not None
-        }
-    return found
+        return f"the source tells no settings of it: {cause}"
+    return {
+        one.name: KafkaSetting(one.value, one.config_source == _SET_BY_TOPIC)
+        for one in result.configs
+        if one.value is not None
+    }

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.errors import is_retriable, is_unknown
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.client.mirror.schemas.contents import RegistryContents
 from penstock.client.mirror.schemas.writer import SchemaPlan, SchemaWriter
 from penstock.protocol.errors import PenstockError
@@ -76,7 +76,7 @@ class PenstockSchemaCopier:
     async def _read_page(self, request: pb.ExportSchemasRequest) -> pb.ExportSchemasResponse:
         page = await self._source.export_schemas(request)
         if self._cluster_uuid not in {"", page.cluster_uuid}:
-            raise MirrorError("another cluster answers at the source's address: check the address")
+            raise OtherClusterError("another cluster answers at the source's address: check the address")
         self._cluster_uuid = page.cluster_uuid
         if page.hidden_subjects:
             raise MirrorError(

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from penstock.client.backup.cluster import BackupAdmin
-from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.errors import MirrorError, SchemaConflictError
 from penstock.client.mirror.schemas.contents import (
     PORTION_VERSIONS,
     RegistryContents,
@@ -168,7 +168,7 @@ def _conflicts(outcomes: _Outcomes, source: RegistryContents) -> dict[VersionKey
 def _conflict_error(conflicts: Collection[str]) -> MirrorError:
     more = len(conflicts) - NAMED_CONFLICTS
     named = "; ".join(islice(conflicts, NAMED_CONFLICTS)) + (f"; and {more} more" if more > 0 else "")
-    return MirrorError(
+    return SchemaConflictError(
         f"{named}. If no record here needs what is in the way, remove it with `penstock schema delete`, then again "
         "with `--permanent`, and start the mirror again. Otherwise mirror into a cluster that has no schemas"
     )

@@ -1,5 +1,7 @@
 """Which topics a mirror takes, and with which settings."""
 
+from dataclasses import replace
+
 import pytest
 
 from penstock.client import InvalidRequestError
@@ -102,3 +104,24 @@ def test_only_compacted_topics_have_a_deadline():
 def test_the_setting_keeps_any_name():
     setting = MirrorSetting(MirrorOrigin("a&token=b c\n", "t", b""), "x", is_closing=True)
     assert MirrorSetting.parse(str(setting)) == setting
+
+
+@pytest.mark.parametrize(
+    ("selection", "action"),
+    [
+        ({}, "SKIP"),
+        ({"patterns": ["*"]}, "SKIP"),
+        ({"patterns": ["*", "_other"]}, "SKIP"),
+        ({"patterns": ["*", "_sch*"]}, "CREATE"),
+        ({"renames": {"_schemas": "_schemas"}}, "CREATE"),
+    ],
+)
+def test_the_topic_of_a_service_is_copied_only_on_request(selection, action):
+    cluster = SourceCluster("old", {"_schemas": replace(source_topic("_schemas"), is_of_service=True)})
+    assert planned(cluster, **selection) == [("_schemas", action, None)]
+    assert planned(cluster, [copy_of("_schemas")], **selection) == [("_schemas", "CONTINUE", None)]
+
+
+def test_without_its_settings_a_topic_is_not_created_and_not_taken_for_deleted():
+    cluster = SourceCluster("old", {name: replace(source_topic(name), problem="denied") for name in "ab"})
+    assert planned(cluster, [copy_of("b")]) == [("a", "WAIT", None), ("b", "CONTINUE", None)]

@@ -31,6 +31,7 @@ def _nobody_is_asked(tmp_path, monkeypatch):
         ("run --from HERE --from-kafka HERE", "cannot be used together"),
         ("run --from somewhere", "not host:port"),
         ("run --from HERE --command-config f", "goes with --from-kafka"),
+        ("run --command-config f --from-token-file f", "use --command-config"),
         ("run --from HERE --unverified", "goes with --from-kafka"),
         ("run --from-kafka HERE --from-token-file f", "use --command-config"),
         ("run --from HERE --from-address-map x", "--from-address-map"),

@@ -11,7 +11,7 @@ import pytest
 from penstock.client import TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.client.mirror.kafka import connection, messages, reader
 from penstock.client.mirror.kafka.cluster import Cluster
 from penstock.client.mirror.source import SourceFaultKind
@@ -169,7 +169,7 @@ async def test_a_broker_that_is_silent_then_killed_then_of_another_cluster(tmp_p
             for reads in (await source.fetch(1, [at(topic)], MIB, 10), await source.inspect([at(topic)])):
                 assert (list(reads[0].batches), "it is of cluster" in reads[0].fault.message) == ([], True)
             for call in (source.describe(lambda _: True), source.groups(None), source.acls()):
-                with pytest.raises(MirrorError, match="it is of cluster"):
+                with pytest.raises(OtherClusterError, match="it is of cluster"):
                     await call
 
 

@@ -145,8 +145,7 @@ async def test_each_missing_permission_is_named(kafka, properties):
     kafka.commit(group, name, 1)
     allow(kafka, "User:alice", "TOPIC", name, "DESCRIBE")
     async with opened(*properties("SASL_SSL", login())) as source:
-        with pytest.raises(MirrorError, match="DESCRIBE_CONFIGS"):
-            await described(source, name)
+        assert "DESCRIBE_CONFIGS" in (await described(source, name)).problem
         with pytest.raises(MirrorError, match="DESCRIBE on the group"):
             await source.groups([group])
         with pytest.raises(MirrorError, match="DESCRIBE on the source cluster"):

@@ -196,12 +196,14 @@ async def test_a_topic_is_created_here_with_the_settings_of_the_source(client, s
     assert (copy.config, copy.notes) == (topic.config, topic.notes)
 
 
-async def test_internal_topics_are_left_out(client, source):
-    name = client.new_topic(name=new_name("_own"))
-    client.new_topic(name=new_name("_confluent-metrics"))
-    client.commit(new_name("group"), name, 0)
-    await described(source, name)
-    assert [one for one in (await source.describe(lambda _: True)).topics if one.startswith("_")] == [name]
+async def test_only_internal_topics_are_left_out_and_those_of_services_are_marked(client, source):
+    kinds = {"_own": False, "__debezium-heartbeat.shop": False, "_confluent-ksql-a": False, "_confluent-metrics": True}
+    names = {client.new_topic(name=new_name(kind)): is_of_service for kind, is_of_service in kinds.items()}
+    client.commit(new_name("group"), next(iter(names)), 0)
+    for name in names:
+        await described(source, name)
+    topics = (await source.describe(lambda name: name.startswith("_"))).topics
+    assert {name: topic.is_of_service for name, topic in topics.items()} == names
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

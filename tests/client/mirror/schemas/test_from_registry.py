@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import trustme
 
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.errors import MirrorError, SchemaConflictError, SourceUnavailableError
 from penstock.client.mirror.schemas import RegistrySchemaCopier, RegistrySettings, registry_http, release_schemas
 from penstock.client.mirror.schemas.from_registry import AWAITED_S
 from penstock.v1 import schema_service_pb2 as pb
@@ -189,7 +189,7 @@ async def test_what_cannot_move_as_it_is_is_named_once_and_keeps_its_id(source, 
 async def test_an_id_that_is_left_out_must_not_mean_another_schema_here(source, copier):
     source.add("xml", 1, 1, "<a/>", schemaType="XML")
     await copier.target.register("own", fixed(1))
-    with pytest.raises(MirrorError, match="this id has another schema here"):
+    with pytest.raises(SchemaConflictError, match="this id has another schema here"):
         await copier.copy()
 
 

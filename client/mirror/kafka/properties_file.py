@@ -1,0 +1,30 @@
+"""The file that Kafka's tools take with --command-config. It is read once, because it may be a pipe."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Self
+
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.kafka.properties import parse_properties, properties_text
+from penstock.protocol.text_files import FileError, read_bytes
+
+MAX_PROPERTIES_BYTES = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class PropertiesFile:
+    """A file that has been read."""
+
+    path: Path
+    values: Mapping[str, str] = field(repr=False)
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """Raises MirrorError."""
+        try:
+            return cls(path, parse_properties(properties_text(read_bytes(path, MAX_PROPERTIES_BYTES), str(path))))
+        except FileError as error:
+            raise MirrorError(str(error)) from error
+        except ValueError as error:
+            raise MirrorError(f"{path}: {error}") from None
