@@ -42,7 +42,7 @@ class Form(NamedTuple):
     many_partitions: int
 
 
-FULL = Form(large_mb=200, small_mb=50, rounds=3, warm_ups=2, lag_s=15, memory_mb=80, many_partitions=1_000)
+FULL = Form(large_mb=150, small_mb=40, rounds=3, warm_ups=2, lag_s=10, memory_mb=60, many_partitions=1_000)
 QUICK = Form(large_mb=60, small_mb=10, rounds=1, warm_ups=1, lag_s=3, memory_mb=20, many_partitions=100)
 
 
